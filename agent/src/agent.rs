@@ -151,7 +151,7 @@ impl Agent {
             other => other,
         };
         let sealer = sealer.map_err(|source| AgentError::File { step: "open", path: key, source })?;
-        let (writer, held) = ledger::open(&data_dir, &sealer, &env)?;
+        let (writer, ledger_state) = ledger::open(&data_dir, &sealer, &env)?;
 
         let node_config = node::config::read(&data_dir).await.map_err(|source| AgentError::File {
             step: "read",
@@ -218,7 +218,7 @@ impl Agent {
             .ok();
         let ctx = Arc::new(AllocContext {
             runtime: Runtime::new(env),
-            reports: Arc::new(Reports::new(held.epoch)),
+            reports: Arc::new(Reports::new(ledger_state.epoch)),
             ledger: Arc::new(writer),
             allocs_dir,
             worker_ended: Notify::new(),
@@ -235,7 +235,7 @@ impl Agent {
         let drivers = BTreeMap::from([(process.name(), runs), (container.name(), Arc::clone(&container) as Arc<dyn Driver>)]);
         // The facts must be set first: config files of recovered allocations can refer to them.
         let facts = Arc::new(NodeFacts::new(facts, Arc::clone(&ctx.files)));
-        let manager = Manager::start(Arc::clone(&ctx), drivers, sealer, held).await;
+        let manager = Manager::start(Arc::clone(&ctx), drivers, sealer, ledger_state).await;
         let handlers = handlers::create(&manager, &ctx, Arc::clone(&facts), builds);
         backup::wal::listen(&data_dir, &ctx.backups, Arc::new(move |pid| manager.owner_of(pid)), &ctx.runtime);
         ctx.backups.run_pending_hooks(&ctx.for_backups());
@@ -253,12 +253,12 @@ impl Agent {
         self.ctx.runtime.spawn("facts", async move {
             let drivers = || [process.fingerprint(), container.fingerprint()];
             let gather = |tools: &Toolchains| fingerprint::gather(&node_info, process.cgroup(), &drivers(), tools);
-            let keep = || async {
+            let update_loop = || async {
                 let mut changes = container.changes();
                 let mut tools = Toolchains::new();
                 let mut search: BoxFuture<'static, Toolchains> = Box::pin(toolchains::find());
                 let (mut facts, mut conditions) = (gather(&tools), Conditions::default());
-                let mut loaded_at = clock.monotonic();
+                let mut load_sampled_at = clock.monotonic();
                 loop {
                     let engine = container.engine_available();
                     facts.conditions = conditions.update(conditions::sample(&node_info.data_dir, clock.now(), clock.monotonic(), engine));
@@ -277,15 +277,15 @@ impl Agent {
                             Ok(()) => facts = gather(&tools),
                             Err(_) => return,
                         },
-                        () = clock.sleep(conditions::SAMPLE_INTERVAL) => if clock.monotonic() >= loaded_at + LOAD_REPORT_INTERVAL {
-                            (facts.load, loaded_at) = (fingerprint::load(), clock.monotonic());
+                        () = clock.sleep(conditions::SAMPLE_INTERVAL) => if clock.monotonic() >= load_sampled_at + LOAD_REPORT_INTERVAL {
+                            (facts.load, load_sampled_at) = (fingerprint::load(), clock.monotonic());
                         },
                         () = detach.cancelled() => return,
                         () = leave.cancelled() => return,
                     }
                 }
             };
-            restart_on_panic("facts", &*clock, &detach, keep).await;
+            restart_on_panic("facts", &*clock, &detach, update_loop).await;
         });
     }
 
@@ -352,19 +352,19 @@ fn validate_config(runner: &Path, ports: (u16, u16), cgroup_owner: &str) -> Resu
 /// Creates the data and allocation directories. Workloads that run as other users must traverse them to reach their
 /// private directories, so they are searchable but not listable.
 fn create_dirs(data_dir: &Path) -> Result<PathBuf, AgentError> {
-    let file = |step, path: &Path| {
+    let file_error = |step, path: &Path| {
         let path = path.to_owned();
         move |source| AgentError::File { step, path, source }
     };
     if let Some(parent) = data_dir.parent() {
-        fs::create_dir_all(parent).map_err(file("create", parent))?;
+        fs::create_dir_all(parent).map_err(file_error("create", parent))?;
     }
     let allocs_dir = data_dir.join(ALLOCS);
     for dir in [data_dir, &allocs_dir] {
-        make_dir(dir).map_err(file("create", dir))?;
+        make_dir(dir).map_err(file_error("create", dir))?;
     }
     // Must be absolute: workloads use paths below it from their own working directories.
-    fs::canonicalize(&allocs_dir).map_err(file("find", &allocs_dir))
+    fs::canonicalize(&allocs_dir).map_err(file_error("find", &allocs_dir))
 }
 
 fn lock_data_dir(data_dir: &Path) -> Result<File, AgentError> {

@@ -39,6 +39,6 @@ pub fn create_wal_inbox(data_dir: &Path, key: &WorkloadKey) -> io::Result<PathBu
 pub fn make_dir(path: &Path) -> io::Result<()> {
     match fs::DirBuilder::new().mode(0o711).create(path) {
         Err(e) if e.kind() == io::ErrorKind::AlreadyExists => Ok(()),
-        made => made,
+        created => created,
     }
 }

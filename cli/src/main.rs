@@ -50,8 +50,8 @@ fn main() -> ExitCode {
 }
 
 fn run(cli: Cli, terminal: Terminal) -> Result<(), Failure> {
-    let Cli { global, verb } = cli;
-    match verb {
+    let Cli { global, verb: command } = cli;
+    match command {
         Command::Dev(args) => block_on_daemon(daemon::dev(args.config(terminal)?)),
         Command::Server(args) => block_on_daemon(daemon::server(args.config()?)),
         Command::Cluster(args) => match commands::cluster::server_to_join(args) {
@@ -75,13 +75,13 @@ fn run(cli: Cli, terminal: Terminal) -> Result<(), Failure> {
             true => Ok(()),
             false => Err(Failure::quiet(Exit::Failed)), // the worker already reported the error to the agent
         },
-        verb => block_on(run_client_command(global, verb, terminal)),
+        command => block_on(run_client_command(global, command, terminal)),
     }
 }
 
 /// Dispatches the commands that may call a server.
-async fn run_client_command(global: GlobalArgs, verb: Command, terminal: Terminal) -> Result<(), Failure> {
-    match verb {
+async fn run_client_command(global: GlobalArgs, command: Command, terminal: Terminal) -> Result<(), Failure> {
+    match command {
         Command::Deploy(args) => commands::deploy::run(&args, &global, terminal).await,
         Command::Plan(args) => commands::plan::run(&args, &global, terminal).await,
         Command::Status(args) => commands::status::run(&args, &global, terminal).await,

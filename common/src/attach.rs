@@ -19,7 +19,7 @@ pub mod channel {
     /// From the replica: a command's stdout, data from a port, or an archive. An empty chunk signals EOF.
     pub const OUTPUT: u8 = 1;
     /// From the replica: a command's stderr, if it has no terminal.
-    pub const ERRORS: u8 = 2;
+    pub const STDERR: u8 = 2;
     /// From the replica: the final chunk, an [`AttachExit`](super::AttachExit) as JSON.
     pub const END: u8 = 3;
     /// To the replica: the new [`TerminalSize`](super::TerminalSize), as JSON.
@@ -142,7 +142,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn signals_are_known_by_name_and_number() {
+    fn signal_names_and_numbers_round_trip() {
         for (at, (signal, name, number)) in Signal::ALL.into_iter().enumerate() {
             assert_eq!((signal as usize, signal.name(), signal.number()), (at, name, number));
             assert_eq!(name.parse(), Ok(signal));

@@ -26,9 +26,9 @@ impl FromStr for Cidr {
         let bad = || ParseCidrError(text.chars().take(60).collect());
         let (address, bits) = text.split_once('/').map_or((text, None), |(address, bits)| (address, Some(bits)));
         let address: IpAddr = address.parse().map_err(|_| bad())?;
-        let most = if address.is_ipv4() { 32 } else { 128 };
-        let bits = bits.map_or(Ok(most), str::parse).map_err(|_| bad())?;
-        if bits > most {
+        let max_bits = if address.is_ipv4() { 32 } else { 128 };
+        let bits = bits.map_or(Ok(max_bits), str::parse).map_err(|_| bad())?;
+        if bits > max_bits {
             return Err(bad());
         }
         Ok(Cidr((address, bits)))
@@ -50,22 +50,23 @@ impl From<Cidr> for String {
 impl fmt::Display for Cidr {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (address, bits) = self.0;
-        let whole = if address.is_ipv4() { 32 } else { 128 };
-        if bits == whole { address.fmt(f) } else { write!(f, "{address}/{bits}") }
+        let max_bits = if address.is_ipv4() { 32 } else { 128 };
+        if bits == max_bits { address.fmt(f) } else { write!(f, "{address}/{bits}") }
     }
 }
 
 impl Cidr {
     /// Returns whether the network contains `address`. IPv4-mapped IPv6 addresses are treated as IPv4.
     pub fn contains(&self, address: IpAddr) -> bool {
-        let (ours, bits) = self.0;
-        let same = |ours: &[u8], theirs: &[u8]| {
-            let (whole, rest) = (usize::from(bits / 8), bits % 8);
-            ours[..whole] == theirs[..whole] && (rest == 0 || (ours[whole] ^ theirs[whole]) >> (8 - rest) == 0)
+        let (network, bits) = self.0;
+        let prefix_matches = |network: &[u8], candidate: &[u8]| {
+            let (full_bytes, extra_bits) = (usize::from(bits / 8), bits % 8);
+            network[..full_bytes] == candidate[..full_bytes]
+                && (extra_bits == 0 || (network[full_bytes] ^ candidate[full_bytes]) >> (8 - extra_bits) == 0)
         };
-        match (ours, address.to_canonical()) {
-            (IpAddr::V4(ours), IpAddr::V4(theirs)) => same(&ours.octets(), &theirs.octets()),
-            (IpAddr::V6(ours), IpAddr::V6(theirs)) => same(&ours.octets(), &theirs.octets()),
+        match (network, address.to_canonical()) {
+            (IpAddr::V4(network), IpAddr::V4(candidate)) => prefix_matches(&network.octets(), &candidate.octets()),
+            (IpAddr::V6(network), IpAddr::V6(candidate)) => prefix_matches(&network.octets(), &candidate.octets()),
             _ => false,
         }
     }
@@ -89,11 +90,11 @@ mod tests {
     use super::*;
     #[test]
     fn networks_are_parsed_and_matched() {
-        let holds = |network: &str, address: &str| network.parse::<Cidr>().unwrap().contains(address.parse().unwrap());
-        assert!(holds("10.0.0.0/9", "10.127.0.1") && !holds("10.0.0.0/9", "10.128.0.1"));
-        assert!(holds("192.0.2.1", "192.0.2.1") && !holds("192.0.2.1", "192.0.2.2"));
-        assert!(holds("0.0.0.0/0", "1.2.3.4") && !holds("0.0.0.0/0", "::1"));
-        assert!(holds("10.0.0.0/8", "::ffff:10.1.1.1"));
+        let in_network = |network: &str, address: &str| network.parse::<Cidr>().unwrap().contains(address.parse().unwrap());
+        assert!(in_network("10.0.0.0/9", "10.127.0.1") && !in_network("10.0.0.0/9", "10.128.0.1"));
+        assert!(in_network("192.0.2.1", "192.0.2.1") && !in_network("192.0.2.1", "192.0.2.2"));
+        assert!(in_network("0.0.0.0/0", "1.2.3.4") && !in_network("0.0.0.0/0", "::1"));
+        assert!(in_network("10.0.0.0/8", "::ffff:10.1.1.1"));
         for (text, shown) in [("10.0.0.0/8", "10.0.0.0/8"), ("192.0.2.1/32", "192.0.2.1"), ("::1", "::1")] {
             assert_eq!(text.parse::<Cidr>().unwrap().to_string(), shown);
         }

@@ -17,11 +17,11 @@ pub struct ClockSkew {
 }
 
 impl ClockSkew {
-    /// Records a round trip of `rtt_ms` that ended at local wall time `here_ms` and returned the remote time
-    /// `there_ms`.
-    pub fn sample(&mut self, rtt_ms: u64, here_ms: u64, there_ms: u64) {
+    /// Records a round trip of `rtt_ms` that ended at local wall time `local_ms` and returned the remote time
+    /// `remote_ms`.
+    pub fn sample(&mut self, rtt_ms: u64, local_ms: u64, remote_ms: u64) {
         let half = i64::try_from(rtt_ms / 2).unwrap_or(i64::MAX);
-        let skew = signed(there_ms).saturating_sub(signed(here_ms).saturating_sub(half));
+        let skew = signed(remote_ms).saturating_sub(signed(local_ms).saturating_sub(half));
         if self.samples.len() == WINDOW {
             self.samples.pop_front();
         }
@@ -43,14 +43,14 @@ impl ClockSkew {
     /// Only threshold crossings and changes of more than half are significant. Error of up to half a round trip is
     /// discounted.
     pub fn significant_change(&self, reported: Option<i64>) -> Option<Option<i64>> {
-        let (rtt, now) = self.best()?;
-        let min_skew = now.saturating_abs().saturating_sub(i64::try_from(rtt / 2).unwrap_or(i64::MAX));
+        let (rtt, skew) = self.best()?;
+        let min_skew = skew.saturating_abs().saturating_sub(i64::try_from(rtt / 2).unwrap_or(i64::MAX));
         match reported {
-            None => (min_skew > REPORT_THRESHOLD_MS).then_some(Some(now)),
-            Some(_) if now.saturating_abs() < CLEAR_THRESHOLD_MS => Some(None),
+            None => (min_skew > REPORT_THRESHOLD_MS).then_some(Some(skew)),
+            Some(_) if skew.saturating_abs() < CLEAR_THRESHOLD_MS => Some(None),
             Some(reported) => {
-                let moved = now.saturating_sub(reported).saturating_abs();
-                (moved > REPORT_THRESHOLD_MS && moved > reported.saturating_abs() / 2).then_some(Some(now))
+                let delta = skew.saturating_sub(reported).saturating_abs();
+                (delta > REPORT_THRESHOLD_MS && delta > reported.saturating_abs() / 2).then_some(Some(skew))
             }
         }
     }
@@ -105,17 +105,17 @@ mod tests {
         slow.sample(1_000, 1_000_000, 1_000_900); // 1.4 s ahead, or 0.9 s
         assert_eq!((slow.estimate(), slow.significant_change(None)), (Some(1_400), None));
         assert_eq!(at(-2_500).significant_change(None), Some(Some(-2_500)));
-        assert_eq!(at(-700).significant_change(Some(-800)), None, "not settled yet");
+        assert_eq!(at(-700).significant_change(Some(-800)), None, "the skew is still above the clear threshold");
         assert_eq!(at(-499).significant_change(Some(-2_500)), Some(None));
         assert_eq!(at(14_300).significant_change(Some(14_000)), None);
         assert_eq!(at(60_000).significant_change(Some(14_000)), Some(Some(60_000)));
         assert_eq!(at(-14_000).significant_change(Some(14_000)), Some(Some(-14_000)));
         let drift = (1_001..9_000).scan(None, |reported, ms| {
-            let news = at(ms).significant_change(*reported);
-            *reported = news.unwrap_or(*reported);
-            Some(news)
+            let change = at(ms).significant_change(*reported);
+            *reported = change.unwrap_or(*reported);
+            Some(change)
         });
-        assert!(drift.flatten().count() < 6, "a clock that drifts is told of now and then");
+        assert!(drift.flatten().count() < 6, "a drifting clock should be reported only a few times");
     }
 
     #[test]

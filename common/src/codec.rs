@@ -110,7 +110,7 @@ pub fn try_write_msgpack<T: Serialize>(bytes: &mut Vec<u8>, value: &T) -> Result
 pub fn from_msgpack<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
     match read_msgpack(bytes, MSGPACK_DEPTH_MAX) {
         Ok((value, 0)) => Ok(value),
-        Ok((_, left)) => Err(DecodeError::Trailing(left)),
+        Ok((_, trailing)) => Err(DecodeError::Trailing(trailing)),
         Err(error) => Err(DecodeError::Payload(error.to_string())),
     }
 }

@@ -104,7 +104,8 @@ pub struct FrozenUntil {
     pub why: Option<String>,
 }
 
-/// A resource for which a workload exceeds its environment's maximum.
+/// A resource for which a workload exceeds its environment's maximum. `asked` is the requested amount and `most` is the
+/// maximum.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MaximumExceeded {
     Cpu { asked: Millicores, most: Millicores },
@@ -115,9 +116,11 @@ pub enum MaximumExceeded {
 impl fmt::Display for MaximumExceeded {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            MaximumExceeded::Cpu { asked, most } => write!(f, "cpu: requested {asked}, maximum {most}"),
-            MaximumExceeded::Memory { asked, most } => write!(f, "memory: requested {}, maximum {}", asked.human(), most.human()),
-            MaximumExceeded::Copies { asked, most } => write!(f, "replicas: requested {asked}, maximum {most}"),
+            MaximumExceeded::Cpu { asked: requested, most: limit } => write!(f, "cpu: requested {requested}, maximum {limit}"),
+            MaximumExceeded::Memory { asked: requested, most: limit } => {
+                write!(f, "memory: requested {}, maximum {}", requested.human(), limit.human())
+            }
+            MaximumExceeded::Copies { asked: requested, most: limit } => write!(f, "replicas: requested {requested}, maximum {limit}"),
         }
     }
 }
@@ -144,9 +147,10 @@ impl EnvironmentRules {
 
     /// Returns the end time and reason of the freeze that is active at `now`. Another freeze may start before it ends.
     pub fn frozen_at(&self, now: Timestamp) -> Option<FrozenUntil> {
-        let dated = self.frozen.clone().filter(|frozen| frozen.until > now);
-        let on = |window: &FreezeWindow| Some(FrozenUntil { until: window.last_end(now - window.duration, now)?, why: window.why.clone() });
-        dated.into_iter().chain(self.windows.iter().filter_map(on)).max_by_key(|frozen| frozen.until)
+        let one_off = self.frozen.clone().filter(|frozen| frozen.until > now);
+        let active_freeze =
+            |window: &FreezeWindow| Some(FrozenUntil { until: window.last_end(now - window.duration, now)?, why: window.why.clone() });
+        one_off.into_iter().chain(self.windows.iter().filter_map(active_freeze)).max_by_key(|frozen| frozen.until)
     }
 
     /// Returns when the last freeze ended, or `since` if none ended after that. No freeze may be active at `now`.
@@ -170,14 +174,14 @@ impl EnvironmentRules {
 
     /// Returns the first resource that exceeds the maximum, if any.
     pub fn exceeded_maximum(&self, resources: &Resources, copies: u32) -> Option<MaximumExceeded> {
-        let ResourceMaximum { cpu, memory, copies: most } = self.maximum;
-        if let Some(most) = cpu.filter(|most| resources.cpu > *most) {
-            return Some(MaximumExceeded::Cpu { asked: resources.cpu, most });
+        let ResourceMaximum { cpu, memory, copies: limit } = self.maximum;
+        if let Some(limit) = cpu.filter(|limit| resources.cpu > *limit) {
+            return Some(MaximumExceeded::Cpu { asked: resources.cpu, most: limit });
         }
-        if let Some(most) = memory.filter(|most| resources.memory_limit > *most) {
-            return Some(MaximumExceeded::Memory { asked: resources.memory_limit, most });
+        if let Some(limit) = memory.filter(|limit| resources.memory_limit > *limit) {
+            return Some(MaximumExceeded::Memory { asked: resources.memory_limit, most: limit });
         }
-        most.filter(|most| copies > *most).map(|most| MaximumExceeded::Copies { asked: copies, most })
+        limit.filter(|limit| copies > *limit).map(|limit| MaximumExceeded::Copies { asked: copies, most: limit })
     }
 
     /// Returns the rules' errors as (field, message) pairs.
@@ -212,8 +216,8 @@ impl EnvironmentRules {
         if memory_request.zip(memory_limit).is_some_and(|(request, limit)| request > limit) {
             add("defaults/memory_request", "must not exceed the memory limit".into());
         }
-        let none = [("cpu", cpu == Some(Millicores(0))), ("memory_limit", memory_request.or(memory_limit) == Some(Bytes(0)))];
-        for (field, _) in none.iter().filter(|(_, is_zero)| *is_zero) {
+        let zero_checks = [("cpu", cpu == Some(Millicores(0))), ("memory_limit", memory_request.or(memory_limit) == Some(Bytes(0)))];
+        for (field, _) in zero_checks.iter().filter(|(_, is_zero)| *is_zero) {
             add(&format!("defaults/{field}"), "must be greater than 0".into());
         }
         let resources = Resources {
@@ -223,8 +227,8 @@ impl EnvironmentRules {
             pids: 1,
             io: Default::default(),
         };
-        if let Some(above) = self.exceeded_maximum(&resources, 0) {
-            add("defaults", format!("exceeds the environment's own maximum: {above}"));
+        if let Some(exceeded) = self.exceeded_maximum(&resources, 0) {
+            add("defaults", format!("exceeds the environment's own maximum: {exceeded}"));
         }
         errors
     }
@@ -242,9 +246,9 @@ impl FreezeWindow {
     /// Returns the end of the latest window that started after `after` and no later than `now`.
     fn last_end(&self, after: Timestamp, now: Timestamp) -> Option<Timestamp> {
         // The rules were validated when they were set.
-        let table = CronSchedule::parse(&self.schedule()).ok()?;
-        let (begun, _) = table.between(after, now, 1);
-        begun.last().map(|begun| begun.at + self.duration)
+        let cron_schedule = CronSchedule::parse(&self.schedule()).ok()?;
+        let (starts, _) = cron_schedule.between(after, now, 1);
+        starts.last().map(|starts| starts.at + self.duration)
     }
 }
 
@@ -259,9 +263,9 @@ impl FromStr for FreezeWindow {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let shape =
+        let syntax_error =
             || "expected `CRON for DURATION`, followed by `in ZONE` if not UTC, such as `0 18 * * 5 for 62h in Europe/Berlin`".to_owned();
-        let (cron, rest) = text.split_once(" for ").ok_or_else(shape)?;
+        let (cron, rest) = text.split_once(" for ").ok_or_else(syntax_error)?;
         let (duration, timezone) = rest.split_once(" in ").unwrap_or((rest, "UTC"));
         let duration = duration.trim().parse().map_err(|error: crate::time::SpanError| error.to_string())?;
         let window = FreezeWindow { cron: cron.trim().to_owned(), timezone: timezone.trim().to_owned(), duration, why: None };
@@ -300,16 +304,16 @@ mod tests {
         let frozen = Some(FrozenUntil { until: at("2027-01-04T00:00:00Z"), why: Some("holidays".into()) });
         let rules = EnvironmentRules { frozen, ..weekend() };
         assert_eq!(rules.frozen_at(at("2026-12-19T00:00:00Z")).unwrap().why.as_deref(), Some("holidays"));
-        let asked = at("2026-12-20T00:00:00Z");
-        assert_eq!(rules.thawed_at(asked, at("2027-01-05T01:00:00Z")), at("2027-01-04T07:00:00Z"));
-        assert_eq!(weekend().thawed_at(asked, at("2026-12-21T08:00:00Z")), at("2026-12-21T07:00:00Z"));
+        let requested_at = at("2026-12-20T00:00:00Z");
+        assert_eq!(rules.thawed_at(requested_at, at("2027-01-05T01:00:00Z")), at("2027-01-04T07:00:00Z"));
+        assert_eq!(weekend().thawed_at(requested_at, at("2026-12-21T08:00:00Z")), at("2026-12-21T07:00:00Z"));
         assert_eq!(weekend().thawed_at(at("2026-12-22T00:00:00Z"), at("2026-12-22T08:00:00Z")), at("2026-12-22T00:00:00Z"));
     }
 
     #[test]
     fn freeze_window_round_trips_through_text() {
-        for good in ["0 18 * * 5 for 2d14h in Europe/Berlin", "*/5 9-17 * * * for 5m"] {
-            assert_eq!(good.parse::<FreezeWindow>().unwrap().to_string(), good);
+        for valid in ["0 18 * * 5 for 2d14h in Europe/Berlin", "*/5 9-17 * * * for 5m"] {
+            assert_eq!(valid.parse::<FreezeWindow>().unwrap().to_string(), valid);
         }
         for bad in ["", "0 18 * * 5", "0 18 * * for 1h", "0 18 * * 5 for ever", "0 18 * * 5 for 1h in Atlantis"] {
             assert!(bad.parse::<FreezeWindow>().is_err(), "{bad}");
@@ -328,9 +332,9 @@ mod tests {
             ..EnvironmentRules::default()
         };
         let fields: Vec<String> = rules.validation_errors().into_iter().map(|(field, _)| field).collect();
-        let wanted =
+        let expected =
             ["description", "windows/0", "windows/0/duration", "windows/0/why", "approve_within", "defaults/memory_request", "defaults"];
-        assert_eq!(fields, wanted);
+        assert_eq!(fields, expected);
         assert!(weekend().validation_errors().is_empty() && EnvironmentRules::default().validation_errors().is_empty());
     }
 }

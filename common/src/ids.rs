@@ -186,8 +186,8 @@ mod tests {
 
     #[test]
     fn names_are_dns_labels() {
-        for good in ["a", "web", "web-2", &"a".repeat(63)] {
-            assert!(Name::new(good).is_ok(), "{good}");
+        for valid in ["a", "web", "web-2", &"a".repeat(63)] {
+            assert!(Name::new(valid).is_ok(), "{valid}");
         }
         for bad in ["", "2web", "-web", "web-", "Web", "we b", "wéb", "a/b", "..", &"a".repeat(64)] {
             assert!(Name::new(bad).is_err(), "{bad}");

@@ -21,7 +21,7 @@ pub const TEXT_MAX: usize = 4096;
 /// Maximum number of server addresses in a token.
 pub const SERVERS_MAX: usize = 16;
 /// Maximum length of a server address: a DNS name and a port.
-const SERVER_MAX: usize = 263;
+const ADDRESS_MAX: usize = 263;
 /// Maximum length of the secret.
 const SECRET_MAX: usize = 128;
 /// Hex digits of the checksum at the end.
@@ -125,6 +125,7 @@ impl<'de> Deserialize<'de> for Binary {
 /// The token's payload. Field names are short because they are part of the encoded token.
 #[derive(Serialize, Deserialize)]
 struct TokenPayload {
+    /// The format version.
     v: u8,
     #[serde(default)]
     servers: Vec<String>,
@@ -132,6 +133,7 @@ struct TokenPayload {
     role: Role,
     id: TokenId,
     secret: String,
+    /// The expiry time, in milliseconds since the Unix epoch.
     until: u64,
 }
 
@@ -194,7 +196,7 @@ impl JoinToken {
         if wire.servers.is_empty() || wire.servers.len() > SERVERS_MAX {
             return Err(malformed(format!("it lists {} servers, expected 1 to {SERVERS_MAX}", wire.servers.len())));
         }
-        if let Some(bad) = wire.servers.iter().find(|s| s.len() > SERVER_MAX || !is_host_port(s)) {
+        if let Some(bad) = wire.servers.iter().find(|s| s.len() > ADDRESS_MAX || !is_host_port(s)) {
             return Err(malformed(format!("`{bad}` is not an address of the form host:port")));
         }
         if wire.secret.is_empty() || wire.secret.len() > SECRET_MAX {
@@ -263,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn every_changed_character_is_noticed() {
+    fn any_changed_character_is_detected() {
         let text = token().encode();
         for i in 0..text.len() {
             let mut bytes = text.clone().into_bytes();
@@ -296,12 +298,12 @@ mod tests {
 
     proptest::proptest! {
         #[test]
-        fn no_text_panics(text in "(opt_join_)?[ -~]{0,200}(_[0-9a-f]{8})?") {
+        fn arbitrary_text_does_not_panic(text in "(opt_join_)?[ -~]{0,200}(_[0-9a-f]{8})?") {
             let _ = JoinToken::decode(&text);
         }
 
         #[test]
-        fn no_payload_with_a_good_checksum_panics(payload in proptest::collection::vec(proptest::num::u8::ANY, 0..200)) {
+        fn arbitrary_payload_with_valid_checksum_does_not_panic(payload in proptest::collection::vec(proptest::num::u8::ANY, 0..200)) {
             let body = format!("{PREFIX}{}", URL_SAFE_NO_PAD.encode(payload));
             let text = format!("{body}_{:08x}", crc32fast::hash(body.as_bytes()));
             let _ = JoinToken::decode(&text);

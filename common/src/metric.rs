@@ -90,8 +90,8 @@ impl fmt::Display for Metric {
 
 impl std::str::FromStr for Metric {
     type Err = UnknownMetric;
-    fn from_str(word: &str) -> Result<Self, UnknownMetric> {
-        Metric::ALL.iter().copied().find(|m| m.as_str() == word).ok_or_else(|| UnknownMetric(word.to_owned()))
+    fn from_str(name: &str) -> Result<Self, UnknownMetric> {
+        Metric::ALL.iter().copied().find(|m| m.as_str() == name).ok_or_else(|| UnknownMetric(name.to_owned()))
     }
 }
 

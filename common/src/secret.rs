@@ -21,8 +21,8 @@ pub struct SecretValue(Zeroizing<String>);
 ///
 /// # Errors
 /// Returns the serializer's errors.
-pub fn sent<T: SerializeSecret, S: Serializer>(value: &T, to: S) -> Result<S::Ok, S::Error> {
-    value.serialize_secret(to)
+pub fn sent<T: SerializeSecret, S: Serializer>(value: &T, serializer: S) -> Result<S::Ok, S::Error> {
+    value.serialize_secret(serializer)
 }
 
 /// A secret, or a container of secrets, that [`sent`] can serialize.
@@ -38,35 +38,35 @@ pub trait SerializeSecret {
 struct Revealed<'a, T>(&'a T);
 
 impl<T: SerializeSecret> Serialize for Revealed<'_, T> {
-    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
-        self.0.serialize_secret(to)
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        self.0.serialize_secret(serializer)
     }
 }
 
 impl SerializeSecret for SecretValue {
-    fn serialize_secret<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
-        to.serialize_str(self.reveal())
+    fn serialize_secret<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_str(self.reveal())
     }
 }
 
 impl<T: SerializeSecret> SerializeSecret for Option<T> {
-    fn serialize_secret<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+    fn serialize_secret<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         match self {
-            Some(value) => to.serialize_some(&Revealed(value)),
-            None => to.serialize_none(),
+            Some(value) => serializer.serialize_some(&Revealed(value)),
+            None => serializer.serialize_none(),
         }
     }
 }
 
 impl<T: SerializeSecret> SerializeSecret for Vec<T> {
-    fn serialize_secret<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
-        to.collect_seq(self.iter().map(Revealed))
+    fn serialize_secret<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_seq(self.iter().map(Revealed))
     }
 }
 
 impl<K: Serialize, T: SerializeSecret> SerializeSecret for BTreeMap<K, T> {
-    fn serialize_secret<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
-        to.collect_map(self.iter().map(|(name, value)| (name, Revealed(value))))
+    fn serialize_secret<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_map(self.iter().map(|(name, value)| (name, Revealed(value))))
     }
 }
 
@@ -127,7 +127,7 @@ mod tests {
         {
             assert_eq!(SecretValue::new(text.to_owned()), Err(bad));
         }
-        let value = SecretValue::new("hunter2 é\n".to_owned()).expect("it is text");
+        let value = SecretValue::new("hunter2 é\n".to_owned()).expect("the value is a valid secret");
         assert_eq!((format!("{value:?}").as_str(), value.reveal()), ("***", "hunter2 é\n"));
         assert!(serde_json::from_str::<SecretValue>("\"\"").is_err());
     }

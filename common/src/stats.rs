@@ -74,6 +74,7 @@ figures! {
 /// A changed field of [`ResourceStats`], identified by its number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StatChange {
+    /// The field's number in [`ResourceStats`].
     pub figure: u8,
     pub value: Option<u64>,
 }
@@ -96,9 +97,9 @@ mod tests {
         let mut changes = after.since(&before);
         assert_eq!(changes.len(), 2);
         changes.push(StatChange { figure: 250, value: Some(1) }); // a field from a newer agent
-        let mut taken = before;
-        taken.take(&changes);
-        assert_eq!(taken, after);
+        let mut applied = before;
+        applied.take(&changes);
+        assert_eq!(applied, after);
         assert_eq!(after.since(&after), []);
     }
 }

@@ -100,11 +100,11 @@ impl fmt::Display for Span {
         if self.0 == 0 {
             return f.write_str("0s");
         }
-        let mut left = self.0;
+        let mut remaining = self.0;
         for (unit, factor) in SPAN_UNITS {
-            if left >= factor {
-                write!(f, "{}{unit}", left / factor)?;
-                left %= factor;
+            if remaining >= factor {
+                write!(f, "{}{unit}", remaining / factor)?;
+                remaining %= factor;
             }
         }
         Ok(())
@@ -164,7 +164,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn spans_read_back_as_written() {
+    fn spans_round_trip_through_text() {
         for (text, ms) in [("30s", 30_000), ("1m30s", 90_000), ("250ms", 250), ("2h", 7_200_000), ("1d", 86_400_000), ("1s500ms", 1500)] {
             assert_eq!(text.parse::<Span>().unwrap(), Span(ms));
             assert_eq!(Span(ms).to_string(), text);

@@ -27,10 +27,10 @@ impl UserName {
     /// Fails if the name is empty, too long or contains other characters.
     pub fn new(text: &str) -> Result<Self, InvalidUserName> {
         let plain = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit();
-        let good = (1..=USER_NAME_MAX).contains(&text.len())
+        let valid = (1..=USER_NAME_MAX).contains(&text.len())
             && text.bytes().all(|b| plain(b) || b"._@+-".contains(&b))
             && text.bytes().next().is_some_and(plain);
-        if good { Ok(UserName(text.into())) } else { Err(InvalidUserName) }
+        if valid { Ok(UserName(text.into())) } else { Err(InvalidUserName) }
     }
 
     pub fn as_str(&self) -> &str {
@@ -71,8 +71,8 @@ mod tests {
 
     #[test]
     fn only_canonical_user_names_are_valid() {
-        for good in ["a", "ana", "ana@example.com", "0day", "a.b_c+d-e", &"a".repeat(USER_NAME_MAX)] {
-            assert!(UserName::new(good).is_ok(), "{good}");
+        for valid in ["a", "ana", "ana@example.com", "0day", "a.b_c+d-e", &"a".repeat(USER_NAME_MAX)] {
+            assert!(UserName::new(valid).is_ok(), "{valid}");
         }
         for bad in ["", "Ana", "ana ", "-a", ".", "a/b", "ána", "a\n", "a:b", &"a".repeat(USER_NAME_MAX + 1)] {
             assert!(UserName::new(bad).is_err(), "{bad}");

@@ -137,8 +137,8 @@ pub struct SqliteSegment {
 impl SqliteSegment {
     pub fn parse(name: &str) -> Option<Self> {
         let (from, until) = name.split_once('-')?;
-        let moment = |text: &str| text.parse().ok().filter(|_| text.len() == 13).map(Timestamp);
-        Some(SqliteSegment { from: moment(from)?, until: moment(until)? })
+        let parse_time = |text: &str| text.parse().ok().filter(|_| text.len() == 13).map(Timestamp);
+        Some(SqliteSegment { from: parse_time(from)?, until: parse_time(until)? })
     }
 
     pub fn mark(at: Timestamp) -> Self {
@@ -151,14 +151,14 @@ impl SqliteSegment {
 
     /// Returns the start of the latest gap-free run of segments, which may be given in any order. Every real gap ends
     /// with a marker. Other missing segments were removed as too old.
-    pub fn contiguous_since(mut all: Vec<SqliteSegment>) -> Option<Timestamp> {
-        all.sort_by_key(|stretch| (stretch.until, stretch.from));
-        let mut unbroken: Option<SqliteSegment> = None;
-        for SqliteSegment { from, until } in all {
-            let since = unbroken.filter(|known| from <= known.until || from != until).map_or(from, |known| known.from);
-            unbroken = Some(SqliteSegment { from: since, until });
+    pub fn contiguous_since(mut segments: Vec<SqliteSegment>) -> Option<Timestamp> {
+        segments.sort_by_key(|segment| (segment.until, segment.from));
+        let mut contiguous: Option<SqliteSegment> = None;
+        for SqliteSegment { from, until } in segments {
+            let since = contiguous.filter(|range| from <= range.until || from != until).map_or(from, |range| range.from);
+            contiguous = Some(SqliteSegment { from: since, until });
         }
-        unbroken.map(|known| known.from)
+        contiguous.map(|range| range.from)
     }
 }
 
@@ -173,18 +173,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_plain() {
+    fn wal_names_and_paths_are_validated() {
         assert!(is_valid_name("000000010000000000000003.00000028.backup") && is_valid_name("00000002.history"));
         for bad in ["", "..", ".x", "a/b", "a\0", "a b", &"x".repeat(65)] {
             assert!(!is_valid_name(bad) && !is_valid_path(bad), "{bad:?}");
         }
         let unfinished = format!("7/000000010000000000000003{UNFINISHED_INFIX}1777897800250{ENCRYPTED_SUFFIX}");
         assert!(is_valid_path(&unfinished) && !is_kept_forever(&unfinished) && is_kept_forever("undone-7"));
-        let more = format!("7/000000010000000000000003{DELTA_INFIX}1777897800250-131071{ENCRYPTED_SUFFIX}");
+        let delta = format!("7/000000010000000000000003{DELTA_INFIX}1777897800250-131071{ENCRYPTED_SUFFIX}");
         assert!(
-            is_valid_path(&more)
-                && complete_file_name(&more) == Some("7/000000010000000000000003")
-                && complete_file_name(&more) == complete_file_name(&unfinished)
+            is_valid_path(&delta)
+                && complete_file_name(&delta) == Some("7/000000010000000000000003")
+                && complete_file_name(&delta) == complete_file_name(&unfinished)
         );
         assert_eq!(complete_file_name("7/000000010000000000000003.zst.age"), None);
         assert!(is_valid_path("restored-7") && is_valid_path("731/00000002.history.zst.age"));
@@ -193,8 +193,8 @@ mod tests {
 
     #[test]
     fn contiguous_segments_form_one_range() {
-        let of = |from, until| SqliteSegment { from: Timestamp(from), until: Timestamp(until) };
-        let one = of(1_777_897_800_250, 1_777_897_830_251);
+        let segment = |from, until| SqliteSegment { from: Timestamp(from), until: Timestamp(until) };
+        let one = segment(1_777_897_800_250, 1_777_897_830_251);
         assert_eq!(SqliteSegment::parse(&one.to_string()), Some(one));
         assert!(is_valid_path(&format!("7/{one}{ENCRYPTED_SUFFIX}")) && !is_kept_forever(&format!("7/{one}{ENCRYPTED_SUFFIX}")));
         assert!(
@@ -204,10 +204,10 @@ mod tests {
             assert_eq!(SqliteSegment::parse(other), None, "{other}");
         }
         let since = |all: &[SqliteSegment]| SqliteSegment::contiguous_since(all.to_vec()).map(|at| at.0);
-        assert_eq!((since(&[]), since(&[of(5, 5)])), (None, Some(5)));
-        assert_eq!(since(&[of(9, 12), of(1, 4), of(4, 9)]), Some(1));
-        assert_eq!(since(&[of(1, 4), of(4, 9), of(4, 12)]), Some(1), "one may say again what another did");
-        assert_eq!(since(&[of(1, 4), of(5, 5), of(5, 9)]), Some(5));
-        assert_eq!(since(&[of(1, 1), of(6, 9)]), Some(1), "those between were cleared");
+        assert_eq!((since(&[]), since(&[segment(5, 5)])), (None, Some(5)));
+        assert_eq!(since(&[segment(9, 12), segment(1, 4), segment(4, 9)]), Some(1));
+        assert_eq!(since(&[segment(1, 4), segment(4, 9), segment(4, 12)]), Some(1), "segments may overlap");
+        assert_eq!(since(&[segment(1, 4), segment(5, 5), segment(5, 9)]), Some(5));
+        assert_eq!(since(&[segment(1, 1), segment(6, 9)]), Some(1), "a gap without a marker means that old segments were pruned");
     }
 }

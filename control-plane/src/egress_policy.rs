@@ -26,6 +26,7 @@ fn is_allowed(address: IpAddr, local: bool) -> bool {
 
 /// DNS resolver that filters out disallowed addresses, so that the connection uses an address that was checked.
 pub struct FilteringResolver {
+    /// Whether loopback addresses are allowed.
     pub local: bool,
 }
 

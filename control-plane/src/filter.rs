@@ -113,8 +113,8 @@ fn compare(found: &Value, op: Op, value: &str) -> bool {
     let order = match found {
         Value::String(text) if op == Op::Equal && value.contains('*') => return glob_match(text, value),
         Value::String(text) => text.as_str().cmp(value),
-        Value::Bool(is) => match value.parse::<bool>() {
-            Ok(value) => is.cmp(&value),
+        Value::Bool(flag) => match value.parse::<bool>() {
+            Ok(value) => flag.cmp(&value),
             Err(_) => return false,
         },
         Value::Number(number) => match (number.as_f64(), value.parse::<f64>()) {

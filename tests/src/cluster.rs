@@ -109,7 +109,7 @@ impl Member {
             if Instant::now() >= end {
                 let _ = child.kill();
                 let _ = child.wait();
-                panic!("{} did not end", self.name);
+                panic!("{} did not exit", self.name);
             }
             std::thread::sleep(Duration::from_millis(5));
         }
@@ -159,15 +159,15 @@ impl Cluster {
         cluster
     }
 
-    async fn bootstrap(servers: usize, place: Topology) -> Self {
+    async fn bootstrap(servers: usize, network_topology: Topology) -> Self {
         let dir = tempfile::tempdir().expect("a temporary directory");
-        let mut members: Vec<Member> = (0..servers).map(|n| member(dir.path(), "server", n, &place)).collect();
-        let args = server_args(&members[0], &place, 0, None);
-        launch(&place, 0, &mut members[0], &args);
+        let mut members: Vec<Member> = (0..servers).map(|n| member(dir.path(), "server", n, &network_topology)).collect();
+        let args = server_args(&members[0], &network_topology, 0, None);
+        launch(&network_topology, 0, &mut members[0], &args);
         let config = members[0].dir.join("config");
         let addresses = members.iter().map(|m| m.api).collect();
         let api = poll("the founder's credentials", || ApiClient::new(&config, Vec::clone(&addresses)).ok()).await;
-        let mut cluster = Self { dir, topology: place, ports: Ports::claim(), servers: members, agents: Vec::new(), api };
+        let mut cluster = Self { dir, topology: network_topology, ports: Ports::claim(), servers: members, agents: Vec::new(), api };
         cluster.wait_ready(0).await;
         cluster
     }
@@ -191,7 +191,7 @@ impl Cluster {
                 return;
             }
             let running = self.agents.iter_mut().all(Member::is_running);
-            assert!(running && Instant::now() < deadline, "{up:?} nodes are up, not {nodes}; all agents run: {running}");
+            assert!(running && Instant::now() < deadline, "{up:?} nodes are up, expected {nodes}; all agents running: {running}");
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     }
@@ -210,10 +210,10 @@ impl Cluster {
     }
 
     /// Starts an agent with another agent's identity, as on a host cloned from its disk.
-    pub fn clone_agent(&mut self, of: usize) {
+    pub fn clone_agent(&mut self, source: usize) {
         let n = self.agents.len();
         let agent = member(self.dir.path(), "agent", n, &self.topology);
-        let (from, to) = (self.agents[of].data().join("identity"), agent.data().join("identity"));
+        let (from, to) = (self.agents[source].data().join("identity"), agent.data().join("identity"));
         fs::create_dir_all(&to).expect("a directory");
         for file in fs::read_dir(from).expect("an identity") {
             let file = file.expect("a file");
@@ -232,7 +232,7 @@ impl Cluster {
     /// Deletes the state of a stopped server. To come back, it must join again under a new id.
     pub fn wipe_server(&mut self, n: usize) {
         assert!(!self.servers[n].is_running(), "server {n} runs");
-        fs::remove_dir_all(self.servers[n].data()).expect("its state can be removed");
+        fs::remove_dir_all(self.servers[n].data()).expect("the server's data directory must be removable");
     }
 
     /// Joins a new or wiped server to the cluster.
@@ -248,7 +248,7 @@ impl Cluster {
         let body = if role == "agent" { json!({ "uses": 1 }) } else { json!({ "role": role, "uses": 1 }) };
         self.request_until(
             "a join token",
-            |answer| answer["token"].as_str().map(str::to_owned),
+            |response| response["token"].as_str().map(str::to_owned),
             async |server| {
                 let key = format!("token-{}", uuid::Uuid::now_v7());
                 self.api.post(server, "/v1/join-tokens", &key, &body, REQUEST_TIMEOUT).await
@@ -257,25 +257,25 @@ impl Cluster {
         .await
     }
 
-    /// Tries the servers in turn until `wanted` extracts a value from a successful response.
+    /// Tries the servers in turn until `extract` returns a value from a successful response.
     async fn request_until<T>(
         &self,
         what: &str,
-        wanted: impl Fn(&Value) -> Option<T>,
+        extract: impl Fn(&Value) -> Option<T>,
         request: impl AsyncFn(usize) -> anyhow::Result<crate::api_client::ApiResponse>,
     ) -> T {
         let end = Instant::now() + WAIT_TIMEOUT;
         for server in (0..self.api.server_count()).cycle() {
             let last = match request(server).await {
-                Ok(answer) if answer.is_success() => match wanted(&answer.body) {
+                Ok(response) if response.is_success() => match extract(&response.body) {
                     Some(found) => return found,
-                    None => answer.body.to_string(),
+                    None => response.body.to_string(),
                 },
-                Ok(answer) if answer.is_retryable() => format!("{} {}", answer.status, answer.body),
-                Ok(answer) => panic!("asked for {what}: {} {}", answer.status, answer.body),
+                Ok(response) if response.is_retryable() => format!("{} {}", response.status, response.body),
+                Ok(response) => panic!("request for {what} failed: {} {}", response.status, response.body),
                 Err(e) => format!("{e:#}"),
             };
-            assert!(Instant::now() < end, "gave up waiting for {what}; last: {last}");
+            assert!(Instant::now() < end, "timed out waiting for {what}; last response: {last}");
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
         unreachable!("a cluster has servers")
@@ -285,8 +285,8 @@ impl Cluster {
     pub async fn wait_ready(&mut self, n: usize) {
         let end = Instant::now() + WAIT_TIMEOUT;
         loop {
-            if let Ok(answer) = self.api.get(n, "/v1/status", REQUEST_TIMEOUT).await
-                && answer.is_success()
+            if let Ok(response) = self.api.get(n, "/v1/status", REQUEST_TIMEOUT).await
+                && response.is_success()
             {
                 return;
             }
@@ -298,14 +298,16 @@ impl Cluster {
 
     /// Waits until the leader sees exactly `voters` live voters.
     pub async fn wait_voters(&self, voters: usize) {
-        let all = |view: &Value| {
+        let has_all_voters = |view: &Value| {
             let servers = view["servers"].as_array()?;
             let voting = servers.iter().filter(|s| s["alive"] == true && (s["role"] == "leader" || s["role"] == "voter"));
             // Without a leader, the response only reflects which servers the responder itself can reach.
             (view["leader"].is_u64() && voting.count() == voters).then_some(())
         };
-        self.request_until(&format!("{voters} voters"), all, async |server| self.api.get(server, "/v1/cluster", REQUEST_TIMEOUT).await)
-            .await;
+        self.request_until(&format!("{voters} voters"), has_all_voters, async |server| {
+            self.api.get(server, "/v1/cluster", REQUEST_TIMEOUT).await
+        })
+        .await;
     }
 
     /// The index of the leader, according to the first server whose response names one.
@@ -318,8 +320,8 @@ impl Cluster {
         // Behind proxies all servers share a host, and only the port differs.
         let port = |text: &str| text.rsplit_once(':').and_then(|(_, port)| port.parse::<u16>().ok());
         let host = |text: &str| text.rsplit_once(':').map(|(host, _)| host.to_owned());
-        let is = |m: &Member| port(&address) == Some(m.api.port()) && host(&address) == Some(m.api.ip().to_string());
-        self.servers.iter().position(is).unwrap_or_else(|| panic!("{address} is none of our servers"))
+        let matches_address = |m: &Member| port(&address) == Some(m.api.port()) && host(&address) == Some(m.api.ip().to_string());
+        self.servers.iter().position(matches_address).unwrap_or_else(|| panic!("{address} is not a server of this cluster"))
     }
 
     /// The id that the cluster gave a server.
@@ -332,10 +334,10 @@ impl Cluster {
     /// The number of nodes that are up, or `None` if no server responds.
     pub async fn nodes_up(&self) -> Option<usize> {
         for server in 0..self.api.server_count() {
-            if let Ok(answer) = self.api.get(server, "/v1/status", REQUEST_TIMEOUT).await
-                && answer.is_success()
+            if let Ok(response) = self.api.get(server, "/v1/status", REQUEST_TIMEOUT).await
+                && response.is_success()
             {
-                return answer.body["nodes_up"].as_u64().map(|n| n as usize);
+                return response.body["nodes_up"].as_u64().map(|n| n as usize);
             }
         }
         None
@@ -372,7 +374,7 @@ async fn poll<T>(what: &str, mut condition: impl FnMut() -> Option<T>) -> T {
         if let Some(value) = condition() {
             return value;
         }
-        assert!(Instant::now() < end, "gave up waiting for {what}");
+        assert!(Instant::now() < end, "timed out waiting for {what}");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }
@@ -414,11 +416,11 @@ fn server_args(member: &Member, topology: &Topology, n: usize, join: Option<&str
 }
 
 fn launch(topology: &Topology, host: usize, member: &mut Member, args: &[String]) {
-    assert!(!member.is_running(), "{} runs already", member.name);
+    assert!(!member.is_running(), "{} is already running", member.name);
     let log = fs::File::options().create(true).append(true).open(member.log()).expect("a log file");
     let mut command = command(topology, host, member, args);
     command.stdin(Stdio::null()).stdout(log.try_clone().expect("a second handle")).stderr(log);
-    member.child = Some(command.spawn().unwrap_or_else(|e| panic!("{} does not start: {e}", member.name)));
+    member.child = Some(command.spawn().unwrap_or_else(|e| panic!("failed to start {}: {e}", member.name)));
 }
 
 /// Builds an `optimus` command that runs on a host with a member's configuration.

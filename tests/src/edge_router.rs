@@ -36,11 +36,11 @@ pub struct EndpointView {
 /// Watches the endpoint sets of all workloads, and runs a [`Router`] for each selected workload.
 pub struct EdgeRouter {
     routers: BTreeMap<String, Arc<Router>>,
-    seen: watch::Receiver<BTreeMap<String, EndpointView>>,
+    views: watch::Receiver<BTreeMap<String, EndpointView>>,
     /// The last acknowledged index, and when it was acknowledged.
     acked: watch::Receiver<(u64, Option<Instant>)>,
     /// While true, applied sets are not acknowledged.
-    held: watch::Sender<bool>,
+    withhold: watch::Sender<bool>,
     _tasks: JoinSet<()>,
 }
 
@@ -54,14 +54,17 @@ impl EdgeRouter {
         for workload in workloads {
             routers.insert((*workload).to_owned(), Arc::new(Router::start().await?));
         }
-        let (see, seen) = watch::channel(BTreeMap::new());
+        let (views_tx, views_rx) = watch::channel(BTreeMap::new());
         let (ack, acked) = watch::channel((0, None));
-        let (held, hold) = watch::channel(false);
-        let (take, taken) = watch::channel(0);
+        let (withhold_tx, withhold_rx) = watch::channel(false);
+        let (applied_tx, applied_rx) = watch::channel(0);
         let mut tasks = JoinSet::new();
-        tasks.spawn(EndpointWatcher { api: api.clone(), routers: routers.clone(), see, take }.run());
-        tasks.spawn(AckSender { api, name: name.to_owned(), routers: routers.clone(), taken, ack, hold, acks: 0 }.run());
-        Ok(EdgeRouter { routers, seen, acked, held, _tasks: tasks })
+        tasks.spawn(EndpointWatcher { api: api.clone(), routers: routers.clone(), views: views_tx, applied: applied_tx }.run());
+        tasks.spawn(
+            AckSender { api, name: name.to_owned(), routers: routers.clone(), applied: applied_rx, ack, withhold: withhold_rx, acks: 0 }
+                .run(),
+        );
+        Ok(EdgeRouter { routers, views: views_rx, acked, withhold: withhold_tx, _tasks: tasks })
     }
 
     /// The router in front of a workload.
@@ -71,7 +74,7 @@ impl EdgeRouter {
 
     /// Returns the current view of a workload's endpoints.
     pub fn endpoints(&self, workload: &str) -> EndpointView {
-        self.seen.borrow().get(workload).cloned().unwrap_or_default()
+        self.views.borrow().get(workload).cloned().unwrap_or_default()
     }
 
     /// The last acknowledged index, and when it was acknowledged.
@@ -79,9 +82,9 @@ impl EdgeRouter {
         *self.acked.borrow()
     }
 
-    /// Withholds acknowledgements while `held` is true. Endpoint sets are still applied.
-    pub fn withhold_acks(&self, held: bool) {
-        self.held.send_replace(held);
+    /// Withholds acknowledgements while `enabled` is true. Endpoint sets are still applied.
+    pub fn withhold_acks(&self, enabled: bool) {
+        self.withhold.send_replace(enabled);
     }
 }
 
@@ -89,9 +92,9 @@ impl EdgeRouter {
 struct EndpointWatcher {
     api: ApiClient,
     routers: BTreeMap<String, Arc<Router>>,
-    see: watch::Sender<BTreeMap<String, EndpointView>>,
+    views: watch::Sender<BTreeMap<String, EndpointView>>,
     /// The last applied index.
-    take: watch::Sender<u64>,
+    applied: watch::Sender<u64>,
 }
 
 impl EndpointWatcher {
@@ -104,27 +107,27 @@ impl EndpointWatcher {
     }
 
     async fn poll_once(&self) -> anyhow::Result<()> {
-        let before = *self.take.borrow();
+        let before = *self.applied.borrow();
         let wait = if before == 0 { String::new() } else { format!("&index={before}&wait={}s", POLL_TIMEOUT.as_secs()) };
-        let answer = self.api.get(0, &format!("/v1/endpoints?page_size=1000{wait}"), POLL_TIMEOUT + Duration::from_secs(5)).await?;
-        anyhow::ensure!(answer.is_success(), "{}: {}", answer.status, answer.body);
-        let index = answer.body["index"].as_u64().context("an index")?;
+        let response = self.api.get(0, &format!("/v1/endpoints?page_size=1000{wait}"), POLL_TIMEOUT + Duration::from_secs(5)).await?;
+        anyhow::ensure!(response.is_success(), "{}: {}", response.status, response.body);
+        let index = response.body["index"].as_u64().context("an index")?;
         let mut all = BTreeMap::new();
-        for item in answer.body["items"].as_array().context("items")? {
-            let (workload, seen) = parse(item).with_context(|| format!("not an endpoint set: {item}"))?;
-            all.insert(workload, seen);
+        for item in response.body["items"].as_array().context("items")? {
+            let (workload, view) = parse(item).with_context(|| format!("not an endpoint set: {item}"))?;
+            all.insert(workload, view);
         }
-        let mut taking = JoinSet::new();
+        let mut applying = JoinSet::new();
         for (workload, router) in &self.routers {
-            let set = all.get(workload).map(|seen: &EndpointView| seen.set.clone()).unwrap_or_default();
+            let set = all.get(workload).map(|view: &EndpointView| view.set.clone()).unwrap_or_default();
             let router = Arc::clone(router);
-            taking.spawn(async move { router.apply(set).await });
+            applying.spawn(async move { router.apply(set).await });
         }
         // A set is visible as soon as new requests use it. It counts as applied once requests to removed endpoints have
         // finished.
-        self.see.send_replace(all);
-        while taking.join_next().await.is_some() {}
-        self.take.send_replace(index);
+        self.views.send_replace(all);
+        while applying.join_next().await.is_some() {}
+        self.applied.send_replace(index);
         Ok(())
     }
 }
@@ -134,16 +137,16 @@ struct AckSender {
     api: ApiClient,
     name: String,
     routers: BTreeMap<String, Arc<Router>>,
-    taken: watch::Receiver<u64>,
+    applied: watch::Receiver<u64>,
     ack: watch::Sender<(u64, Option<Instant>)>,
-    hold: watch::Receiver<bool>,
+    withhold: watch::Receiver<bool>,
     acks: u64,
 }
 
 impl AckSender {
     async fn run(mut self) {
         // Acknowledge every change, and periodically to report the traffic counters.
-        while !matches!(tokio::time::timeout(ACK_INTERVAL, self.taken.changed()).await, Ok(Err(_))) {
+        while !matches!(tokio::time::timeout(ACK_INTERVAL, self.applied.changed()).await, Ok(Err(_))) {
             while let Err(error) = self.send_ack().await {
                 eprintln!("{} could not say what it has taken on: {error:#}", self.name);
                 tokio::time::sleep(RETRY_DELAY).await;
@@ -152,8 +155,8 @@ impl AckSender {
     }
 
     async fn send_ack(&mut self) -> anyhow::Result<()> {
-        self.hold.wait_for(|held| !held).await?;
-        let index = *self.taken.borrow_and_update();
+        self.withhold.wait_for(|withheld| !withheld).await?;
+        let index = *self.applied.borrow_and_update();
         self.acks += 1;
         let counts = self.routers.values().flat_map(|router| router.take_counts());
         let traffic: Vec<Value> = counts
@@ -163,8 +166,8 @@ impl AckSender {
             .collect();
         let body = json!({ "router": self.name, "generation": index, "traffic": traffic });
         let key = format!("{}-{}", self.name, self.acks);
-        let answer = self.api.post(0, "/v1/endpoints/acks", &key, &body, POLL_TIMEOUT).await?;
-        anyhow::ensure!(answer.is_success(), "{}: {}", answer.status, answer.body);
+        let response = self.api.post(0, "/v1/endpoints/acks", &key, &body, POLL_TIMEOUT).await?;
+        anyhow::ensure!(response.is_success(), "{}: {}", response.status, response.body);
         self.ack.send_replace((index, Some(Instant::now())));
         Ok(())
     }
@@ -173,14 +176,14 @@ impl AckSender {
 fn parse(item: &Value) -> Option<(String, EndpointView)> {
     let workload = item["workload"].as_str()?.to_owned();
     let set = EndpointSet { generation: item["generation"].as_u64()?, endpoints: vec![] };
-    let mut seen = EndpointView { set, at: Some(Instant::now()), ..EndpointView::default() };
+    let mut view = EndpointView { set, at: Some(Instant::now()), ..EndpointView::default() };
     for endpoint in item["endpoints"].as_array()? {
         let id = endpoint["alloc"].as_str()?.to_owned();
         let port = endpoint["ports"].as_object()?.values().next()?.as_u64()?;
         let address: SocketAddr = format!("{}:{port}", endpoint["address"].as_str()?).parse().ok()?;
-        seen.releases.insert(id.clone(), endpoint["release"].as_u64()?);
-        seen.names.insert(id.clone(), endpoint["name"].as_str()?.to_owned());
-        seen.set.endpoints.push(Endpoint { id, address, weight: u32::try_from(endpoint["weight"].as_u64()?).ok()? });
+        view.releases.insert(id.clone(), endpoint["release"].as_u64()?);
+        view.names.insert(id.clone(), endpoint["name"].as_str()?.to_owned());
+        view.set.endpoints.push(Endpoint { id, address, weight: u32::try_from(endpoint["weight"].as_u64()?).ok()? });
     }
-    Some((workload, seen))
+    Some((workload, view))
 }

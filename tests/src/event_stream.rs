@@ -68,10 +68,16 @@ pub fn check(streams: &[Stream]) -> Result<(), StreamViolation> {
     for stream in streams {
         for item in &stream.items {
             let Item::Event { at, body } = item else { continue };
-            let (one, said) = *all.entry(*at).or_insert((&stream.source, body));
-            if said != body {
-                let (one, said_one) = (one.to_owned(), said.to_owned());
-                return Err(StreamViolation::Disagree { at: *at, one, said_one, other: stream.source.clone(), said_other: body.clone() });
+            let (first_source, first_body) = *all.entry(*at).or_insert((&stream.source, body));
+            if first_body != body {
+                let (first_source, said_one) = (first_source.to_owned(), first_body.to_owned());
+                return Err(StreamViolation::Disagree {
+                    at: *at,
+                    one: first_source,
+                    said_one,
+                    other: stream.source.clone(),
+                    said_other: body.clone(),
+                });
             }
         }
     }

@@ -37,10 +37,10 @@ pub fn frame(data: &[u8]) {
     let payload = &payload[..payload.len().min(length)];
     let Ok(message) = Message::decode(kind, version, payload) else { return };
     // Compare the encodings, because a value may contain a NaN, which equals nothing.
-    let again = message.encode();
-    let (kind, version, _) = codec::frame_head(again[..codec::FRAME_HEAD].try_into().expect("a frame has a head")).expect("our own head");
-    let back = Message::decode(kind, version, &again[codec::FRAME_HEAD..]).expect("our own frame");
-    assert_eq!(back.encode(), again);
+    let encoded = message.encode();
+    let (kind, version, _) = codec::frame_head(encoded[..codec::FRAME_HEAD].try_into().expect("a frame has a head")).expect("our own head");
+    let decoded = Message::decode(kind, version, &encoded[codec::FRAME_HEAD..]).expect("a re-encoded frame must decode");
+    assert_eq!(decoded.encode(), encoded);
     match &message {
         Message::DesiredSetFrame(DesiredSetFrame { allocs, .. }) | Message::DesiredSetDelta(DesiredSetDelta { allocs, .. }) => {
             allocs.iter().for_each(|alloc| drop(DesiredAlloc::spec(alloc)));
@@ -70,8 +70,8 @@ pub fn msgpack(data: &[u8]) {
         let project = ProjectSpec { project: name("p"), environment: name("e"), workloads: [(name("w"), workload.clone())].into() };
         let faults = spec::check(&project);
         if faults.is_empty() {
-            let again = Blob::encode(&workload).decode::<WorkloadSpec>().expect("our own bytes");
-            assert_eq!(again, workload);
+            let decoded = Blob::encode(&workload).decode::<WorkloadSpec>().expect("a re-encoded spec must decode");
+            assert_eq!(decoded, workload);
         }
     }
     if let Ok(status) = blob.decode::<AllocStatus>() {
@@ -101,8 +101,8 @@ pub fn spec_json(data: &[u8]) {
     if let Ok(project) = serde_json::from_value::<ProjectSpec>(json) {
         let faults = spec::check(&project);
         if faults.is_empty() {
-            let text = serde_json::to_string(&project).expect("a checked spec is JSON");
-            assert_eq!(serde_json::from_str::<ProjectSpec>(&text).expect("our own JSON"), project);
+            let text = serde_json::to_string(&project).expect("a valid spec must serialize to JSON");
+            assert_eq!(serde_json::from_str::<ProjectSpec>(&text).expect("a serialized spec must parse"), project);
         }
     }
 }
@@ -128,12 +128,12 @@ pub fn quantities(data: &[u8]) {
 }
 
 /// Checks that an accepted spec is valid and round-trips, and that each error has a location and a message.
-fn check_parse_result(read: Result<ParsedProject, SpecErrors>, text: Option<&str>) {
-    match read {
+fn check_parse_result(result: Result<ParsedProject, SpecErrors>, text: Option<&str>) {
+    match result {
         Ok(parsed) => {
-            assert_eq!(spec::check(&parsed.spec), [], "read, but breaks a rule");
-            let json = serde_json::to_string(&parsed.spec).expect("a spec is JSON");
-            assert_eq!(serde_json::from_str::<ProjectSpec>(&json).expect("our own JSON"), parsed.spec);
+            assert_eq!(spec::check(&parsed.spec), [], "the parser accepted a spec that fails validation");
+            let json = serde_json::to_string(&parsed.spec).expect("a spec must serialize to JSON");
+            assert_eq!(serde_json::from_str::<ProjectSpec>(&json).expect("a serialized spec must parse"), parsed.spec);
             let bytes = codec::to_msgpack(&parsed.spec);
             assert_eq!(codec::from_msgpack::<ProjectSpec>(&bytes).as_ref(), Ok(&parsed.spec));
         }
@@ -145,7 +145,7 @@ fn check_parse_result(read: Result<ParsedProject, SpecErrors>, text: Option<&str
             for error in &errors.errors {
                 assert!(!error.message.is_empty() && error.message.len() < 4096, "{error:?}");
                 if let Some(text) = text {
-                    let span = error.span.as_ref().expect("an error in a file has a place");
+                    let span = error.span.as_ref().expect("an error in a file must have a source location");
                     assert!(span.start <= text.len(), "{error:?}");
                 }
             }
@@ -158,13 +158,13 @@ fn context() -> ParseContext {
 }
 
 fn name(text: &str) -> Name {
-    Name::new(text).expect("a good name")
+    Name::new(text).expect("the name must be valid")
 }
 
 /// Decodes snapshots and log commands. However odd a committed command is, `apply` must not panic.
 pub fn stored(data: &[u8]) {
     if let Ok(state) = State::from_bytes(data) {
-        assert_eq!(State::from_bytes(&state.to_bytes()).expect("our own snapshot opens").digest(), state.digest());
+        assert_eq!(State::from_bytes(&state.to_bytes()).expect("a re-encoded snapshot must decode").digest(), state.digest());
     }
     if let Ok(proposal) = codec::from_msgpack::<Proposal>(data) {
         let mut state = State::default();
@@ -177,8 +177,8 @@ pub fn stored(data: &[u8]) {
 /// Decodes a join token.
 pub fn join_token(data: &[u8]) {
     if let Ok(token) = JoinToken::decode(&String::from_utf8_lossy(data)) {
-        let again = JoinToken::decode(&token.encode()).expect("our own token");
-        assert_eq!(again.encode(), token.encode());
+        let decoded = JoinToken::decode(&token.encode()).expect("a re-encoded token must decode");
+        assert_eq!(decoded.encode(), token.encode());
     }
 }
 

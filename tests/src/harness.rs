@@ -30,7 +30,7 @@ pub fn wait_for_within<T>(timeout: Duration, what: &str, mut condition: impl FnM
         if let Some(value) = condition() {
             return value;
         }
-        assert!(Instant::now() < end, "gave up waiting for {what}");
+        assert!(Instant::now() < end, "timed out waiting for {what}");
         std::thread::sleep(Duration::from_millis(20));
     }
 }
@@ -39,8 +39,8 @@ pub fn wait_for_within<T>(timeout: Duration, what: &str, mut condition: impl FnM
 /// for measurements. Those have no failpoints.
 pub fn bin_dir() -> PathBuf {
     let exe = std::env::current_exe().expect("a test knows its own path");
-    let beside = exe.parent().and_then(Path::parent).expect("target/PROFILE/deps/test");
-    let dir = std::env::var_os("OPTIMUS_BIN").map_or_else(|| beside.to_owned(), |dir| repo_root().join(dir));
+    let profile_dir = exe.parent().and_then(Path::parent).expect("target/PROFILE/deps/test");
+    let dir = std::env::var_os("OPTIMUS_BIN").map_or_else(|| profile_dir.to_owned(), |dir| repo_root().join(dir));
     assert!(dir.join("optimus").exists(), "{} is missing: run `cargo build --bins` first", dir.join("optimus").display());
     assert!(dir.join("optimus-runner").exists(), "optimus-runner is missing: run `cargo build --bins` first");
     dir
@@ -66,7 +66,7 @@ fn next_reserved_port(is_free: impl Fn(u16) -> bool) -> u16 {
     static OWN: LazyLock<Ports> = LazyLock::new(Ports::claim);
     static NEXT: AtomicU16 = AtomicU16::new(0);
     let mut ports = (0..Ports::COUNT).map(|_| OWN.first + NEXT.fetch_add(1, Ordering::Relaxed) % Ports::COUNT);
-    ports.find(|port| is_free(*port)).expect("a port that nobody listens on")
+    ports.find(|port| is_free(*port)).expect("no free port in the reserved range")
 }
 
 /// An isolated environment for one test: data, configuration and ports. Dropping it kills everything started in it.
@@ -226,13 +226,13 @@ impl Sandbox {
     }
 
     /// Starts `optimus dev` and waits until its node is up. The API responds before the node exists.
-    pub fn dev(&mut self, more: &[&str]) -> usize {
+    pub fn dev(&mut self, extra_args: &[&str]) -> usize {
         let api = format!("127.0.0.1:{}", self.api_port);
         let agent = format!("127.0.0.1:{}", self.agent_port);
         let data = self.path("dev").display().to_string();
         let ports = self.ports();
         let mut args = vec!["dev", "--data-dir", &data, "--api-listen", &api, "--agent-listen", &agent, "--ports", &ports];
-        args.extend_from_slice(more);
+        args.extend_from_slice(extra_args);
         let index = self.start("dev", &args);
         self.wait_up(index, 1);
         index
@@ -276,10 +276,10 @@ impl Sandbox {
         index
     }
 
-    fn start_agent(&mut self, name: &str, ports: &str, more: &[&str]) -> usize {
+    fn start_agent(&mut self, name: &str, ports: &str, extra_args: &[&str]) -> usize {
         let data = self.path(name).display().to_string();
         let mut args = vec!["agent", "--data-dir", &data, "--ports", ports, "--workload-user", "root"];
-        args.extend_from_slice(more);
+        args.extend_from_slice(extra_args);
         let token;
         if !self.path(name).join("identity").exists() {
             token = self.join_token();
@@ -291,7 +291,7 @@ impl Sandbox {
     /// Waits until `n` nodes are up, including the node of process `index`.
     fn wait_up(&mut self, index: usize, n: usize) {
         wait_for("the node to be up", || {
-            assert!(self.processes[index].is_running(), "it ended:\n{}", self.processes[index].output());
+            assert!(self.processes[index].is_running(), "the process exited:\n{}", self.processes[index].output());
             let nodes = self.run(&["nodes", "--json"]);
             let items = if nodes.code == 0 { nodes.json()["items"].as_array().cloned()? } else { return None };
             (items.len() == n && items.iter().all(|node| node["phase"] == "up")).then_some(())
@@ -304,25 +304,25 @@ impl Sandbox {
 
     fn wait_ready(&mut self, index: usize) {
         wait_for("the server to be ready", || {
-            assert!(self.processes[index].is_running(), "the server ended:\n{}", self.processes[index].output());
+            assert!(self.processes[index].is_running(), "the server exited:\n{}", self.processes[index].output());
             (self.run(&["status", "--json"]).code == 0).then_some(())
         });
     }
 
     /// Returns the workload's desired replicas from `ps --json`, or an empty list if the workload does not exist yet.
     pub fn replicas(&self, workload: &str) -> Vec<Value> {
-        let captured = self.run(&["ps", workload, "--json"]);
-        if captured.code == NOT_FOUND {
+        let output = self.run(&["ps", workload, "--json"]);
+        if output.code == NOT_FOUND {
             return Vec::new();
         }
-        captured.expect(0).json()["items"].as_array().expect("a list").clone()
+        output.expect(0).json()["items"].as_array().expect("a list").clone()
     }
 
     /// Waits until `n` replicas of a workload are ready, and returns them.
     pub fn ready_replicas(&self, workload: &str, n: usize) -> Vec<Value> {
         wait_for(&format!("{n} ready copies of {workload}"), || {
-            let copies = self.replicas(workload);
-            (copies.len() == n && copies.iter().all(|c| c["ready"] == true)).then_some(copies)
+            let current = self.replicas(workload);
+            (current.len() == n && current.iter().all(|c| c["ready"] == true)).then_some(current)
         })
     }
 }
@@ -356,17 +356,17 @@ impl Drop for Sandbox {
 
 /// Kills the replicas started by agents under `root` and removes their cgroups. Replicas outlive their agent by design,
 /// but must not outlive a test. The iterator yields the agents' logs.
-pub fn kill_replicas(root: &Path, captured: impl Iterator<Item = String>) {
-    let left = pids_with(&root.display().to_string());
-    for &pid in &left {
+pub fn kill_replicas(root: &Path, agent_logs: impl Iterator<Item = String>) {
+    let pids = pids_with(&root.display().to_string());
+    for &pid in &pids {
         // SAFETY: plain kill(2).
         unsafe { libc::kill(pid, libc::SIGKILL) };
     }
     let end = Instant::now() + Duration::from_secs(5);
-    while left.iter().any(|pid| Path::new(&format!("/proc/{pid}")).exists()) && Instant::now() < end {
+    while pids.iter().any(|pid| Path::new(&format!("/proc/{pid}")).exists()) && Instant::now() < end {
         std::thread::sleep(Duration::from_millis(5));
     }
-    for owner in captured.filter_map(|output| cgroup_owner(&output)) {
+    for owner in agent_logs.filter_map(|output| cgroup_owner(&output)) {
         remove_cgroups(&owner);
         remove_cgroups(&format!("{owner}-containers"));
         for memory in ["/run", "/dev/shm"] {
@@ -377,8 +377,8 @@ pub fn kill_replicas(root: &Path, captured: impl Iterator<Item = String>) {
 
 /// Derives the name of an agent's cgroup directory from its startup log line.
 fn cgroup_owner(output: &str) -> Option<String> {
-    let captured = output.lines().find(|line| line.starts_with("Optimus agent "))?;
-    let node: optimus_common::NodeId = captured.rsplit(", node ").next()?.trim().parse().ok()?;
+    let startup_line = output.lines().find(|line| line.starts_with("Optimus agent "))?;
+    let node: optimus_common::NodeId = startup_line.rsplit(", node ").next()?.trim().parse().ok()?;
     Some(format!("optimus-{}", node.short()))
 }
 
@@ -446,7 +446,10 @@ pub fn send_signal(pid: i32, signal: i32) {
 /// Returns the pid of the process's current parent.
 pub fn parent_of(pid: i32) -> i32 {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).expect("a process");
-    stat.rsplit(')').next().and_then(|rest| rest.split_whitespace().nth(1)?.parse().ok()).expect("its parent")
+    stat.rsplit(')')
+        .next()
+        .and_then(|rest| rest.split_whitespace().nth(1)?.parse().ok())
+        .expect("the stat file must contain the parent pid")
 }
 
 /// Whether a process is running. A zombie counts as dead.

@@ -66,14 +66,14 @@ impl Ledger {
         if let Some(pair) = self.history.windows(2).find(|pair| pair[0].index > pair[1].index) {
             faults.push(format!("the order is wrong: {:?} before {:?}", pair[0], pair[1]));
         }
-        let mut held: BTreeMap<(u64, u64), u64> = BTreeMap::new();
-        for done in &self.history {
-            if held.insert((done.client, done.sequence), done.index).is_some() {
-                faults.push(format!("{done:?} is there twice"));
+        let mut applied_at: BTreeMap<(u64, u64), u64> = BTreeMap::new();
+        for write in &self.history {
+            if applied_at.insert((write.client, write.sequence), write.index).is_some() {
+                faults.push(format!("{write:?} is there twice"));
             }
         }
         let lost: Vec<&AppliedWrite> =
-            acknowledged.iter().filter(|done| held.get(&(done.client, done.sequence)) != Some(&done.index)).collect();
+            acknowledged.iter().filter(|write| applied_at.get(&(write.client, write.sequence)) != Some(&write.index)).collect();
         if let Some(first) = lost.first() {
             faults.push(format!("{} of {} acknowledged writes are lost, the first is {first:?}", lost.len(), acknowledged.len()));
         }
@@ -91,7 +91,7 @@ impl LedgerMachine {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// What is applied now.
+    /// Returns a copy of the currently applied ledger.
     pub fn ledger(&self) -> Ledger {
         self.state().clone()
     }
@@ -102,13 +102,13 @@ impl Machine for LedgerMachine {
     type Response = ();
 
     fn apply(&mut self, index: u64, write: Write) {
-        let Write { client, sequence, filling: has } = write;
+        let Write { client, sequence, filling: content } = write;
         let mut state = self.state();
         let last = state.last.insert(client, sequence).unwrap_or(0);
         if sequence != last + 1 && state.faults.len() < FAULTS_MAX {
             state.faults.push(format!("entry {index}: write {sequence} of client {client} after {last}"));
         }
-        if has != payload(client, sequence) && state.faults.len() < FAULTS_MAX {
+        if content != payload(client, sequence) && state.faults.len() < FAULTS_MAX {
             state.faults.push(format!("entry {index}: write {sequence} of client {client} has another content"));
         }
         state.history.push(AppliedWrite { index, client, sequence });

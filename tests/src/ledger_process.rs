@@ -51,9 +51,9 @@ impl Writer {
         let end = Instant::now() + WAIT_TIMEOUT;
         while !condition(self) {
             if let Some(status) = self.child.try_wait().expect("a child") {
-                panic!("the writer ended ({status}) while waiting for {what}");
+                panic!("the writer exited ({status}) while waiting for {what}");
             }
-            assert!(Instant::now() < end, "gave up waiting for {what}");
+            assert!(Instant::now() < end, "timed out waiting for {what}");
             std::thread::sleep(Duration::from_micros(500));
         }
     }
@@ -85,7 +85,7 @@ impl Writer {
             if let Some(status) = self.child.try_wait().expect("a child") {
                 return status;
             }
-            assert!(Instant::now() < end, "gave up waiting for the writer to end");
+            assert!(Instant::now() < end, "timed out waiting for the writer to exit");
             std::thread::sleep(Duration::from_millis(1));
         }
     }

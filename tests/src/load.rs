@@ -68,9 +68,9 @@ impl History {
     pub fn longest_gap(&self, within: std::ops::Range<u64>) -> Duration {
         let ends = || self.writes().filter_map(|op| op.end);
         let before = ends().filter(|end| *end < within.start).max().unwrap_or(within.start);
-        let mut seen: Vec<u64> = ends().filter(|end| within.contains(end)).chain([before, within.end]).collect();
-        seen.sort_unstable();
-        Duration::from_micros(seen.windows(2).map(|pair| pair[1] - pair[0]).max().unwrap_or(0))
+        let mut ack_times: Vec<u64> = ends().filter(|end| within.contains(end)).chain([before, within.end]).collect();
+        ack_times.sort_unstable();
+        Duration::from_micros(ack_times.windows(2).map(|pair| pair[1] - pair[0]).max().unwrap_or(0))
     }
 
     /// Fails the test if the history is not linearizable.
@@ -101,7 +101,7 @@ impl Load {
         for client in 0..clients {
             let rng = TestRng(seed.wrapping_add(u64::from(client)).wrapping_mul(0x9e37_79b9_7f4a_7c15));
             let (stop, acknowledged, values) = (stop.clone(), acknowledged.clone(), values.clone());
-            let run = Client { api: api.clone(), client, registers, dice: rng, started, stop, acknowledged, values, consistency };
+            let run = Client { api: api.clone(), client, registers, rng: rng, started, stop, acknowledged, values, consistency };
             tasks.spawn(run.run());
         }
         Self { stop, acknowledged, clients: tasks, api: api.clone(), registers, started }
@@ -130,8 +130,8 @@ impl Load {
     pub async fn stop(mut self) -> History {
         self.stop.store(true, Ordering::Relaxed);
         let mut ops = Vec::new();
-        while let Some(seen) = self.clients.join_next().await {
-            ops.extend(seen.expect("a client ends well"));
+        while let Some(client_ops) = self.clients.join_next().await {
+            ops.extend(client_ops.expect("a client task must not panic"));
         }
         for register in 0..self.registers {
             for server in 0..self.api.server_count() {
@@ -155,7 +155,7 @@ struct Client {
     api: ApiClient,
     client: u32,
     registers: u64,
-    dice: TestRng,
+    rng: TestRng,
     started: Instant,
     stop: Arc<AtomicBool>,
     acknowledged: Arc<AtomicU64>,
@@ -169,16 +169,16 @@ impl Client {
     }
 
     fn server(&mut self) -> usize {
-        self.dice.below(self.api.server_count() as u64) as usize
+        self.rng.below(self.api.server_count() as u64) as usize
     }
 
     async fn run(mut self) -> Vec<Op> {
         let mut ops = Vec::new();
         while !self.stop.load(Ordering::Relaxed) {
-            let register = self.dice.below(self.registers);
-            let op = if self.dice.below(2) == 0 { self.write(register).await } else { self.read(register).await };
+            let register = self.rng.below(self.registers);
+            let op = if self.rng.below(2) == 0 { self.write(register).await } else { self.read(register).await };
             ops.extend(op);
-            let pause = self.dice.below(PACE_MS);
+            let pause = self.rng.below(PACE_MS);
             tokio::time::sleep(Duration::from_millis(pause)).await;
         }
         ops
@@ -190,13 +190,13 @@ impl Client {
         let call = self.now();
         let mut end = None;
         // Some writes are not retried, so that the history contains unknown outcomes.
-        let retry_for = if self.dice.below(4) == 0 { Duration::ZERO } else { WRITE_DEADLINE };
+        let retry_for = if self.rng.below(4) == 0 { Duration::ZERO } else { WRITE_DEADLINE };
         while end.is_none() {
             let server = self.server();
             match self.api.post(server, "/v1/deploy", &key, &body, ATTEMPT_TIMEOUT).await {
-                Ok(answer) if answer.is_success() => end = Some(self.now()),
-                Ok(answer) if answer.is_retryable() => tokio::time::sleep(RETRY_DELAY).await,
-                Ok(answer) => panic!("write {value} was refused: {} {}", answer.status, answer.body),
+                Ok(response) if response.is_success() => end = Some(self.now()),
+                Ok(response) if response.is_retryable() => tokio::time::sleep(RETRY_DELAY).await,
+                Ok(response) => panic!("write {value} was refused: {} {}", response.status, response.body),
                 Err(_) => tokio::time::sleep(RETRY_DELAY).await,
             }
             if self.now() >= call + retry_for.as_micros() as u64 {
@@ -221,15 +221,15 @@ fn name(register: u64) -> String {
 /// Reads a register. Returns `None` if the server did not answer.
 async fn read(api: &ApiClient, server: usize, register: u64, consistency: &str) -> Option<OpKind> {
     let path = format!("/v1/projects/{PROJECT}/envs/dev/workloads/{}?consistency={consistency}", name(register));
-    let answer = api.get(server, &path, ATTEMPT_TIMEOUT).await.ok()?;
-    match answer.status {
+    let response = api.get(server, &path, ATTEMPT_TIMEOUT).await.ok()?;
+    match response.status {
         200 => {
-            let value = answer.body["spec"]["env"]["VALUE"].as_str().and_then(|v| v.parse().ok());
-            Some(OpKind::Read(Some(value.unwrap_or_else(|| panic!("no value in {}", answer.body)))))
+            let value = response.body["spec"]["env"]["VALUE"].as_str().and_then(|v| v.parse().ok());
+            Some(OpKind::Read(Some(value.unwrap_or_else(|| panic!("no value in {}", response.body)))))
         }
         404 => Some(OpKind::Read(None)),
-        _ if answer.is_retryable() => None,
-        other => panic!("a read was refused: {other} {}", answer.body),
+        _ if response.is_retryable() => None,
+        other => panic!("a read was refused: {other} {}", response.body),
     }
 }
 
@@ -267,7 +267,7 @@ impl Listeners {
         self.stop.store(true, Ordering::Relaxed);
         let mut streams = Vec::new();
         while let Some(stream) = self.listeners.join_next().await {
-            streams.push(stream.expect("a listener ends well"));
+            streams.push(stream.expect("a listener task must not panic"));
         }
         streams
     }
@@ -295,14 +295,14 @@ async fn listen(api: ApiClient, server: usize, stop: Arc<AtomicBool>) -> Stream 
 /// Reads events until the connection ends. A partial last line is discarded.
 async fn follow(mut response: reqwest::Response, stream: &mut Stream, last: &mut Option<Position>, stop: &AtomicBool) {
     let resumed = *last;
-    let (mut text, mut heard) = (Vec::new(), Instant::now());
-    while !stop.load(Ordering::Relaxed) && heard.elapsed() < IDLE_TIMEOUT {
+    let (mut text, mut last_received) = (Vec::new(), Instant::now());
+    while !stop.load(Ordering::Relaxed) && last_received.elapsed() < IDLE_TIMEOUT {
         let chunk = match tokio::time::timeout(Duration::from_millis(200), response.chunk()).await {
             Err(_) => continue,
             Ok(Ok(Some(chunk))) => chunk,
             Ok(Ok(None) | Err(_)) => return,
         };
-        heard = Instant::now();
+        last_received = Instant::now();
         text.extend_from_slice(&chunk);
         while let Some(end) = text.iter().position(|b| *b == b'\n') {
             let line: Vec<u8> = text.drain(..=end).collect();
@@ -325,18 +325,21 @@ async fn follow(mut response: reqwest::Response, stream: &mut Stream, last: &mut
 pub async fn expect_same_state(api: &ApiClient) {
     let end = Instant::now() + crate::harness::WAIT_TIMEOUT;
     loop {
-        let mut seen: Vec<(Option<u64>, String)> = Vec::new();
+        let mut digests: Vec<(Option<u64>, String)> = Vec::new();
         for server in 0..api.server_count() {
-            let answer = api.get(server, "/v1/cluster/digest", WRITE_DEADLINE).await.ok().filter(|answer| answer.is_success());
-            let body = answer.map(|answer| answer.body).unwrap_or_default();
-            seen.push((body["index"].as_u64(), body["digest"].as_str().unwrap_or_default().to_owned()));
+            let response = api.get(server, "/v1/cluster/digest", WRITE_DEADLINE).await.ok().filter(|response| response.is_success());
+            let body = response.map(|response| response.body).unwrap_or_default();
+            digests.push((body["index"].as_u64(), body["digest"].as_str().unwrap_or_default().to_owned()));
         }
-        let (index, digest) = seen[0].clone();
-        if index.is_some() && seen.iter().all(|(other, _)| *other == index) {
-            assert!(digest.len() == 64 && seen.iter().all(|(_, other)| *other == digest), "the servers differ at one index: {seen:?}");
+        let (index, digest) = digests[0].clone();
+        if index.is_some() && digests.iter().all(|(other, _)| *other == index) {
+            assert!(
+                digest.len() == 64 && digests.iter().all(|(_, other)| *other == digest),
+                "the servers have different digests at the same index: {digests:?}"
+            );
             return;
         }
-        assert!(Instant::now() < end, "the servers do not come to the same index: {seen:?}");
+        assert!(Instant::now() < end, "the servers did not reach the same index: {digests:?}");
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
 }
@@ -350,6 +353,6 @@ mod tests {
         let write = |end: u64| Op { client: 0, key: name(0), call: 0, end: Some(end), kind: OpKind::Write(end) };
         let history = History { ops: [10, 20, 900, 910, 2000].map(write).to_vec() };
         assert_eq!(history.longest_gap(25..950), Duration::from_micros(880));
-        assert_eq!(history.longest_gap(25..800), Duration::from_micros(780), "it is not over yet");
+        assert_eq!(history.longest_gap(25..800), Duration::from_micros(780), "an unfinished gap must count up to the end of the range");
     }
 }

@@ -167,14 +167,14 @@ impl Network {
         (0..self.hosts).filter(|other| *other != host).try_for_each(|other| self.cut(other, host))
     }
 
-    /// Drops the fraction `share` (0.0 to 1.0) of all packets between hosts.
+    /// Drops the given `fraction` (0.0 to 1.0) of all packets between hosts.
     ///
     /// # Errors
     /// Fails if iptables fails.
-    pub fn set_packet_loss(&self, share: f64) -> io::Result<()> {
-        let (client, share) = (self.client().to_string(), format!("{share:.4}"));
+    pub fn set_packet_loss(&self, fraction: f64) -> io::Result<()> {
+        let (client, fraction) = (self.client().to_string(), format!("{fraction:.4}"));
         (0..self.hosts).try_for_each(|host| {
-            let random = ["-m", "statistic", "--mode", "random", "--probability", &share, "-j", "DROP"];
+            let random = ["-m", "statistic", "--mode", "random", "--probability", &fraction, "-j", "DROP"];
             self.rule(host, &[&["-A", "INPUT", "!", "-s", &client, "!", "-i", "lo"], &random[..]].concat())
         })
     }

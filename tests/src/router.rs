@@ -41,9 +41,9 @@ pub struct EndpointSet {
 struct Table {
     set: EndpointSet,
     /// The current weight of each endpoint for smooth weighted round robin, as in nginx.
-    owed: BTreeMap<String, i64>,
+    current_weights: BTreeMap<String, i64>,
     /// In-flight requests by endpoint.
-    open: BTreeMap<String, u64>,
+    in_flight: BTreeMap<String, u64>,
     served: BTreeMap<String, u64>,
     failed: Vec<String>,
     /// Traffic counters by endpoint, since the last `take_counts`.
@@ -76,11 +76,17 @@ impl Table {
     fn next(&mut self) -> Option<Endpoint> {
         let total: i64 = self.set.endpoints.iter().map(|e| i64::from(e.weight)).sum();
         for endpoint in &self.set.endpoints {
-            *self.owed.entry(endpoint.id.clone()).or_default() += i64::from(endpoint.weight);
+            *self.current_weights.entry(endpoint.id.clone()).or_default() += i64::from(endpoint.weight);
         }
-        let turn = self.set.endpoints.iter().filter(|e| e.weight > 0).max_by_key(|e| self.owed.get(&e.id).copied().unwrap_or(0))?.clone();
-        *self.owed.entry(turn.id.clone()).or_default() -= total;
-        Some(turn)
+        let selected = self
+            .set
+            .endpoints
+            .iter()
+            .filter(|e| e.weight > 0)
+            .max_by_key(|e| self.current_weights.get(&e.id).copied().unwrap_or(0))?
+            .clone();
+        *self.current_weights.entry(selected.id.clone()).or_default() -= total;
+        Some(selected)
     }
 }
 
@@ -126,15 +132,15 @@ impl Router {
             if set.generation < table.set.generation {
                 return table.set.generation;
             }
-            let stays = |id: &String| set.endpoints.iter().any(|e| e.id == *id && e.weight > 0);
-            let removed = table.open.keys().filter(|id| !stays(id)).cloned().collect();
-            table.owed.retain(|id, _| stays(id));
+            let is_active = |id: &String| set.endpoints.iter().any(|e| e.id == *id && e.weight > 0);
+            let removed = table.in_flight.keys().filter(|id| !is_active(id)).cloned().collect();
+            table.current_weights.retain(|id, _| is_active(id));
             table.set = set;
             removed
         };
         let mut ended = self.ended.subscribe();
         let drained = async {
-            while removed.iter().any(|id| lock(&self.table).open.get(id).is_some_and(|open| *open > 0)) {
+            while removed.iter().any(|id| lock(&self.table).in_flight.get(id).is_some_and(|open| *open > 0)) {
                 if ended.changed().await.is_err() {
                     return;
                 }
@@ -168,18 +174,18 @@ async fn route_request(table: &Mutex<Table>, ended: &watch::Sender<u64>, request
             table.failed.push(format!("generation {generation} has no endpoint"));
             return text_response(StatusCode::SERVICE_UNAVAILABLE, "no endpoint");
         };
-        *table.open.entry(endpoint.id.clone()).or_default() += 1;
+        *table.in_flight.entry(endpoint.id.clone()).or_default() += 1;
         endpoint
     };
-    let began = std::time::Instant::now();
-    let answered = forward(endpoint.address, request).await;
+    let started_at = std::time::Instant::now();
+    let result = forward(endpoint.address, request).await;
     let response = {
         let mut table = lock(table);
-        let open = table.open.entry(endpoint.id.clone()).or_default();
+        let open = table.in_flight.entry(endpoint.id.clone()).or_default();
         *open = open.saturating_sub(1);
-        let failed = answered.as_ref().map_or(true, |response| response.status().is_server_error());
-        table.counts.entry(endpoint.id.clone()).or_default().record(began.elapsed(), failed);
-        match answered {
+        let failed = result.as_ref().map_or(true, |response| response.status().is_server_error());
+        table.counts.entry(endpoint.id.clone()).or_default().record(started_at.elapsed(), failed);
+        match result {
             Ok(response) => {
                 if response.status().is_server_error() {
                     table.failed.push(format!("{} answered {}", endpoint.id, response.status()));
@@ -234,9 +240,9 @@ mod tests {
     async fn get(address: SocketAddr) -> (u16, String) {
         let mut stream = TcpStream::connect(address).await.unwrap();
         stream.write_all(b"GET / HTTP/1.1\r\nhost: test\r\nconnection: close\r\n\r\n").await.unwrap();
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer).await.unwrap();
-        let (head, body) = answer.split_once("\r\n\r\n").unwrap();
+        let mut raw_response = String::new();
+        stream.read_to_string(&mut raw_response).await.unwrap();
+        let (head, body) = raw_response.split_once("\r\n\r\n").unwrap();
         (head.split(' ').nth(1).unwrap().parse().unwrap(), body.to_owned())
     }
 
@@ -256,8 +262,8 @@ mod tests {
                 if let Some(go) = go.take() {
                     go.await.unwrap();
                 }
-                let answer = format!("HTTP/1.1 200 OK\r\ncontent-length: {}\r\nconnection: close\r\n\r\n{name}", name.len());
-                let _ = stream.write_all(answer.as_bytes()).await;
+                let raw_response = format!("HTTP/1.1 200 OK\r\ncontent-length: {}\r\nconnection: close\r\n\r\n{name}", name.len());
+                let _ = stream.write_all(raw_response.as_bytes()).await;
             }
         });
         address
@@ -277,29 +283,29 @@ mod tests {
 
     #[tokio::test]
     async fn set_is_acknowledged_after_the_removed_endpoint_drains() {
-        let (go, held) = oneshot::channel();
-        let (slow, quick) = (upstream("slow", Some(held)).await, upstream("quick", None).await);
+        let (go, release_rx) = oneshot::channel();
+        let (slow, quick) = (upstream("slow", Some(release_rx)).await, upstream("quick", None).await);
         let router = Arc::new(Router::start().await.unwrap());
         router.apply(EndpointSet { generation: 1, endpoints: vec![endpoint("slow", slow, 1)] }).await;
         let first = tokio::spawn(get(router.address));
-        while !lock(&router.table).open.contains_key("slow") {
-            assert!(!first.is_finished(), "it waits for the endpoint");
+        while !lock(&router.table).in_flight.contains_key("slow") {
+            assert!(!first.is_finished(), "the first request must wait for the slow endpoint");
             tokio::task::yield_now().await;
         }
-        let taking = tokio::spawn({
+        let applying = tokio::spawn({
             let router = Arc::clone(&router);
             async move { router.apply(EndpointSet { generation: 2, endpoints: vec![endpoint("quick", quick, 1)] }).await }
         });
         while lock(&router.table).set.generation < 2 {
             tokio::task::yield_now().await;
         }
-        assert_eq!(get(router.address).await.1, "quick", "new requests go elsewhere at once");
-        assert!(!taking.is_finished(), "one request is still under way");
+        assert_eq!(get(router.address).await.1, "quick", "new requests must use the new endpoint immediately");
+        assert!(!applying.is_finished(), "the set must not be acknowledged while a request is in flight");
         go.send(()).unwrap();
-        assert_eq!(taking.await.unwrap(), 2);
+        assert_eq!(applying.await.unwrap(), 2);
         assert_eq!(first.await.unwrap().1, "slow");
         assert_eq!(router.failed(), Vec::<String>::new());
-        assert_eq!(router.apply(EndpointSet { generation: 1, endpoints: vec![] }).await, 2, "an older set changes nothing");
+        assert_eq!(router.apply(EndpointSet { generation: 1, endpoints: vec![] }).await, 2, "an older set must be ignored");
     }
 
     #[tokio::test]

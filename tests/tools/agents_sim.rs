@@ -102,9 +102,9 @@ fn main() -> anyhow::Result<()> {
 }
 
 async fn run(options: Options) -> anyhow::Result<()> {
-    let began = Instant::now();
+    let started_at = Instant::now();
     let mut fleet = Fleet::start(&options.fleet, &HostEnv::new()).await?;
-    print_json(&json!({ "joined": fleet.agents.len(), "ms": millis(began.elapsed()) }));
+    print_json(&json!({ "joined": fleet.agents.len(), "ms": millis(started_at.elapsed()) }));
     if let Some(file) = &options.play {
         let text = std::fs::read_to_string(file).with_context(|| format!("failed to read {}", file.display()))?;
         for line in text.lines() {
@@ -141,20 +141,20 @@ async fn handle_line(fleet: &mut Fleet, line: &str) {
         return;
     }
     match run_command(fleet, line).await {
-        Ok(answer) => print_json(&answer),
+        Ok(response) => print_json(&response),
         Err(error) => print_json(&json!({ "error": format!("{line}: {error:#}") })),
     }
 }
 
 async fn run_command(fleet: &mut Fleet, line: &str) -> anyhow::Result<serde_json::Value> {
     let words: Vec<&str> = line.split_whitespace().collect();
-    let began = Instant::now();
+    let started_at = Instant::now();
     match words[..] {
         ["status"] => return Ok(status(&fleet.totals())),
         ["sleep", span] => tokio::time::sleep(span.parse::<Span>()?.as_duration()).await,
-        ["wait", count, what] => {
+        ["wait", count, condition] => {
             let count: usize = count.parse()?;
-            match what {
+            match condition {
                 "running" => fleet.wait(WAIT_TIMEOUT, |t| t.running == count).await?,
                 "connected" => fleet.wait(WAIT_TIMEOUT, |t| t.connected == count).await?,
                 other => bail!("nobody waits for `{other}`"),
@@ -166,12 +166,12 @@ async fn run_command(fleet: &mut Fleet, line: &str) -> anyhow::Result<serde_json
             let missing = fleet.kill_and_list_slots(host);
             let since = Instant::now();
             print_json(&json!({ "killed": name, "copies": missing.len() }));
-            let ReplacementTimes { copies, first, last } = fleet.wait_replaced(host, missing, since, WAIT_TIMEOUT).await?;
+            let ReplacementTimes { replicas: copies, first, last } = fleet.wait_replaced(host, missing, since, WAIT_TIMEOUT).await?;
             return Ok(json!({ "lost": name, "copies": copies, "first_ms": millis(first), "last_ms": millis(last) }));
         }
-        [verb, host] => {
+        [command, host] => {
             let host = fleet.find(host)?;
-            match verb {
+            match command {
                 "kill" => fleet.kill(host),
                 "restart" => fleet.restart(host),
                 "disconnect" => fleet.disconnect(host),
@@ -183,7 +183,7 @@ async fn run_command(fleet: &mut Fleet, line: &str) -> anyhow::Result<serde_json
         }
         _ => bail!("no such command"),
     }
-    Ok(json!({ "done": line, "ms": millis(began.elapsed()) }))
+    Ok(json!({ "done": line, "ms": millis(started_at.elapsed()) }))
 }
 
 fn status(totals: &Totals) -> serde_json::Value {

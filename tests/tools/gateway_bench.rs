@@ -109,9 +109,9 @@ async fn stream(context: &Context, channel: &str, clients: usize, rounds: usize,
         let next = Arc::new(Round { began: Instant::now(), arrived, count: AtomicUsize::new(0) });
         *round.lock().await = Some(next.clone());
         let url = format!("{}{path}", context.url);
-        let answer = http.post(url).bearer_auth(&context.token).header("content-type", "application/json").body(body).send().await?;
-        let answered = next.began.elapsed();
-        ensure!(answer.status().is_success(), "{}", answer.text().await?);
+        let response = http.post(url).bearer_auth(&context.token).header("content-type", "application/json").body(body).send().await?;
+        let response_time = next.began.elapsed();
+        ensure!(response.status().is_success(), "{}", response.text().await?);
         while next.count.load(Ordering::Relaxed) < clients {
             ensure!(next.began.elapsed() < DELIVERY_TIMEOUT, "only {} of {clients} heard of it", next.count.load(Ordering::Relaxed));
             tokio::time::sleep(Duration::from_millis(1)).await;
@@ -119,7 +119,10 @@ async fn stream(context: &Context, channel: &str, clients: usize, rounds: usize,
         let mut times: Vec<u64> = next.arrived.iter().map(|at| at.load(Ordering::Relaxed)).collect();
         times.sort_unstable();
         let at = |share: f64| times[((times.len() - 1) as f64 * share) as usize] as f64 / 1e9;
-        println!("{}", json!({"what": "change", "answered": answered.as_secs_f64(), "p50": at(0.5), "p99": at(0.99), "last": at(1.0)}));
+        println!(
+            "{}",
+            json!({"what": "change", "answered": response_time.as_secs_f64(), "p50": at(0.5), "p99": at(0.99), "last": at(1.0)})
+        );
         // Let follow-up events of this change, such as deployment progress, finish.
         tokio::time::sleep(Duration::from_secs(1)).await;
     }
@@ -132,6 +135,7 @@ async fn stream(context: &Context, channel: &str, clients: usize, rounds: usize,
 /// One kind of request, read from a line of standard input.
 #[derive(serde::Deserialize)]
 struct RequestKind {
+    /// The label of this request kind in the output.
     what: String,
     method: String,
     /// Request paths, used round-robin.
@@ -149,12 +153,12 @@ async fn load(context: &Context, rate: f64, seconds: f64) -> anyhow::Result<()> 
     let kinds: Vec<RequestKind> =
         std::io::stdin().lines().map(|line| anyhow::Ok(serde_json::from_str(&line?)?)).collect::<Result<_, _>>()?;
     // Spread each kind evenly over the cycle: request n of `share` is due in the middle of the n-th interval.
-    let mut turns: Vec<(f64, usize)> = Vec::new();
+    let mut schedule: Vec<(f64, usize)> = Vec::new();
     for (kind, RequestKind { share, .. }) in kinds.iter().enumerate() {
-        turns.extend((0..*share).map(|n| ((n as f64 + 0.5) / *share as f64, kind)));
+        schedule.extend((0..*share).map(|n| ((n as f64 + 0.5) / *share as f64, kind)));
     }
-    turns.sort_by(|a, b| a.0.total_cmp(&b.0));
-    ensure!(!turns.is_empty(), "nothing to ask for");
+    schedule.sort_by(|a, b| a.0.total_cmp(&b.0));
+    ensure!(!schedule.is_empty(), "nothing to ask for");
     let http = client(context)?;
     let began = Instant::now() + Duration::from_millis(100);
     // The first second opens the connections and is not measured.
@@ -164,7 +168,7 @@ async fn load(context: &Context, rate: f64, seconds: f64) -> anyhow::Result<()> 
     for n in 0..total {
         let due = began + Duration::from_secs_f64(n as f64 / rate);
         tokio::time::sleep_until(due).await;
-        let kind = turns[n % turns.len()].1;
+        let kind = schedule[n % schedule.len()].1;
         let RequestKind { method, paths, bodies, .. } = &kinds[kind];
         let turn = sent_per_kind[kind];
         sent_per_kind[kind] += 1;
@@ -175,27 +179,27 @@ async fn load(context: &Context, rate: f64, seconds: f64) -> anyhow::Result<()> 
             request = request.json(&bodies[turn / paths.len() % bodies.len()]);
         }
         tasks.spawn(async move {
-            let answer = async {
-                let answer = request.send().await?;
-                let (status, body) = (answer.status(), answer.text().await?);
+            let response = async {
+                let response = request.send().await?;
+                let (status, body) = (response.status(), response.text().await?);
                 ensure!(status.is_success(), "{status}: {body}");
                 anyhow::Ok(())
             };
-            let outcome = answer.await;
+            let outcome = response.await;
             (n >= uncounted, kind, due.elapsed().as_micros() as u64, outcome)
         });
     }
     let mut times: Vec<Vec<u64>> = vec![Vec::new(); kinds.len()];
     let mut failures = 0;
     while let Some(done) = tasks.join_next().await {
-        let (counts, kind, took, outcome) = done?;
+        let (is_measured, kind, took, outcome) = done?;
         if let Err(error) = outcome {
             if failures == 0 {
                 eprintln!("{}: {error:#}", kinds[kind].what);
             }
             failures += 1;
         }
-        if counts {
+        if is_measured {
             times[kind].push(took);
         }
     }

@@ -47,14 +47,14 @@ fn tuning() -> Tuning {
 
 async fn open(disk: impl Disk) -> anyhow::Result<(Node, LedgerMachine)> {
     let machine = LedgerMachine::default();
-    let seen = machine.clone();
+    let ledger_handle = machine.clone();
     let node = RaftNode::start(RaftConfig { node_id: 1, disk: Arc::new(disk), machine, tuning: tuning(), network: Arc::new(NoPeers) });
     let node = node.await.context("the store does not open")?;
     node.initialize_single("here:1").await?;
-    let mut leads = node.is_leader();
-    tokio::time::timeout(TIMEOUT, leads.wait_for(|leads| *leads)).await.context("never leads")??;
+    let mut is_leading = node.is_leader();
+    tokio::time::timeout(TIMEOUT, is_leading.wait_for(|is_leading| *is_leading)).await.context("never leads")??;
     node.linearizable().await?;
-    Ok((node, seen))
+    Ok((node, ledger_handle))
 }
 
 /// Writes forever. The node is restarted periodically so that it also persists votes.
@@ -62,15 +62,15 @@ async fn write(dir: &str, seed: u64, syncs: i64, first: u64) -> anyhow::Result<(
     let syncs = Arc::new(AtomicI64::new(syncs));
     let mut rounds = seed;
     loop {
-        let (node, seen) = open(LyingDisk { inner: open_dir(dir).await?, syncs: syncs.clone() }).await?;
-        let last = seen.ledger().last;
+        let (node, ledger_handle) = open(LyingDisk { inner: open_dir(dir).await?, syncs: syncs.clone() }).await?;
+        let last = ledger_handle.ledger().last;
         rounds = rounds.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-        let left = Arc::new(AtomicU64::new(200 + (rounds >> 33) % 1500));
+        let remaining = Arc::new(AtomicU64::new(200 + (rounds >> 33) % 1500));
         let mut clients = JoinSet::new();
         for client in first..first + CLIENTS {
-            let (node, left, mut sequence) = (node.clone(), left.clone(), last.get(&client).copied().unwrap_or(0));
+            let (node, remaining, mut sequence) = (node.clone(), remaining.clone(), last.get(&client).copied().unwrap_or(0));
             clients.spawn(async move {
-                while left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |n| n.checked_sub(1)).is_ok() {
+                while remaining.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |n| n.checked_sub(1)).is_ok() {
                     sequence += 1;
                     let (index, ()) = node.propose(Write::new(client, sequence)).await?;
                     // A single write below PIPE_BUF is atomic, so the reader never sees a partial line.
@@ -101,8 +101,8 @@ async fn open_dir(dir: &str) -> anyhow::Result<HostDisk> {
 }
 
 async fn read(dir: &str) -> anyhow::Result<()> {
-    let (node, seen) = open(open_dir(dir).await?).await?;
-    let found = seen.ledger();
+    let (node, ledger_handle) = open(open_dir(dir).await?).await?;
+    let found = ledger_handle.ledger();
     let mut expected = found.clone();
     for sequence in 1..=20 {
         let client = 1_000_000;
@@ -113,8 +113,8 @@ async fn read(dir: &str) -> anyhow::Result<()> {
     }
     node.shutdown().await;
     drop(node);
-    let (node, seen) = open(open_dir(dir).await?).await?;
-    if seen.ledger() != expected {
+    let (node, ledger_handle) = open(open_dir(dir).await?).await?;
+    if ledger_handle.ledger() != expected {
         bail!("writes after the recovery did not survive a clean restart");
     }
     node.shutdown().await;

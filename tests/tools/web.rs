@@ -37,7 +37,7 @@ fn main() {
 }
 
 fn serve(stream: TcpStream, mode: &str, version: &str, delay: Duration) {
-    let Ok(back) = stream.try_clone() else { return };
+    let Ok(writer) = stream.try_clone() else { return };
     let mut lines = BufReader::new(stream).lines().map_while(Result::ok);
     let Some(first) = lines.next() else { return };
     // The request headers end with an empty line.
@@ -52,6 +52,6 @@ fn serve(stream: TcpStream, mode: &str, version: &str, delay: Duration) {
     }
     let bad = if health { mode == "never-ready" } else { mode == "errors" };
     let status = if bad { "503 Service Unavailable" } else { "200 OK" };
-    let mut back = back;
-    let _ = write!(back, "HTTP/1.1 {status}\r\ncontent-length: {}\r\nconnection: close\r\n\r\n{version}", version.len());
+    let mut writer = writer;
+    let _ = write!(writer, "HTTP/1.1 {status}\r\ncontent-length: {}\r\nconnection: close\r\n\r\n{version}", version.len());
 }

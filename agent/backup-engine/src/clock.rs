@@ -46,8 +46,8 @@ pub mod testing {
     pub struct FakeClock<F>(Mutex<(Duration, F)>);
 
     impl<F: FnMut(Duration) + Send> FakeClock<F> {
-        pub fn new(then: F) -> Self {
-            FakeClock(Mutex::new((Duration::ZERO, then)))
+        pub fn new(on_sleep: F) -> Self {
+            FakeClock(Mutex::new((Duration::ZERO, on_sleep)))
         }
     }
 
@@ -56,9 +56,9 @@ pub mod testing {
             self.0.lock().unwrap().0
         }
         fn sleep(&self, time: Duration) {
-            let (now, then) = &mut *self.0.lock().unwrap();
+            let (now, on_sleep) = &mut *self.0.lock().unwrap();
             *now += time;
-            then(*now);
+            on_sleep(*now);
         }
     }
 }

@@ -14,10 +14,10 @@ use rustic_core::repofile::MasterKey;
 use subtle::ConstantTimeEq as _;
 use zeroize::Zeroizing;
 
-const NONCE: usize = 16;
-const TAG: usize = 16;
+const NONCE_LEN: usize = 16;
+const TAG_LEN: usize = 16;
 /// Bytes that encryption adds to a message.
-pub const OVERHEAD: usize = NONCE + TAG;
+pub const OVERHEAD: usize = NONCE_LEN + TAG_LEN;
 /// The tag is computed over multiples of this many bytes, which is much faster than block by block.
 const TAG_STRIDE: usize = 64;
 
@@ -50,16 +50,16 @@ impl Cipher {
         <Ctr128BE<Aes256> as KeyIvInit>::new((&self.0[..32]).into(), nonce.into())
     }
 
-    fn tag(&self, nonce: &[u8], content: &[u8]) -> [u8; TAG] {
+    fn tag(&self, nonce: &[u8], content: &[u8]) -> [u8; TAG_LEN] {
         let mut key = Zeroizing::new([0u8; 32]);
-        let (polynomial, once) = key.split_at_mut(16);
+        let (polynomial, one_time_key) = key.split_at_mut(16);
         polynomial.copy_from_slice(&self.0[48..]);
-        once.copy_from_slice(nonce);
-        Aes128::new((&self.0[32..48]).into()).encrypt_block(once.into());
-        let mut sum = Poly1305::new((&key[..]).into());
-        let (most, rest) = content.split_at(content.len() - content.len() % TAG_STRIDE);
-        sum.update_padded(most); // whole blocks: nothing is padded
-        sum.compute_unpadded(rest).into()
+        one_time_key.copy_from_slice(nonce);
+        Aes128::new((&self.0[32..48]).into()).encrypt_block(one_time_key.into());
+        let mut mac = Poly1305::new((&key[..]).into());
+        let (aligned, rest) = content.split_at(content.len() - content.len() % TAG_STRIDE);
+        mac.update_padded(aligned); // whole blocks: nothing is padded
+        mac.compute_unpadded(rest).into()
     }
 
     pub fn seal(&self, plain: &[u8]) -> Vec<u8> {
@@ -71,7 +71,7 @@ impl Cipher {
     /// Encrypts `plain` into `sealed`, replacing its contents.
     pub fn seal_into(&self, plain: &[u8], sealed: &mut Vec<u8>) {
         sealed.resize(plain.len() + OVERHEAD, 0);
-        let (nonce, rest) = sealed.split_at_mut(NONCE);
+        let (nonce, rest) = sealed.split_at_mut(NONCE_LEN);
         let (content, tag) = rest.split_at_mut(plain.len());
         rand::rngs::OsRng.try_fill_bytes(nonce).expect("the OS random number generator is available");
         self.stream(nonce).apply_keystream_b2b(plain, content).expect("input and output have the same length");
@@ -86,8 +86,8 @@ impl Cipher {
 
     /// Like [`Cipher::open`], but replaces the contents of `plain`.
     pub fn open_into(&self, sealed: &[u8], plain: &mut Vec<u8>) -> Option<()> {
-        let (nonce, rest) = sealed.split_at_checked(NONCE)?;
-        let (content, tag) = rest.split_at_checked(rest.len().checked_sub(TAG)?)?;
+        let (nonce, rest) = sealed.split_at_checked(NONCE_LEN)?;
+        let (content, tag) = rest.split_at_checked(rest.len().checked_sub(TAG_LEN)?)?;
         if !bool::from(self.tag(nonce, content).ct_eq(tag)) {
             return None;
         }
@@ -110,7 +110,7 @@ mod tests {
         for length in [0, 1, 15, 16, 17, 63, 64, 65, 200, 1000] {
             let mut plain: Vec<u8> = (0..length).map(|n| n as u8).collect();
             let sealed = ours.seal(&plain);
-            let (nonce, rest) = sealed.split_at(NONCE);
+            let (nonce, rest) = sealed.split_at(NONCE_LEN);
             let (content, tag) = rest.split_at(length);
             let expected = theirs.encrypt_in_place_detached(nonce.into(), b"", &mut plain).unwrap();
             assert!(plain == content && expected[..] == *tag, "{length}");

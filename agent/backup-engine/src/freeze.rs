@@ -15,7 +15,7 @@ use optimus_common::backup::{FreezeParams, FreezeSwitch, WORKER_SUBCOMMAND};
 
 /// Flag that makes the [`WORKER_SUBCOMMAND`] command thaw cgroups instead of running a job.
 const THAW_FLAG: &str = "--thaw";
-const POLL: Duration = Duration::from_millis(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// Maximum wait for the agent's reply. The agent polls several times a second.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -37,22 +37,22 @@ pub(crate) fn thaw_helper() -> Command {
 /// Asks the agent which cgroups must be frozen now, if `freeze` names a query file. Switches that lift this process's
 /// own limits are kept.
 pub fn refresh_targets(freeze: &FreezeParams) -> io::Result<FreezeParams> {
-    let Some(question) = &freeze.now else { return Ok(freeze.clone()) };
-    fs::write(question, "")?;
-    let until = Instant::now() + REPLY_TIMEOUT;
-    let answer = loop {
-        let answer = fs::read(question)?;
-        if !answer.is_empty() {
-            break answer;
+    let Some(query_file) = &freeze.now else { return Ok(freeze.clone()) };
+    fs::write(query_file, "")?;
+    let deadline = Instant::now() + REPLY_TIMEOUT;
+    let reply = loop {
+        let reply = fs::read(query_file)?;
+        if !reply.is_empty() {
+            break reply;
         }
-        if Instant::now() >= until {
+        if Instant::now() >= deadline {
             return Err(io::Error::new(io::ErrorKind::TimedOut, "timed out waiting for the agent to list the running replicas"));
         }
-        std::thread::sleep(POLL);
+        std::thread::sleep(POLL_INTERVAL);
     };
-    let running: Result<Vec<FreezeSwitch>, String> = serde_json::from_slice(&answer)?;
-    let lifts = freeze.switches.iter().filter(|switch| switch.reached.is_empty()).cloned();
-    Ok(FreezeParams { switches: lifts.chain(running.map_err(io::Error::other)?).collect(), ..freeze.clone() })
+    let running: Result<Vec<FreezeSwitch>, String> = serde_json::from_slice(&reply)?;
+    let own_limit_switches = freeze.switches.iter().filter(|switch| switch.reached.is_empty()).cloned();
+    Ok(FreezeParams { switches: own_limit_switches.chain(running.map_err(io::Error::other)?).collect(), ..freeze.clone() })
 }
 
 /// A helper process that thaws the cgroups when this process exits or drops the handle.
@@ -110,17 +110,17 @@ impl FreezeGuard {
         let FreezeParams { switches, at_most, now: _ } = freeze;
         let since = Instant::now();
         let expired = Arc::new(AtomicBool::new(false));
-        let (over, ended) = mpsc::channel();
+        let (stop_sender, stop_receiver) = mpsc::channel();
         let timer = std::thread::spawn({
             let (switches, at_most, expired) = (switches.clone(), at_most.as_duration(), expired.clone());
             move || {
-                if ended.recv_timeout(at_most) == Err(mpsc::RecvTimeoutError::Timeout) {
+                if stop_receiver.recv_timeout(at_most) == Err(mpsc::RecvTimeoutError::Timeout) {
                     expired.store(true, Ordering::Release);
                 }
                 let _ = thaw(&switches); // the helper retries
             }
         });
-        let frozen = FreezeGuard { since, expired, stop: Some(over), timer: Some(timer), _helper: helper };
+        let frozen = FreezeGuard { since, expired, stop: Some(stop_sender), timer: Some(timer), _helper: helper };
         // A cgroup that is gone has no processes that could write.
         let gone = |error: &io::Error| error.kind() == io::ErrorKind::NotFound;
         for switch in switches {
@@ -135,7 +135,7 @@ impl FreezeGuard {
                 if frozen.is_expired() {
                     return Err(FreezeError::TooSlow);
                 }
-                std::thread::sleep(POLL);
+                std::thread::sleep(POLL_INTERVAL);
             }
         }
         Ok(frozen)

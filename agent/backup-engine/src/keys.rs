@@ -114,10 +114,10 @@ mod tests {
         let storage = Arc::new(LocalStorage::new(dir.path()));
         storage.create().unwrap();
         add(&*storage, &SecretValue::new("secret".to_owned()).unwrap(), &MasterKey::new()).unwrap();
-        let left = storage.list(Kind::Key).unwrap();
+        let existing_keys = storage.list(Kind::Key).unwrap();
         for _ in 0..2 {
             open(dir.path(), storage.clone()).unwrap();
-            assert_eq!(storage.list(Kind::Key).unwrap(), left);
+            assert_eq!(storage.list(Kind::Key).unwrap(), existing_keys);
         }
     }
 

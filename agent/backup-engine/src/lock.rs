@@ -20,13 +20,13 @@ use crate::crypt::{Cipher, id_of};
 use crate::source::Counters;
 use crate::storage::{Kind, Storage, storage_failed};
 
-/// This interval and `STALE` are restic's values.
-const REFRESH: Duration = Duration::from_secs(5 * 60);
-const STALE: Duration = Duration::from_secs(30 * 60);
+/// This interval and `STALE_AFTER` are restic's values.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(5 * 60);
+const STALE_AFTER: Duration = Duration::from_secs(30 * 60);
 /// Wait after writing a lock, so that locks written at the same time become visible.
-const SETTLE: Duration = Duration::from_millis(200);
+const SETTLE_DELAY: Duration = Duration::from_millis(200);
 /// The work is aborted if the lock could not be refreshed for this long, because others may soon treat it as stale.
-const LOST: Duration = Duration::from_secs(25 * 60);
+const LOST_AFTER: Duration = Duration::from_secs(25 * 60);
 
 /// restic's lock file format, without the purely informational fields.
 #[derive(Debug, Serialize, Deserialize)]
@@ -85,11 +85,11 @@ impl Lock {
         timeout: Duration,
         counters: &Arc<Counters>,
     ) -> Result<Lock, LockError> {
-        let until = Instant::now() + timeout;
+        let deadline = Instant::now() + timeout;
         let id = loop {
             match try_acquire(&**storage, &cipher, exclusive) {
-                Err(LockError::Held { .. }) if Instant::now() < until => std::thread::sleep(Duration::from_secs(1)),
-                taken => break taken?,
+                Err(LockError::Held { .. }) if Instant::now() < deadline => std::thread::sleep(Duration::from_secs(1)),
+                result => break result?,
             }
         };
         let current = Arc::new(Mutex::new(id));
@@ -97,11 +97,11 @@ impl Lock {
         let refresher = std::thread::spawn({
             let (storage, current, counters) = (storage.clone(), current.clone(), counters.clone());
             move || {
-                let mut fresh = Instant::now();
-                while let Err(RecvTimeoutError::Timeout) = stopped.recv_timeout(REFRESH) {
+                let mut last_refresh = Instant::now();
+                while let Err(RecvTimeoutError::Timeout) = stopped.recv_timeout(REFRESH_INTERVAL) {
                     match refresh(&*storage, &cipher, exclusive, &current) {
-                        Ok(()) => fresh = Instant::now(),
-                        Err(LockError::Storage(_)) if fresh.elapsed() < LOST => {}
+                        Ok(()) => last_refresh = Instant::now(),
+                        Err(LockError::Storage(_)) if last_refresh.elapsed() < LOST_AFTER => {}
                         Err(error) => return counters.abort(error.into()),
                     }
                 }
@@ -130,21 +130,21 @@ impl Drop for Lock {
 /// Checks that our lock file still exists. A process that considers a lock stale removes it before doing anything else.
 fn check(storage: &dyn Storage, current: &Mutex<Id>) -> Result<(), LockError> {
     let current = current.lock().unwrap_or_else(PoisonError::into_inner); // blocks a concurrent refresh
-    let is_there = storage.list(Kind::Lock)?.iter().any(|(id, _)| *id == *current);
-    if is_there { Ok(()) } else { Err(LockError::Lost) }
+    let exists = storage.list(Kind::Lock)?.iter().any(|(id, _)| *id == *current);
+    if exists { Ok(()) } else { Err(LockError::Lost) }
 }
 
 fn refresh(storage: &dyn Storage, cipher: &Cipher, exclusive: bool, current: &Mutex<Id>) -> Result<(), LockError> {
     check(storage, current)?;
     let next = write(storage, cipher, exclusive)?;
-    let before = std::mem::replace(&mut *current.lock().unwrap_or_else(PoisonError::into_inner), next);
-    Ok(storage.remove(Kind::Lock, &before)?)
+    let previous = std::mem::replace(&mut *current.lock().unwrap_or_else(PoisonError::into_inner), next);
+    Ok(storage.remove(Kind::Lock, &previous)?)
 }
 
 fn try_acquire(storage: &dyn Storage, cipher: &Cipher, exclusive: bool) -> Result<Id, LockError> {
     check_conflicts(storage, cipher, exclusive, None)?;
     let ours = write(storage, cipher, exclusive)?;
-    std::thread::sleep(SETTLE);
+    std::thread::sleep(SETTLE_DELAY);
     match check_conflicts(storage, cipher, exclusive, Some(ours)) {
         Ok(()) => Ok(ours),
         Err(error) => {
@@ -173,13 +173,15 @@ fn check_conflicts(storage: &dyn Storage, cipher: &Cipher, exclusive: bool, ours
             Err(error) if error.kind() == io::ErrorKind::NotFound => continue, // released in the meantime
             read => read?,
         };
-        let seen: Option<LockFile> = cipher.open(&content).and_then(|plain| serde_json::from_slice(&plain).ok());
-        let Some(LockFile { time, exclusive: theirs, hostname, pid, username: _ }) = seen else { return Err(LockError::Unreadable) };
+        let lock_file: Option<LockFile> = cipher.open(&content).and_then(|plain| serde_json::from_slice(&plain).ok());
+        let Some(LockFile { time, exclusive: is_other_exclusive, hostname, pid, username: _ }) = lock_file else {
+            return Err(LockError::Unreadable);
+        };
         let age = Timestamp::now().duration_since(time).unsigned_abs();
-        let died = hostname == host_name() && !std::path::Path::new(&format!("/proc/{pid}")).exists();
-        if age > STALE || died {
+        let is_owner_dead = hostname == host_name() && !std::path::Path::new(&format!("/proc/{pid}")).exists();
+        if age > STALE_AFTER || is_owner_dead {
             storage.remove(Kind::Lock, &id)?;
-        } else if exclusive || theirs {
+        } else if exclusive || is_other_exclusive {
             let by = format!("process {pid} on {hostname}");
             return Err(LockError::Held { by, since: time.strftime("%Y-%m-%d %H:%M:%S UTC").to_string() });
         }
@@ -220,35 +222,37 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let storage: Arc<dyn Storage> = Arc::new(LocalStorage::new(dir.path()));
         let password = SecretValue::new("secret".to_owned()).unwrap();
-        let at = RepositoryConfig::in_directory(dir.path(), password);
-        let cipher = Restic::open(&at, storage.clone(), true, Arc::default()).unwrap().cipher();
+        let config = RepositoryConfig::in_directory(dir.path(), password);
+        let cipher = Restic::open(&config, storage.clone(), true, Arc::default()).unwrap().cipher();
         let restic = |args: &[&str]| {
             let mut restic = Command::new("restic");
             let output = restic.env("RESTIC_PASSWORD", "secret").arg("-r").arg(dir.path()).arg("--no-cache").args(args).output().unwrap();
             (output.status.success(), String::from_utf8_lossy(&output.stderr).into_owned())
         };
-        let take = |exclusive| Lock::acquire(&storage, cipher.clone(), exclusive, Duration::ZERO, &Arc::default());
-        let (one, two) = (take(false).unwrap(), take(false).unwrap());
-        assert!(matches!(take(true), Err(LockError::Held { .. })));
+        let try_lock = |exclusive| Lock::acquire(&storage, cipher.clone(), exclusive, Duration::ZERO, &Arc::default());
+        let (one, two) = (try_lock(false).unwrap(), try_lock(false).unwrap());
+        assert!(matches!(try_lock(true), Err(LockError::Held { .. })));
         let (pruned, why) = restic(&["prune"]);
         assert!(!pruned && why.contains("locked"), "{why}");
         drop((one, two));
         assert!(restic(&["prune"]).0);
-        let alone = take(true).unwrap();
-        assert!(matches!(take(false), Err(LockError::Held { .. })));
-        drop(alone);
+        let exclusive_lock = try_lock(true).unwrap();
+        assert!(matches!(try_lock(false), Err(LockError::Held { .. })));
+        drop(exclusive_lock);
         assert_eq!(storage.list(Kind::Lock).unwrap(), []);
 
         let mut dead = Command::new("true").spawn().unwrap();
         dead.wait().unwrap();
         let pid = i64::from(dead.id());
-        let left = |time, hostname: &str| LockFile { time, exclusive: true, hostname: hostname.into(), username: String::new(), pid };
+        let leftover = |time, hostname: &str| LockFile { time, exclusive: true, hostname: hostname.into(), username: String::new(), pid };
         let now = Timestamp::now();
-        for lock in [left(now, &host_name()), left(now - 2 * STALE, "elsewhere"), left(now + 2 * STALE, "elsewhere")] {
+        for lock in
+            [leftover(now, &host_name()), leftover(now - 2 * STALE_AFTER, "elsewhere"), leftover(now + 2 * STALE_AFTER, "elsewhere")]
+        {
             let sealed = cipher.seal(&serde_json::to_vec(&lock).unwrap());
             storage.write(Kind::Lock, &id_of(&sealed), vec![sealed.into()]).unwrap();
         }
-        drop(take(true).unwrap());
+        drop(try_lock(true).unwrap());
         assert_eq!(storage.list(Kind::Lock).unwrap(), []);
     }
 }

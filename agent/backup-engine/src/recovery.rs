@@ -20,9 +20,9 @@ const LOG_N: u8 = 15;
 const R: u32 = 8;
 const P: u32 = 1;
 /// Alphabet of the key, without easily confused characters.
-const LETTERS: &[u8; 32] = b"abcdefghjkmnpqrstuvwxyz023456789";
+const ALPHABET: &[u8; 32] = b"abcdefghjkmnpqrstuvwxyz023456789";
 const GROUPS: usize = 8;
-const GROUP: usize = 4;
+const GROUP_LEN: usize = 4;
 
 #[derive(Debug, thiserror::Error)]
 pub enum RecoveryKeyError {
@@ -32,14 +32,14 @@ pub enum RecoveryKeyError {
 
 /// Generates a key of 160 random bits, formatted for writing down.
 pub fn generate() -> Zeroizing<String> {
-    let mut random = Zeroizing::new([0u8; GROUPS * GROUP]);
+    let mut random = Zeroizing::new([0u8; GROUPS * GROUP_LEN]);
     rand::rngs::OsRng.try_fill_bytes(&mut *random).expect("the OS random number generator is available");
-    let mut key = Zeroizing::new(String::with_capacity(GROUPS * (GROUP + 1)));
+    let mut key = Zeroizing::new(String::with_capacity(GROUPS * (GROUP_LEN + 1)));
     for (n, byte) in random.iter().enumerate() {
-        if n > 0 && n % GROUP == 0 {
+        if n > 0 && n % GROUP_LEN == 0 {
             key.push('-');
         }
-        key.push(char::from(LETTERS[usize::from(byte & 31)]));
+        key.push(char::from(ALPHABET[usize::from(byte & 31)]));
     }
     key
 }
@@ -48,37 +48,38 @@ pub fn generate() -> Zeroizing<String> {
 pub fn normalize(typed: &str) -> Zeroizing<String> {
     let letters: Zeroizing<Vec<char>> =
         Zeroizing::new(typed.chars().filter(char::is_ascii_alphanumeric).map(|c| c.to_ascii_lowercase()).collect());
-    let groups: Vec<String> = letters.chunks(GROUP).map(|group| group.iter().collect()).collect();
+    let groups: Vec<String> = letters.chunks(GROUP_LEN).map(|group| group.iter().collect()).collect();
     Zeroizing::new(groups.join("-"))
 }
 
 /// Derives the value to store for a recovery key, using a new salt.
-pub fn access(key: &str) -> DerivedRecoveryKey {
+pub fn derive_with_new_salt(key: &str) -> DerivedRecoveryKey {
     let mut salt = [0u8; 64];
     rand::rngs::OsRng.try_fill_bytes(&mut salt).expect("the OS random number generator is available");
-    access_with(key, &salt)
+    derive_with_salt(key, &salt)
 }
 
 /// Derives the secret for `key` using the salt of an existing [`DerivedRecoveryKey`].
 pub fn derive(key: &str, salt: &str) -> Result<SecretValue, RecoveryKeyError> {
     let salt = STANDARD.decode(salt).map_err(|_| RecoveryKeyError::Damaged)?;
-    Ok(access_with(key, &salt).derived)
+    Ok(derive_with_salt(key, &salt).derived)
 }
 
 fn params() -> Params {
     Params::new(LOG_N, R, P).expect("restic's scrypt parameters are valid")
 }
 
-fn access_with(key: &str, salt: &[u8]) -> DerivedRecoveryKey {
+fn derive_with_salt(key: &str, salt: &[u8]) -> DerivedRecoveryKey {
     let derived = keys::derive(key.as_bytes(), salt, &params());
     let derived = SecretValue::new(STANDARD.encode(*derived)).expect("base64 is a valid secret value");
     DerivedRecoveryKey { salt: STANDARD.encode(salt), derived }
 }
 
 /// Builds the key file that lets the recovery key open a repository.
-pub(crate) fn key_file(access: &DerivedRecoveryKey, master: &MasterKey) -> Result<KeyFile, RecoveryKeyError> {
-    let salt = STANDARD.decode(&access.salt).map_err(|_| RecoveryKeyError::Damaged)?;
-    let derived = STANDARD.decode(access.derived.reveal()).ok().and_then(|key| key.try_into().ok()).ok_or(RecoveryKeyError::Damaged)?;
+pub(crate) fn key_file(derived_key: &DerivedRecoveryKey, master: &MasterKey) -> Result<KeyFile, RecoveryKeyError> {
+    let salt = STANDARD.decode(&derived_key.salt).map_err(|_| RecoveryKeyError::Damaged)?;
+    let derived =
+        STANDARD.decode(derived_key.derived.reveal()).ok().and_then(|key| key.try_into().ok()).ok_or(RecoveryKeyError::Damaged)?;
     keys::build_key_file("recovery key", master, derived, salt, &params()).map_err(|_| RecoveryKeyError::Damaged)
 }
 
@@ -92,7 +93,7 @@ mod tests {
         let key = generate();
         assert_eq!((key.len(), key.matches('-').count()), (39, 7));
         assert_ne!(key, generate());
-        let access = access(&key);
+        let access = derive_with_new_salt(&key);
         assert!(!access.derived.reveal().contains(&**key));
         let typed = format!("  {}\n", key.replace('-', " ").to_uppercase());
         assert_eq!(derive(&normalize(&typed), &access.salt).unwrap(), access.derived);

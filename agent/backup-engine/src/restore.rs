@@ -41,7 +41,7 @@ const BLOBS_PER_READ: usize = 4;
 /// A gap of up to this size between two blobs is read as well, to save a request.
 const READ_GAP_MAX: u64 = 16 << 10;
 /// Interval of background syncs. They overlap disk writes with reading, so that the final sync is short.
-const FLUSH_EVERY: Duration = Duration::from_secs(1);
+const SYNC_INTERVAL: Duration = Duration::from_secs(1);
 
 pub fn kind_name(kind: &NodeType) -> &'static str {
     match kind {
@@ -55,9 +55,9 @@ pub fn kind_name(kind: &NodeType) -> &'static str {
     }
 }
 
-/// Looks up `path` in the snapshot whose root tree is `top`.
-pub fn find_node<S: IndexedFull>(repository: &Repository<S>, top: TreeId, path: &str) -> Result<Node, BackupFailure> {
-    let mut node = Node { node_type: NodeType::Dir, subtree: Some(top), ..Node::default() };
+/// Looks up `path` in the snapshot whose root tree is `root_tree`.
+pub fn find_node<S: IndexedFull>(repository: &Repository<S>, root_tree: TreeId, path: &str) -> Result<Node, BackupFailure> {
+    let mut node = Node { node_type: NodeType::Dir, subtree: Some(root_tree), ..Node::default() };
     for name in components(path)? {
         let missing = || BackupFailure::new(FailureKind::Refused, format!("{path} not found in the snapshot"));
         let tree = node.subtree.ok_or_else(missing)?;
@@ -117,7 +117,7 @@ type Batch = Vec<(PathBuf, Node)>;
 
 /// Collects files into batches for the writers.
 struct Batcher {
-    send: mpsc::SyncSender<Batch>,
+    sender: mpsc::SyncSender<Batch>,
     batch: Batch,
     bytes: u64,
 }
@@ -131,7 +131,7 @@ impl Batcher {
 
     fn flush(&mut self) -> Result<(), BackupFailure> {
         self.bytes = 0;
-        self.send.send(std::mem::take(&mut self.batch)).map_err(|_| thread_failure())
+        self.sender.send(std::mem::take(&mut self.batch)).map_err(|_| thread_failure())
     }
 }
 
@@ -152,28 +152,28 @@ struct Deferred {
 pub fn run<S: IndexedFull + Sync>(
     repository: &Repository<S>,
     (storage, cipher): (&dyn Storage, &Arc<Cipher>),
-    top: TreeId,
+    root_tree: TreeId,
     request: &RestoreParams,
     counters: &Counters,
 ) -> Result<RestoreSummary, BackupFailure> {
-    let began = Instant::now();
+    let started_at = Instant::now();
     let mut wanted = Vec::new();
     for path in &request.paths {
-        find_node(repository, top, path)?; // fails if the path does not exist
+        find_node(repository, root_tree, path)?; // fails if the path does not exist
         wanted.push(components(path)?.iter().collect::<PathBuf>());
     }
     if wanted.iter().any(|path| path.as_os_str().is_empty()) {
         wanted.clear();
     }
     let target = request.target.as_path();
-    let (unfinished, problems) = (target.join(STAGING_DIR), Mutex::default());
-    let restorer = Restorer { repository, storage, filter: PathFilter(wanted), target, staging: unfinished, counters, problems };
-    let (files, bytes) = restorer.size(&top, Path::new("")).inspect_err(|_| restorer.check_storage())?;
+    let (staging_dir, problems) = (target.join(STAGING_DIR), Mutex::default());
+    let restorer = Restorer { repository, storage, filter: PathFilter(wanted), target, staging: staging_dir, counters, problems };
+    let (files, bytes) = restorer.size(&root_tree, Path::new("")).inspect_err(|_| restorer.check_storage())?;
     counters.total_bytes.store(bytes, Ordering::Relaxed);
     if request.dry_run {
-        return Ok(RestoreSummary { files, bytes, took: began.elapsed().into(), ..RestoreSummary::default() });
+        return Ok(RestoreSummary { files, bytes, took: started_at.elapsed().into(), ..RestoreSummary::default() });
     }
-    let disk = make_target(target, &restorer.staging)?;
+    let target_dir = make_target(target, &restorer.staging)?;
     let mut deferred = Deferred::default();
     let openers = (0..WRITERS).map(|_| BlobOpener::new(cipher.clone())).collect::<io::Result<Vec<_>>>();
     let openers = openers.map_err(|error| BackupFailure::new(FailureKind::Incomplete, error.to_string()))?;
@@ -181,10 +181,10 @@ pub fn run<S: IndexedFull + Sync>(
     let receive = Arc::new(Mutex::new(receive));
     let walked = std::thread::scope(|threads| {
         let restorer = &restorer;
-        let (written, over) = mpsc::channel::<()>();
+        let (done_sender, done_receiver) = mpsc::channel::<()>();
         if request.durable {
             threads.spawn(move || {
-                while over.recv_timeout(FLUSH_EVERY) == Err(mpsc::RecvTimeoutError::Timeout) {
+                while done_receiver.recv_timeout(SYNC_INTERVAL) == Err(mpsc::RecvTimeoutError::Timeout) {
                     let _ = File::open(target).map(syncfs); // only the final sync must succeed
                 }
             });
@@ -203,13 +203,13 @@ pub fn run<S: IndexedFull + Sync>(
             })
             .collect();
         drop(receive); // sends must fail, not block, if all writers die
-        let mut batcher = Batcher { send, batch: vec![], bytes: 0 };
-        let walked = restorer.restore_dir(&top, Path::new(""), &mut deferred, &mut batcher).and_then(|()| batcher.flush());
+        let mut batcher = Batcher { sender: send, batch: vec![], bytes: 0 };
+        let walked = restorer.restore_dir(&root_tree, Path::new(""), &mut deferred, &mut batcher).and_then(|()| batcher.flush());
         drop(batcher);
         // A writer that panicked may have left a partial file.
-        let broken = writers.into_iter().filter_map(|writer| writer.join().err()).count();
-        drop(written);
-        if broken == 0 { walked } else { Err(thread_failure()) }
+        let panicked = writers.into_iter().filter_map(|writer| writer.join().err()).count();
+        drop(done_sender);
+        if panicked == 0 { walked } else { Err(thread_failure()) }
     });
     walked?;
     if counters.is_cancelled() {
@@ -226,10 +226,10 @@ pub fn run<S: IndexedFull + Sync>(
     if request.durable {
         // This descriptor was opened before any write, so `syncfs` reports every write error since then, even those
         // already reported on other descriptors.
-        restorer.record_error(target, syncfs(disk).map_err(io::Error::from));
+        restorer.record_error(target, syncfs(target_dir).map_err(io::Error::from));
     }
     let problems = restorer.problems.into_inner().unwrap_or_else(PoisonError::into_inner);
-    let restored = RestoreSummary { files, bytes, took: began.elapsed().into(), ..RestoreSummary::default() };
+    let restored = RestoreSummary { files, bytes, took: started_at.elapsed().into(), ..RestoreSummary::default() };
     problems.failure(&format!("of {files} could not be restored")).map_or(Ok(restored), Err)
 }
 
@@ -299,46 +299,46 @@ impl<S: IndexedFull + Sync> Restorer<'_, S> {
     fn restore_dir(&self, tree: &TreeId, path: &Path, deferred: &mut Deferred, batcher: &mut Batcher) -> Result<(), BackupFailure> {
         let nodes = match children(self.repository, tree) {
             Ok(nodes) => nodes,
-            Err(lost) => {
+            Err(failure) => {
                 self.check_storage();
-                self.record_error(&self.target.join(path), Err(io::Error::other(lost.message)));
+                self.record_error(&self.target.join(path), Err(io::Error::other(failure.message)));
                 return Ok(());
             }
         };
         for node in nodes {
             let name = node.name().into_owned();
-            let (path, at) = (path.join(&name), self.staging.join(path).join(&name));
+            let (path, staged_path) = (path.join(&name), self.staging.join(path).join(&name));
             let wanted = self.filter.matches(&path);
             if wanted == PathMatch::No {
                 continue;
             }
             if !is_safe_name(&name) {
-                self.record_error(&at, Err(io::Error::other("the file name escapes its directory")));
+                self.record_error(&staged_path, Err(io::Error::other("the file name escapes its directory")));
                 continue;
             }
             if self.counters.is_cancelled() {
                 return Ok(());
             }
             match (&node.node_type, &node.subtree) {
-                (NodeType::Dir, Some(tree)) => match DirBuilder::new().mode(0o700).create(&at) {
+                (NodeType::Dir, Some(tree)) => match DirBuilder::new().mode(0o700).create(&staged_path) {
                     Ok(()) => {
                         deferred.dirs.push((path.clone(), node.meta.clone()));
                         self.restore_dir(tree, &path, deferred, batcher)?;
                     }
-                    Err(error) => self.record_error(&at, Err(error)),
+                    Err(error) => self.record_error(&staged_path, Err(error)),
                 },
                 (NodeType::File, _) => {
                     if node.meta.links > 1 && node.meta.inode != 0 {
                         let inode = (node.meta.device_id, node.meta.inode);
                         if let Some(first) = deferred.first.get(&inode) {
-                            deferred.links.push((at, first.clone()));
+                            deferred.links.push((staged_path, first.clone()));
                             continue;
                         }
-                        deferred.first.insert(inode, at.clone());
+                        deferred.first.insert(inode, staged_path.clone());
                     }
-                    batcher.put(at, node)?;
+                    batcher.put(staged_path, node)?;
                 }
-                _ => self.record_error(&at, restore_special_file(&at, &node)),
+                _ => self.record_error(&staged_path, restore_special_file(&staged_path, &node)),
             }
         }
         Ok(())
@@ -357,56 +357,56 @@ impl<S: IndexedFull + Sync> Restorer<'_, S> {
 
     /// Reads blobs, fetching adjacent ones in one request. A blob missing from the result must be read on its own,
     /// which yields the error.
-    fn read_blobs<'p>(&self, parts: impl Iterator<Item = &'p DataId>, opener: &mut BlobOpener) -> BTreeMap<Id, Vec<u8>> {
-        let mut places: Vec<_> = parts.filter_map(|part| Some((**part, self.repository.get_index_entry(part).ok()?))).collect();
-        places.sort_by_key(|(_, at)| (at.pack, at.location.offset));
-        places.dedup_by_key(|(part, _)| *part);
+    fn read_blobs<'p>(&self, group: impl Iterator<Item = &'p DataId>, opener: &mut BlobOpener) -> BTreeMap<Id, Vec<u8>> {
+        let mut locations: Vec<_> = group.filter_map(|blob_id| Some((**blob_id, self.repository.get_index_entry(blob_id).ok()?))).collect();
+        locations.sort_by_key(|(_, entry)| (entry.pack, entry.location.offset));
+        locations.dedup_by_key(|(blob_id, _)| *blob_id);
         let end = |offset: u32, length: u32| u64::from(offset) + u64::from(length);
         let mut read = BTreeMap::new();
-        let side_by_side = places.chunk_by(|(_, one), (_, next)| {
+        let adjacent_groups = locations.chunk_by(|(_, one), (_, next)| {
             one.pack == next.pack && u64::from(next.location.offset) <= end(one.location.offset, one.location.length) + READ_GAP_MAX
         });
-        for parts in side_by_side {
-            let ([(_, first), ..], [.., (_, last)]) = (parts, parts) else { continue };
+        for group in adjacent_groups {
+            let ([(_, first), ..], [.., (_, last)]) = (group, group) else { continue };
             let from = u64::from(first.location.offset);
             let length = end(last.location.offset, last.location.length) - from;
             let Ok(bytes) = self.storage.read_part(Kind::Pack, &first.pack, from, length as usize) else {
                 self.check_storage();
                 continue;
             };
-            for (part, at) in parts {
-                let from = (u64::from(at.location.offset) - from) as usize;
-                let sealed = bytes.get(from..from + at.location.length as usize);
+            for (blob_id, entry) in group {
+                let from = (u64::from(entry.location.offset) - from) as usize;
+                let sealed = bytes.get(from..from + entry.location.length as usize);
                 let mut plain = Vec::new();
-                if sealed.is_some_and(|sealed| opener.open(sealed, at.location.uncompressed_length, &mut plain).is_ok()) {
-                    read.insert(*part, plain);
+                if sealed.is_some_and(|sealed| opener.open(sealed, entry.location.uncompressed_length, &mut plain).is_ok()) {
+                    read.insert(*blob_id, plain);
                 }
             }
         }
         read
     }
 
-    fn restore_file(&self, path: &Path, node: &Node, known: &BTreeMap<Id, Vec<u8>>, opener: &mut BlobOpener) -> io::Result<()> {
+    fn restore_file(&self, path: &Path, node: &Node, prefetched: &BTreeMap<Id, Vec<u8>>, opener: &mut BlobOpener) -> io::Result<()> {
         let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?;
-        let written = self.write_content(file, node, known, opener).and_then(|()| set_attributes(path, &node.meta, false));
+        let written = self.write_content(file, node, prefetched, opener).and_then(|()| set_attributes(path, &node.meta, false));
         self.counters.files.fetch_add(1, Ordering::Relaxed);
         written.or_else(|error| fs::remove_file(path).and(Err(error))) // the file is incomplete
     }
 
-    fn write_content(&self, mut file: File, node: &Node, known: &BTreeMap<Id, Vec<u8>>, opener: &mut BlobOpener) -> io::Result<()> {
+    fn write_content(&self, mut file: File, node: &Node, prefetched: &BTreeMap<Id, Vec<u8>>, opener: &mut BlobOpener) -> io::Result<()> {
         let (mut size, mut is_hole) = (0, false);
-        for parts in node.content.as_deref().unwrap_or_default().chunks(BLOBS_PER_READ) {
+        for blob_ids in node.content.as_deref().unwrap_or_default().chunks(BLOBS_PER_READ) {
             if self.counters.is_cancelled() {
                 return Err(io::Error::other("cancelled"));
             }
-            let read = if node.meta.size > SMALL_FILE_MAX { self.read_blobs(parts.iter(), opener) } else { BTreeMap::new() };
-            for id in parts {
-                let alone;
-                let content: &[u8] = match known.get(&**id).or_else(|| read.get(&**id)) {
+            let read = if node.meta.size > SMALL_FILE_MAX { self.read_blobs(blob_ids.iter(), opener) } else { BTreeMap::new() };
+            for id in blob_ids {
+                let single_blob;
+                let content: &[u8] = match prefetched.get(&**id).or_else(|| read.get(&**id)) {
                     Some(content) => content,
                     None => {
-                        alone = self.repository.get_blob_cached(&BlobId::from(**id), BlobType::Data);
-                        alone.as_deref().map_err(|error| {
+                        single_blob = self.repository.get_blob_cached(&BlobId::from(**id), BlobType::Data);
+                        single_blob.as_deref().map_err(|error| {
                             io::Error::other(format!("part of the file is missing from the repository: {}", error.display_log()))
                         })?
                     }
@@ -478,7 +478,7 @@ mod tests {
             File::create(data.join(n.to_string())).unwrap().set_len(BATCH_BYTES).unwrap();
         }
         let made = back_up(data, &repository, Arc::new(LocalStorage::new(&repository)), None).unwrap();
-        let storage = hooked_storage(&repository, |kind| assert_ne!(kind, Kind::Pack, "nobody gets that"));
+        let storage = hooked_storage(&repository, |kind| assert_ne!(kind, Kind::Pack, "simulated panic in a writer thread"));
         let (tx, rx) = mpsc::channel();
         std::thread::spawn(move || {
             let request = RestoreParams { snapshot: made.snapshot, paths: vec![], target, dry_run: false, replay: None, durable: false };

@@ -31,24 +31,24 @@ const EARLIEST_TIME: i64 = -62_135_596_800;
 pub struct FileErrors {
     pub count: u64,
     /// The first `PROBLEMS_MAX` errors.
-    pub named: Vec<FileProblem>,
+    pub details: Vec<FileProblem>,
 }
 
 impl FileErrors {
     pub(crate) fn add(&mut self, path: &Path, error: impl ToString) {
         self.count += 1;
-        if self.named.len() < PROBLEMS_MAX {
-            self.named.push(FileProblem { path: path.display().to_string(), error: error.to_string() });
+        if self.details.len() < PROBLEMS_MAX {
+            self.details.push(FileProblem { path: path.display().to_string(), error: error.to_string() });
         }
     }
 
-    /// Converts the errors to a failure, or `None` if there are none. `happened` describes what went wrong with the
+    /// Converts the errors to a failure, or `None` if there are none. `problem` describes what went wrong with the
     /// files.
-    pub(crate) fn failure(self, happened: &str) -> Option<BackupFailure> {
-        let first = self.named.first()?;
+    pub(crate) fn failure(self, problem: &str) -> Option<BackupFailure> {
+        let first = self.details.first()?;
         let files = if self.count == 1 { "1 file".to_owned() } else { format!("{} files", self.count) };
-        let message = format!("{files} {happened}: {}: {}", first.path, first.error);
-        Some(BackupFailure { kind: FailureKind::Incomplete, message, problems: self.named })
+        let message = format!("{files} {problem}: {}: {}", first.path, first.error);
+        Some(BackupFailure { kind: FailureKind::Incomplete, message, problems: self.details })
     }
 }
 
@@ -63,10 +63,10 @@ pub struct SkippedFiles {
 }
 
 impl SkippedFiles {
-    pub fn add(&mut self, path: &Path, may_miss: bool, error: &io::Error) {
+    pub fn add(&mut self, path: &Path, is_tolerated: bool, error: &io::Error) {
         match error.kind() {
             io::ErrorKind::NotFound => {}
-            _ if may_miss => self.missed.add(path, error),
+            _ if is_tolerated => self.missed.add(path, error),
             _ if error.kind() == io::ErrorKind::UnexpectedEof || is_replaced(error) => self.changed.add(path, error),
             _ => self.problems.add(path, error),
         }
@@ -124,9 +124,9 @@ impl SourceRoot {
         Ok(SourceRoot { dir: dir.into() })
     }
 
-    pub fn open(&self, inside: &Path, flags: OFlags) -> io::Result<File> {
+    pub fn open(&self, relative_path: &Path, flags: OFlags) -> io::Result<File> {
         let flags = flags | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-        Ok(openat2(&self.dir, inside, flags, Mode::empty(), ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS)?.into())
+        Ok(openat2(&self.dir, relative_path, flags, Mode::empty(), ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS)?.into())
     }
 }
 
@@ -145,24 +145,24 @@ pub(crate) fn fd_path(file: &File) -> PathBuf {
 pub(crate) fn open(dir: &File, name: &OsStr, is_file: bool) -> io::Result<(File, Node)> {
     let open = |flags| openat(dir, name, flags | OFlags::NOFOLLOW | OFlags::CLOEXEC, Mode::empty()).map_err(io::Error::from);
     let reading = OFlags::RDONLY | OFlags::NONBLOCK;
-    let found = match is_file {
+    let file = match is_file {
         // A backup should not update atime. Only the file's owner may use `O_NOATIME`.
         true => open(reading | OFlags::NOATIME)
             .or_else(|error| if error.kind() == io::ErrorKind::PermissionDenied { open(reading) } else { Err(error) })?,
         false => open(OFlags::PATH)?,
     };
-    let found = File::from(found);
-    let node = describe(&found, name, is_file)?;
+    let file = File::from(file);
+    let node = describe(&file, name, is_file)?;
     // A directory that took the entry's place would be stored without a subtree, and could not be restored.
     if node.is_file() != is_file || node.is_dir() {
         return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the file was replaced while it was being opened"));
     }
-    Ok((found, node))
+    Ok((file, node))
 }
 
 /// Builds the snapshot node for a file that is open for reading or with `O_PATH`.
-pub(crate) fn describe(found: &File, name: &OsStr, is_readable: bool) -> io::Result<Node> {
-    let meta = found.metadata()?;
+pub(crate) fn describe(file: &File, name: &OsStr, is_readable: bool) -> io::Result<Node> {
+    let meta = file.metadata()?;
     let mtime = time(meta.mtime(), meta.mtime_nsec());
     let mut metadata = repofile::Metadata {
         mode: Some(go_mode(meta.mode())),
@@ -178,27 +178,27 @@ pub(crate) fn describe(found: &File, name: &OsStr, is_readable: bool) -> io::Res
         ..repofile::Metadata::default()
     };
     // Symlinks have no relevant extended attributes.
-    let attributes = if meta.is_symlink() { vec![] } else { attributes(found, is_readable)? };
+    let attributes = if meta.is_symlink() { vec![] } else { attributes(file, is_readable)? };
     if !attributes.is_empty() {
         // rustic_core does not export this field's type.
         metadata.extended_attributes = serde_json::from_value(attributes.into())?;
     }
-    Ok(Node::new_node(name, node_type(found, &meta)?, metadata))
+    Ok(Node::new_node(name, node_type(file, &meta)?, metadata))
 }
 
 /// Whether a file is unchanged since it was stored, judging by `stat` alone. Every change updates its timestamps.
-pub(crate) fn is_unchanged(before: &Node, now: &Stat) -> bool {
-    let repofile::Metadata { mode, mtime, ctime, inode, .. } = before.meta;
-    let size = if before.is_file() { u64::try_from(now.st_size).ok() } else { Some(before.meta.size) };
+pub(crate) fn is_unchanged(previous: &Node, stat: &Stat) -> bool {
+    let repofile::Metadata { mode, mtime, ctime, inode, .. } = previous.meta;
+    let size = if previous.is_file() { u64::try_from(stat.st_size).ok() } else { Some(previous.meta.size) };
     ctime.is_some()
-        && ctime == time(now.st_ctime, now.st_ctime_nsec)
-        && mtime == time(now.st_mtime, now.st_mtime_nsec)
-        && (inode, Some(before.meta.size), mode) == (now.st_ino, size, Some(go_mode(now.st_mode)))
+        && ctime == time(stat.st_ctime, stat.st_ctime_nsec)
+        && mtime == time(stat.st_mtime, stat.st_mtime_nsec)
+        && (inode, Some(previous.meta.size), mode) == (stat.st_ino, size, Some(go_mode(stat.st_mode)))
 }
 
 /// Returns the ctime, which also reflects metadata changes.
-pub(crate) fn changed_at(now: &Stat) -> Option<Timestamp> {
-    time(now.st_ctime, now.st_ctime_nsec)
+pub(crate) fn changed_at(stat: &Stat) -> Option<Timestamp> {
+    time(stat.st_ctime, stat.st_ctime_nsec)
 }
 
 /// Whether `changed_at` is old enough that any change after `before` would give a different ctime.
@@ -211,11 +211,11 @@ fn time(seconds: i64, nanoseconds: impl TryInto<i32>) -> Option<Timestamp> {
     Timestamp::new(seconds, nanoseconds.try_into().ok()?).ok().filter(|at| at.as_second() >= EARLIEST_TIME)
 }
 
-fn node_type(found: &File, meta: &Metadata) -> io::Result<NodeType> {
+fn node_type(file: &File, meta: &Metadata) -> io::Result<NodeType> {
     let kind = meta.file_type();
     Ok(match () {
         () if kind.is_dir() => NodeType::Dir,
-        () if kind.is_symlink() => NodeType::from_link(Path::new(OsStr::from_bytes(readlinkat(found, "", vec![])?.as_bytes()))),
+        () if kind.is_symlink() => NodeType::from_link(Path::new(OsStr::from_bytes(readlinkat(file, "", vec![])?.as_bytes()))),
         () if kind.is_block_device() => NodeType::Dev { device: meta.rdev() },
         () if kind.is_char_device() => NodeType::Chardev { device: meta.rdev() },
         () if kind.is_fifo() => NodeType::Fifo,
@@ -226,15 +226,15 @@ fn node_type(found: &File, meta: &Metadata) -> io::Result<NodeType> {
 
 /// Reads a file's extended attributes, including ACLs, in restic's format. A file that is not open for reading is
 /// accessed by path, which is slower.
-fn attributes(found: &File, is_readable: bool) -> io::Result<Vec<serde_json::Value>> {
-    let path = (!is_readable).then(|| fd_path(found));
-    let names = match path.as_ref().map_or_else(|| found.list_xattr(), xattr::list_deref) {
+fn attributes(file: &File, is_readable: bool) -> io::Result<Vec<serde_json::Value>> {
+    let path = (!is_readable).then(|| fd_path(file));
+    let names = match path.as_ref().map_or_else(|| file.list_xattr(), xattr::list_deref) {
         Err(error) if error.kind() == io::ErrorKind::Unsupported => return Ok(vec![]),
         names => names?,
     };
     let mut attributes = Vec::new();
     for name in names {
-        let value = path.as_ref().map_or_else(|| found.get_xattr(&name), |path| xattr::get_deref(path, &name));
+        let value = path.as_ref().map_or_else(|| file.get_xattr(&name), |path| xattr::get_deref(path, &name));
         let Some(value) = value? else { continue }; // removed in the meantime
         let value = base64::engine::general_purpose::STANDARD.encode(value);
         attributes.push(serde_json::json!({ "name": String::from_utf8_lossy(name.as_bytes()), "value": value }));
@@ -289,7 +289,10 @@ mod tests {
         let at = |seconds, nanoseconds: i32| time(seconds, nanoseconds);
         let before = at(1000, 900_000_000).unwrap();
         assert!(is_settled(at(1000, 899_999_999), before) && !is_settled(at(1000, 900_000_000), before));
-        assert!(!is_settled(at(1000, 0), before) && !is_settled(at(999, 0), before), "it may be written to in the same second");
+        assert!(
+            !is_settled(at(1000, 0), before) && !is_settled(at(999, 0), before),
+            "a coarse timestamp may hide a later write in the same second"
+        );
         assert!(is_settled(at(998, 0), before) && !is_settled(None, before));
     }
 

@@ -26,17 +26,17 @@ pub struct StorageGuard {
     snapshots_allowed: AtomicBool,
     removals_allowed: AtomicBool,
     /// ID of the last snapshot written to the storage.
-    written: Mutex<Option<Id>>,
-    failed: Mutex<Option<String>>,
+    last_snapshot_id: Mutex<Option<Id>>,
+    first_failure: Mutex<Option<String>>,
     cancelled: Arc<AtomicBool>,
 }
 
-fn lock<T>(of: &Mutex<T>) -> MutexGuard<'_, T> {
-    of.lock().unwrap_or_else(PoisonError::into_inner)
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-fn kind(of: FileType) -> Kind {
-    match of {
+fn kind(file_type: FileType) -> Kind {
+    match file_type {
         FileType::Config => Kind::Config,
         FileType::Index => Kind::Index,
         FileType::Key => Kind::Key,
@@ -55,8 +55,8 @@ impl StorageGuard {
             packs: Mutex::default(),
             snapshots_allowed: AtomicBool::new(false),
             removals_allowed: AtomicBool::new(false),
-            written: Mutex::default(),
-            failed: Mutex::default(),
+            last_snapshot_id: Mutex::default(),
+            first_failure: Mutex::default(),
             cancelled,
         })
     }
@@ -73,12 +73,12 @@ impl StorageGuard {
 
     /// Returns the ID of the last snapshot written.
     pub fn last_snapshot(&self) -> Option<Id> {
-        *lock(&self.written)
+        *lock(&self.last_snapshot_id)
     }
 
     /// Returns the first storage error, if any.
     pub fn first_error(&self) -> Option<String> {
-        lock(&self.failed).clone()
+        lock(&self.first_failure).clone()
     }
 
     /// Reads a sealed tree blob. The whole pack is read and cached, because its neighbours are usually needed next and
@@ -86,8 +86,8 @@ impl StorageGuard {
     pub fn read_tree(&self, pack: &Id, offset: u32, length: u32) -> io::Result<Bytes> {
         let (from, to) = (offset as usize, offset as usize + length as usize);
         let mut packs = lock(&self.packs); // held during the read: other threads want the same pack
-        let known = packs.iter().position(|(id, _)| id == pack).and_then(|at| packs.remove(at));
-        let content = match known {
+        let cached = packs.iter().position(|(id, _)| id == pack).and_then(|at| packs.remove(at));
+        let content = match cached {
             Some((_, content)) => Ok(content),
             None if to > PACK_CACHE_MAX => Err(io::ErrorKind::FileTooLarge.into()),
             None => self.storage.read(Kind::Pack, pack),
@@ -106,7 +106,7 @@ impl StorageGuard {
 
     fn record_error<T>(&self, result: io::Result<T>) -> RusticResult<T> {
         result.map_err(|error| {
-            lock(&self.failed).get_or_insert_with(|| error.to_string());
+            lock(&self.first_failure).get_or_insert_with(|| error.to_string());
             RusticError::with_source(ErrorKind::Backend, "repository storage error", error)
         })
     }
@@ -139,9 +139,9 @@ impl ReadBackend for StorageGuard {
 
     fn read_full(&self, tpe: FileType, id: &Id) -> RusticResult<Bytes> {
         if tpe == FileType::Snapshot
-            && let Some(held) = lock(&self.pending_snapshots).get(id)
+            && let Some(pending) = lock(&self.pending_snapshots).get(id)
         {
-            return Ok(held.clone());
+            return Ok(pending.clone());
         }
         self.check_cancelled()?;
         self.record_error(self.storage.read(kind(tpe), id))
@@ -174,7 +174,7 @@ impl WriteBackend for StorageGuard {
                 return Ok(());
             }
             self.record_error(self.storage.write(Kind::Snapshot, id, parts))?;
-            *lock(&self.written) = Some(*id);
+            *lock(&self.last_snapshot_id) = Some(*id);
             return Ok(());
         }
         self.record_error(self.storage.write(kind(tpe), id, parts))

@@ -16,8 +16,9 @@ use crate::storage::local::LocalStorage;
 use crate::storage::{Kind, Storage, WalFile};
 
 pub fn open(repository: &Path, storage: Arc<dyn Storage>) -> Result<Restic, BackupFailure> {
-    let at = RepositoryConfig::in_directory(repository, SecretValue::new("secret".to_owned()).expect("it is a word"));
-    Restic::open(&at, storage, true, Arc::default())
+    let config =
+        RepositoryConfig::in_directory(repository, SecretValue::new("secret".to_owned()).expect("the password is a valid secret value"));
+    Restic::open(&config, storage, true, Arc::default())
 }
 
 /// Backs up a directory as `/data`.

@@ -24,9 +24,9 @@ use crate::sqlite;
 use crate::storage::{append_only_server, ship, wal_files};
 use crate::wal;
 
-const PROGRESS_EVERY: Duration = Duration::from_secs(1);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 /// Interval at which redundant files are removed from a WAL archive.
-const TRIM_EVERY: Duration = Duration::from_secs(600);
+const TRIM_INTERVAL: Duration = Duration::from_secs(600);
 /// Allocations of at least this size get their own mapping, which returns to the kernel when freed.
 #[cfg(target_env = "gnu")]
 const MMAP_THRESHOLD: i32 = 1 << 20;
@@ -67,12 +67,12 @@ pub fn follow() -> io::Result<()> {
     let request: ContinuousTask = serde_json::from_str(&line)?;
     let (clock, stop) = (SystemClock::default(), Arc::new(AtomicBool::new(false)));
     set_on_stdin_close(stop.clone());
-    let mut report = |unsaved: Option<&UnarchivedChanges>| emit(&unsaved);
+    let mut report = |unarchived: Option<&UnarchivedChanges>| emit(&unarchived);
     if let ContinuousTask::Sqlite(request) | ContinuousTask::Postgres(request) = &request {
         let log = request.log.clone();
         std::thread::spawn(move || {
             loop {
-                std::thread::sleep(TRIM_EVERY);
+                std::thread::sleep(TRIM_INTERVAL);
                 let _ = wal_files::trim_dir(&log, Timestamp(0)); // retried next time
             }
         });
@@ -115,8 +115,8 @@ pub fn run() -> bool {
         Err(error) => Err(BackupFailure::new(FailureKind::Refused, format!("failed to read the job: {error}"))),
     };
     match outcome {
-        Ok(answer) => {
-            emit(&BackupEvent::Done(answer));
+        Ok(output) => {
+            emit(&BackupEvent::Done(output));
             true
         }
         Err(failure) => {
@@ -133,7 +133,7 @@ fn with_progress(job: &WorkerJob) -> Result<BackupTaskOutput, BackupFailure> {
     let reporter = std::thread::spawn({
         let counters = counters.clone();
         move || {
-            while stop.recv_timeout(PROGRESS_EVERY) == Err(mpsc::RecvTimeoutError::Timeout) {
+            while stop.recv_timeout(PROGRESS_INTERVAL) == Err(mpsc::RecvTimeoutError::Timeout) {
                 let total = counters.total_bytes.load(Ordering::Relaxed);
                 emit(&BackupEvent::Progress(Progress {
                     files: counters.files.load(Ordering::Relaxed),

@@ -273,7 +273,7 @@ unsafe fn setup_and_exec(p: &SpawnPlan, stdio: &Stdio<'_>, error_writer: i32) ->
         }
         let ruleset = match p.sandbox.prepare() {
             Ok(ruleset) => ruleset,
-            Err(part) => fail(Step::Sandbox, part),
+            Err(mechanism) => fail(Step::Sandbox, mechanism),
         };
         libc::umask(p.umask);
         if let Some(input) = stdio.input
@@ -321,8 +321,8 @@ unsafe fn setup_and_exec(p: &SpawnPlan, stdio: &Stdio<'_>, error_writer: i32) ->
         libc::sigprocmask(libc::SIG_SETMASK, &none, std::ptr::null_mut());
 
         // Enforce the sandbox last, so that it does not restrict the steps above.
-        if let Err(part) = p.sandbox.enforce(ruleset) {
-            fail(Step::Sandbox, part);
+        if let Err(mechanism) = p.sandbox.enforce(ruleset) {
+            fail(Step::Sandbox, mechanism);
         }
 
         if !p.before.is_empty() {
@@ -358,10 +358,10 @@ unsafe fn setup_and_exec(p: &SpawnPlan, stdio: &Stdio<'_>, error_writer: i32) ->
 unsafe fn execute(command: &Command, envp: &[*const libc::c_char]) {
     // SAFETY: as in `setup_and_exec`. The lists are null-terminated.
     unsafe {
-        let mut found = libc::ENOENT;
+        let mut last_errno = libc::ENOENT;
         for program in &command.programs {
-            for again in 0..BUSY_TRIES {
-                if again > 0 {
+            for retry in 0..BUSY_TRIES {
+                if retry > 0 {
                     libc::usleep(BUSY_USEC);
                 }
                 libc::execve(program.as_ptr(), command.argv.as_ptr(), envp.as_ptr());
@@ -372,13 +372,13 @@ unsafe fn execute(command: &Command, envp: &[*const libc::c_char]) {
             match *libc::__errno_location() {
                 libc::ENOENT | libc::ENOTDIR => {}
                 // A later directory in `PATH` may have an executable one.
-                libc::EACCES => found = libc::EACCES,
+                libc::EACCES => last_errno = libc::EACCES,
                 other => {
-                    found = other;
+                    last_errno = other;
                     break;
                 }
             }
         }
-        *libc::__errno_location() = found;
+        *libc::__errno_location() = last_errno;
     }
 }

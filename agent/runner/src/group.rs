@@ -8,10 +8,10 @@ use optimus_runner::StartFile;
 
 use crate::sys;
 
-/// Kill rounds before giving up, each followed by a wait of [`ROUND`]. A process in uninterruptible sleep may outlast
-/// them.
-const ROUNDS: u32 = 400;
-const ROUND: Duration = Duration::from_millis(5);
+/// Kill rounds before giving up, each followed by a wait of [`KILL_ROUND_DELAY`]. A process in uninterruptible sleep
+/// may outlast them.
+const MAX_KILL_ROUNDS: u32 = 400;
+const KILL_ROUND_DELAY: Duration = Duration::from_millis(5);
 
 /// Number of polls of a v1 freezer, with `FREEZE_PAUSE` between them. A process in uninterruptible sleep never freezes.
 const FREEZE_POLLS: u32 = 50;
@@ -47,7 +47,7 @@ impl RunGroup {
     pub fn kill_all(&self) {
         // Require two empty rounds: a process whose parent dies during one scan is found by the next.
         let mut empty = 0;
-        for _ in 0..ROUNDS {
+        for _ in 0..MAX_KILL_ROUNDS {
             if self.kill_round() == 0 {
                 empty += 1;
                 if empty == 2 {
@@ -57,7 +57,7 @@ impl RunGroup {
                 sys::pause(FREEZE_PAUSE);
             } else {
                 empty = 0;
-                sys::pause(ROUND);
+                sys::pause(KILL_ROUND_DELAY);
             }
         }
     }
@@ -126,8 +126,8 @@ impl RunGroup {
             let text = fs::read_to_string(dir.join("cgroup.procs")).unwrap_or_default();
             found.extend(text.lines().filter_map(|l| l.parse::<u32>().ok()).filter(|&pid| pid != 0 && pid != std::process::id()));
             if dirs.len() < TREE_MAX {
-                let below = fs::read_dir(&dir).into_iter().flatten().flatten();
-                dirs.extend(below.filter(|e| e.file_type().is_ok_and(|t| t.is_dir())).map(|e| e.path()));
+                let children = fs::read_dir(&dir).into_iter().flatten().flatten();
+                dirs.extend(children.filter(|e| e.file_type().is_ok_and(|t| t.is_dir())).map(|e| e.path()));
             }
         }
         found

@@ -18,7 +18,7 @@ use crate::serve::{Action, Server};
 use crate::{ExitFile, sys};
 
 pub fn run(start: &StartFile, group: &RunGroup, mut server: Server, exit: ExitFile, starter: OwnedFd) -> io::Result<()> {
-    let begun = Instant::now();
+    let started_at = Instant::now();
     let mut lease = sys::BootTimer::at(start.lease_until_ms.unwrap_or(0))?;
     let pid = std::process::id();
     crate::write_run(start.attempt, pid)?;
@@ -34,8 +34,8 @@ pub fn run(start: &StartFile, group: &RunGroup, mut server: Server, exit: ExitFi
             break true; // too late for a renewal
         }
         let mut kill_requested = false;
-        for order in server.poll_actions(&set, &status) {
-            match order {
+        for action in server.poll_actions(&set, &status) {
+            match action {
                 Action::Handle(Request::Lease { until_ms }) => lease.set(until_ms),
                 Action::Handle(Request::Kill) => kill_requested = true,
                 Action::Exec { .. } => {
@@ -50,9 +50,9 @@ pub fn run(start: &StartFile, group: &RunGroup, mut server: Server, exit: ExitFi
     };
     let _ = fs::remove_file(GATE_FILE); // it may already be gone
     group.kill_all();
-    let ran_for_ms = begun.elapsed().as_millis() as u64;
-    let end = RunOutcome::Exited { code: None, signal: None, oom_kills: 0, peak: None, limit: None, ran_for_ms };
-    exit.write(end, 0, lease_over)?;
+    let ran_for_ms = started_at.elapsed().as_millis() as u64;
+    let outcome = RunOutcome::Exited { code: None, signal: None, oom_kills: 0, peak: None, limit: None, ran_for_ms };
+    exit.write(outcome, 0, lease_over)?;
     server.notify_exit();
     Ok(())
 }

@@ -40,7 +40,7 @@ use sidecars::Sidecars;
 /// Maximum time to keep reading output after the whole group has been killed.
 const DRAIN_MAX: Duration = Duration::from_secs(1);
 /// Grace period for sidecars after the main process has exited.
-const SIDECARS_MAX: Duration = Duration::from_secs(3);
+const SIDECAR_GRACE: Duration = Duration::from_secs(3);
 
 fn main() {
     let mut args = std::env::args_os().skip(1);
@@ -84,12 +84,12 @@ fn run(dir: &Path) -> io::Result<()> {
     }
 
     // The locks are released when the runner exits, after all processes of the run are gone.
-    let held = acquire_locks(&start.lock_files).map_err(|why| child::StartError { step: Step::Mount, errno: 0, detail: why.to_string() });
-    let started = held.and_then(|held| Ok((held, start_programs(&start)?)));
-    let (_held, (child, output, sidecars)) = match started {
+    let locks = acquire_locks(&start.lock_files).map_err(|why| child::StartError { step: Step::Mount, errno: 0, detail: why.to_string() });
+    let started = locks.and_then(|locks| Ok((locks, start_programs(&start)?)));
+    let (_locks, (child, output, sidecars)) = match started {
         Ok(started) => started,
         Err(failure) => {
-            exit.write(failure_end(failure), 0, false)?;
+            exit.write(failure_outcome(failure), 0, false)?;
             notify_starter(starter, "failed\n");
             return Ok(());
         }
@@ -99,21 +99,21 @@ fn run(dir: &Path) -> io::Result<()> {
         // Without a run record the process could not be found again, so kill it.
         group.kill_all();
         sys::reap_others();
-        exit.write(failure_end(child::StartError::prepare(error)), 0, false)?;
+        exit.write(failure_outcome(child::StartError::prepare(error)), 0, false)?;
         notify_starter(starter, "failed\n");
         return Ok(());
     }
     notify_starter(starter, "started\n");
 
     let lease = start.lease_until_ms.map(sys::BootTimer::at).transpose()?;
-    let mut supervisor = Supervisor { start, child, group, signals, server, output, kill_at: None, lease, lease_over: false, sidecars };
+    let mut supervisor = Supervisor { start, child, group, signals, server, output, kill_at: None, lease, lease_expired: false, sidecars };
     let status = supervisor.watch();
     let ran_for = started.elapsed();
     supervisor.stop_sidecars();
     supervisor.group.kill_all();
     supervisor.drain();
-    let Supervisor { start, group, mut server, output, lease_over, .. } = supervisor;
-    let end = RunOutcome::Exited {
+    let Supervisor { start, group, mut server, output, lease_expired: lease_over, .. } = supervisor;
+    let outcome = RunOutcome::Exited {
         code: sys::exit_code(status),
         signal: sys::exit_signal(status),
         oom_kills: group.oom_kills().saturating_sub(ooms_before),
@@ -121,19 +121,19 @@ fn run(dir: &Path) -> io::Result<()> {
         limit: start.memory_limit,
         ran_for_ms: ran_for.as_millis() as u64,
     };
-    exit.write(end, output.dropped(), lease_over)?;
+    exit.write(outcome, output.dropped(), lease_over)?;
     server.notify_exit();
     Ok(())
 }
 
 fn write_run(attempt: u32, child: u32) -> io::Result<()> {
-    let own = std::process::id();
+    let own_pid = std::process::id();
     let run = RunRecord {
         attempt,
         pid: child,
         start_time: start_time(child).map_or(0, |(ticks, _)| ticks),
-        runner_pid: own,
-        runner_start_time: start_time(own).map_or(0, |(ticks, _)| ticks),
+        runner_pid: own_pid,
+        runner_start_time: start_time(own_pid).map_or(0, |(ticks, _)| ticks),
         boot_id: boot_id(),
         started_at_ms: sys::unix_ms(),
     };
@@ -149,21 +149,21 @@ struct ExitFile {
 }
 
 impl ExitFile {
-    fn write(self, end: RunOutcome, dropped_lines: u64, lease_over: bool) -> io::Result<()> {
-        let bytes = ExitRecord { attempt: self.attempt, ended_at_ms: sys::unix_ms(), end, dropped_lines, lease_over }.encode();
+    fn write(self, outcome: RunOutcome, dropped_lines: u64, lease_over: bool) -> io::Result<()> {
+        let bytes = ExitRecord { attempt: self.attempt, ended_at_ms: sys::unix_ms(), end: outcome, dropped_lines, lease_over }.encode();
         if bytes.len() <= ReservedFile::BYTES && self.reserved.write(&bytes).is_ok() {
             return Ok(());
         }
         drop(self.reserved);
-        let here = Path::new(".");
+        let run_dir = Path::new(".");
         let mut tries = 0;
         loop {
-            match record::write_atomic(here, EXIT_FILE, &bytes) {
+            match record::write_atomic(run_dir, EXIT_FILE, &bytes) {
                 Ok(()) => return Ok(()),
                 Err(error) if tries >= 5 => return Err(error),
                 Err(_) => {
                     // The exit record matters more than the oldest logs.
-                    output::drop_oldest_segment(here);
+                    output::drop_oldest_segment(run_dir);
                     tries += 1;
                     sys::pause(Duration::from_millis(50));
                 }
@@ -177,8 +177,8 @@ fn start_programs(start: &StartFile) -> Result<(u32, Output, Sidecars), child::S
     let prepared = child::SpawnPlan::new(start)?;
     let (out_read, out_write) = sys::pipe().map_err(child::StartError::prepare)?;
     let (err_read, err_write) = sys::pipe().map_err(child::StartError::prepare)?;
-    let copies = || Ok::<_, io::Error>((out_write.try_clone()?, err_write.try_clone()?));
-    let sidecars = Sidecars::start(start, copies().map_err(child::StartError::prepare)?)?;
+    let clone_pipes = || Ok::<_, io::Error>((out_write.try_clone()?, err_write.try_clone()?));
+    let sidecars = Sidecars::start(start, clone_pipes().map_err(child::StartError::prepare)?)?;
     let started = child::fork(start, &prepared, &child::Stdio { input: None, output: &out_write, errors: &err_write, terminal: false });
     let pid = started.inspect_err(|_| sidecars.signal(libc::SIGKILL))?;
     sys::nonblocking(out_read.as_raw_fd()).map_err(child::StartError::prepare)?;
@@ -186,7 +186,7 @@ fn start_programs(start: &StartFile) -> Result<(u32, Output, Sidecars), child::S
     Ok((pid, Output::new(out_read, err_read, start.log_segment, start.log_segments, start.log_age_ms), sidecars))
 }
 
-fn failure_end(failure: child::StartError) -> RunOutcome {
+fn failure_outcome(failure: child::StartError) -> RunOutcome {
     let child::StartError { step, errno, detail } = failure;
     RunOutcome::NotStarted { step, errno, detail }
 }
@@ -208,7 +208,7 @@ struct Supervisor {
     kill_at: Option<Instant>,
     /// Fires when the lease expires. `None` if there is no lease or it has already expired.
     lease: Option<sys::BootTimer>,
-    lease_over: bool,
+    lease_expired: bool,
     sidecars: Sidecars,
 }
 
@@ -217,8 +217,8 @@ impl Supervisor {
     fn watch(&mut self) -> i32 {
         loop {
             let mut wait = self.kill_at.map(|at| at.saturating_duration_since(Instant::now()));
-            for other in [self.output.retry_in(), self.sidecars.next_restart_in()].into_iter().flatten() {
-                wait = Some(wait.map_or(other, |w| w.min(other)));
+            for next_timer in [self.output.retry_in(), self.sidecars.next_restart_in()].into_iter().flatten() {
+                wait = Some(wait.map_or(next_timer, |w| w.min(next_timer)));
             }
             let mut set = sys::PollSet::new();
             set.add(Some(self.signals.fd()));
@@ -229,7 +229,7 @@ impl Supervisor {
 
             // Check the lease first: the allocation may soon be started on another node.
             if self.lease.as_ref().is_some_and(sys::BootTimer::is_expired) {
-                (self.lease, self.lease_over) = (None, true);
+                (self.lease, self.lease_expired) = (None, true);
                 self.group.kill_all();
             }
 
@@ -242,8 +242,8 @@ impl Supervisor {
             }
             self.sidecars.restart_due(&self.start);
             let status = optimus_runner::Status { pid: self.child, attempt: self.start.attempt, dropped_lines: self.output.dropped() };
-            for order in self.server.poll_actions(&set, &status) {
-                match order {
+            for action in self.server.poll_actions(&set, &status) {
+                match action {
                     Action::Handle(request) => self.handle_request(request),
                     Action::Exec { files } => {
                         let started = self.exec(files);
@@ -272,13 +272,13 @@ impl Supervisor {
     /// Asks the sidecars to stop after the main process has exited. Those that remain are killed with the group.
     fn stop_sidecars(&mut self) {
         self.sidecars.signal(libc::SIGTERM);
-        let end = Instant::now() + SIDECARS_MAX;
-        let end = self.kill_at.map_or(end, |at| at.min(end));
-        while self.sidecars.any_running() && !self.lease_over && Instant::now() < end {
+        let deadline = Instant::now() + SIDECAR_GRACE;
+        let deadline = self.kill_at.map_or(deadline, |at| at.min(deadline));
+        while self.sidecars.any_running() && !self.lease_expired && Instant::now() < deadline {
             let mut set = sys::PollSet::new();
             set.add(Some(self.signals.fd()));
             self.output.register(&mut set);
-            set.wait(Some(end.saturating_duration_since(Instant::now())));
+            set.wait(Some(deadline.saturating_duration_since(Instant::now())));
             self.signals.clear();
             self.output.pump(&set);
             self.reap();
@@ -308,10 +308,10 @@ impl Supervisor {
 
     /// Starts a program alongside the main process. The error is one human-readable line.
     fn exec(&self, files: Vec<OwnedFd>) -> Result<u32, String> {
-        let [order, input, output, errors] =
+        let [spec_fd, input, output, errors] =
             <[OwnedFd; 4]>::try_from(files).map_err(|_| "an exec request needs exactly four file descriptors".to_owned())?;
         let mut bytes = Vec::new();
-        let read = File::from(order).take(EXEC_MAX).read_to_end(&mut bytes).and_then(|_| ExecSpec::decode(&bytes));
+        let read = File::from(spec_fd).take(EXEC_MAX).read_to_end(&mut bytes).and_then(|_| ExecSpec::decode(&bytes));
         let ExecSpec { argv, env, terminal } = read.map_err(|e| e.to_string())?;
         let mut start = StartFile { argv, ..self.start.clone() };
         start.env.retain(|(key, _)| env.iter().all(|(other, _)| other != key));
@@ -327,11 +327,11 @@ impl Supervisor {
     /// Reads the remaining output, with a time limit: a process that escaped the group could hold the pipes open
     /// forever.
     fn drain(&mut self) {
-        let end = Instant::now() + DRAIN_MAX;
-        while self.output.is_open() && Instant::now() < end {
+        let deadline = Instant::now() + DRAIN_MAX;
+        while self.output.is_open() && Instant::now() < deadline {
             let mut set = sys::PollSet::new();
             self.output.register(&mut set);
-            set.wait(Some(end.saturating_duration_since(Instant::now())));
+            set.wait(Some(deadline.saturating_duration_since(Instant::now())));
             self.output.pump(&set);
             sys::reap_others();
         }

@@ -16,16 +16,17 @@ use crate::sys::{self, PollSet};
 /// Bytes read from a pipe at a time.
 const READ_SIZE: usize = 16 << 10;
 /// Minimum interval between write attempts while the disk is full.
-const RETRY: Duration = Duration::from_millis(200);
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The workload's stdout or stderr pipe.
 struct Stream {
     fd: Option<OwnedFd>,
+    /// Stream marker in the log: `O` for stdout, `E` for stderr.
     letter: u8,
     /// The incomplete last line.
     partial: Vec<u8>,
     /// Whether the last line was split at the length limit.
-    cut: bool,
+    was_split: bool,
     poll_index: usize,
 }
 
@@ -37,17 +38,17 @@ pub struct Output {
 
 impl Output {
     pub fn new(out: OwnedFd, err: OwnedFd, segment: u64, segments: u32, age_ms: Option<u64>) -> Self {
-        let stream = |fd, letter| Stream { fd: Some(fd), letter, partial: Vec::new(), cut: false, poll_index: usize::MAX };
+        let stream = |fd, letter| Stream { fd: Some(fd), letter, partial: Vec::new(), was_split: false, poll_index: usize::MAX };
         Output {
             streams: [stream(out, b'O'), stream(err, b'E')],
             log: Log {
                 file: None,
                 number: 0,
                 size: 0,
-                segment: segment.max(4096),
-                segments: segments.max(1),
-                begun: Instant::now(),
-                age: age_ms.map(Duration::from_millis),
+                max_segment_size: segment.max(4096),
+                max_segments: segments.max(1),
+                segment_started_at: Instant::now(),
+                max_age: age_ms.map(Duration::from_millis),
                 dropped: 0,
                 unreported: 0,
                 full_since: None,
@@ -74,7 +75,7 @@ impl Output {
                     stream.flush(&mut self.log);
                     stream.fd = None;
                 }
-                Ok(n) => stream.take(&self.buffer[..n], &mut self.log),
+                Ok(n) => stream.process_bytes(&self.buffer[..n], &mut self.log),
                 Err(e) if matches!(e.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::Interrupted) => {}
                 Err(_) => stream.fd = None,
             }
@@ -104,28 +105,28 @@ impl Output {
 
     /// Returns the delay until the next attempt to report dropped lines, if any are unreported.
     pub fn retry_in(&self) -> Option<Duration> {
-        (self.log.unreported > 0).then_some(RETRY)
+        (self.log.unreported > 0).then_some(RETRY_INTERVAL)
     }
 }
 
 impl Stream {
-    fn take(&mut self, mut bytes: &[u8], log: &mut Log) {
+    fn process_bytes(&mut self, mut bytes: &[u8], log: &mut Log) {
         let mut lines = LineBatch { now: sys::unix_ms(), letter: self.letter, out: Vec::with_capacity(bytes.len() + 256), count: 0 };
         while !bytes.is_empty() {
-            let room = LINE_MAX - self.partial.len();
-            let (piece, rest) = match newline(&bytes[..bytes.len().min(room)]) {
+            let space_left = LINE_MAX - self.partial.len();
+            let (chunk, rest) = match newline(&bytes[..bytes.len().min(space_left)]) {
                 Some(at) => (&bytes[..at], &bytes[at + 1..]),
-                None if bytes.len() < room => {
+                None if bytes.len() < space_left => {
                     self.partial.extend_from_slice(bytes);
                     break;
                 }
-                None => bytes.split_at(room),
+                None => bytes.split_at(space_left),
             };
             // A newline right after a split does not start another line.
-            let only_the_end = self.cut && self.partial.is_empty() && piece.is_empty();
-            self.cut = piece.len() == room;
-            if !only_the_end {
-                lines.add(&self.partial, piece, log);
+            let is_newline_after_split = self.was_split && self.partial.is_empty() && chunk.is_empty();
+            self.was_split = chunk.len() == space_left;
+            if !is_newline_after_split {
+                lines.add(&self.partial, chunk, log);
                 self.partial.clear();
             }
             bytes = rest;
@@ -194,11 +195,11 @@ struct Log {
     file: Option<File>,
     number: u64,
     size: u64,
-    segment: u64,
-    segments: u32,
-    /// Start time of the current segment. `age` is its maximum age.
-    begun: Instant,
-    age: Option<Duration>,
+    max_segment_size: u64,
+    max_segments: u32,
+    /// Start time of the current segment, which is rotated after `max_age`.
+    segment_started_at: Instant,
+    max_age: Option<Duration>,
     /// Lines dropped because the disk was full.
     dropped: u64,
     /// Dropped lines that the log does not mention yet.
@@ -225,15 +226,16 @@ impl Log {
     /// Returns the bytes that still fit in the current segment.
     fn remaining(&self) -> u64 {
         // A segment that is not open yet may have earlier content. A new one is started in that case.
-        self.segment.saturating_sub(self.size)
+        self.max_segment_size.saturating_sub(self.size)
     }
 
     fn try_write(&mut self, lines: &[u8]) -> io::Result<()> {
-        let is_full = self.size + lines.len() as u64 > self.segment || self.age.is_some_and(|age| self.begun.elapsed() > age);
+        let is_full = self.size + lines.len() as u64 > self.max_segment_size
+            || self.max_age.is_some_and(|age| self.segment_started_at.elapsed() > age);
         if self.file.is_some() && is_full && self.size > 0 {
             self.file = None;
             self.number += 1;
-            if let Some(old) = self.number.checked_sub(u64::from(self.segments)) {
+            if let Some(old) = self.number.checked_sub(u64::from(self.max_segments)) {
                 let _ = fs::remove_file(segment_name(old));
             }
         }
@@ -242,7 +244,7 @@ impl Log {
             None => {
                 let file = OpenOptions::new().append(true).create(true).mode(0o640).open(segment_name(self.number))?;
                 self.size = file.metadata()?.len();
-                self.begun = Instant::now();
+                self.segment_started_at = Instant::now();
                 self.file.insert(file)
             }
         };
@@ -261,7 +263,7 @@ impl Log {
 
     /// Writes the number of dropped lines to the log, once there is space.
     fn report_dropped(&mut self) {
-        if self.unreported == 0 || self.full_since.is_some_and(|since| since.elapsed() < RETRY) {
+        if self.unreported == 0 || self.full_since.is_some_and(|since| since.elapsed() < RETRY_INTERVAL) {
             return;
         }
         let text = format!("{} E [optimus: {} lines dropped, the disk was full]\n", sys::unix_ms(), self.unreported);

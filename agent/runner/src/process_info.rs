@@ -49,7 +49,7 @@ mod tests {
     fn group_oom_kill_is_counted_once() {
         assert_eq!(oom_kills("oom_kill_disable 0\nunder_oom 0\noom_kill 3\n"), 3);
         assert_eq!(oom_kills("low 0\nmax 9\noom 1\noom_kill 2\noom_group_kill 1\n"), 1);
-        assert_eq!(oom_kills("oom_kill 1\noom_group_kill 1\n"), 1, "the first was gone before the others were counted");
+        assert_eq!(oom_kills("oom_kill 1\noom_group_kill 1\n"), 1, "a nonzero count must never become zero");
         assert_eq!(oom_kills("oom_kill 0\noom_group_kill 0\n"), 0);
         assert_eq!(oom_kills("oom_kill many\n"), 0);
     }

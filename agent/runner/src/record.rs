@@ -60,8 +60,8 @@ impl<'a> Reader<'a> {
     }
 }
 
-pub fn invalid_data(what: &str) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, what.to_owned())
+pub fn invalid_data(message: &str) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, message.to_owned())
 }
 
 /// Parses a `KEY=VALUE` environment variable.

@@ -43,12 +43,12 @@ impl Sandbox {
             // SAFETY: queries the ABI version and passes no memory.
             let version = unsafe { libc::syscall(libc::SYS_landlock_create_ruleset, std::ptr::null::<u8>(), 0usize, 1u32) };
             let handled = WRITE_FILE | CHANGE | if version >= 2 { REFER } else { 0 } | if version >= 3 { TRUNCATE } else { 0 };
-            let places = start.writable.iter().filter_map(|path| {
-                let of_files = WRITE_FILE | TRUNCATE;
-                let allowed = if std::fs::metadata(path).ok()?.is_dir() { handled } else { handled & of_files };
+            let writable = start.writable.iter().filter_map(|path| {
+                let file_rights = WRITE_FILE | TRUNCATE;
+                let allowed = if std::fs::metadata(path).ok()?.is_dir() { handled } else { handled & file_rights };
                 Some((CString::new(path.as_os_str().as_bytes()).ok()?, allowed))
             });
-            Landlock { handled, paths: places.collect() }
+            Landlock { handled, paths: writable.collect() }
         });
         Sandbox { filters: start.seccomp.clone(), landlock, capabilities: start.capabilities }
     }
@@ -62,8 +62,8 @@ impl Sandbox {
     pub unsafe fn prepare(&self) -> Result<i32, u8> {
         // SAFETY: plain system calls on memory prepared before the fork.
         unsafe {
-            if let Some(kept) = self.capabilities.filter(|_| libc::geteuid() == 0) {
-                for capability in (0..=CAPABILITIES_MAX).filter(|c| kept & (1 << c) == 0) {
+            if let Some(keep_mask) = self.capabilities.filter(|_| libc::geteuid() == 0) {
+                for capability in (0..=CAPABILITIES_MAX).filter(|c| keep_mask & (1 << c) == 0) {
                     if libc::prctl(libc::PR_CAPBSET_DROP, capability, 0, 0, 0) != 0 {
                         if *libc::__errno_location() == libc::EINVAL {
                             break; // past the kernel's last capability
@@ -72,12 +72,12 @@ impl Sandbox {
                     }
                 }
             }
-            let Some(Landlock { handled, paths: places }) = &self.landlock else { return Ok(-1) };
+            let Some(Landlock { handled, paths: writable }) = &self.landlock else { return Ok(-1) };
             let ruleset = libc::syscall(libc::SYS_landlock_create_ruleset, std::ptr::from_ref(handled), 8usize, 0u32) as i32;
             if ruleset < 0 {
                 return Err(1);
             }
-            for (path, allowed) in places {
+            for (path, allowed) in writable {
                 let parent = libc::open(path.as_ptr(), libc::O_PATH | libc::O_CLOEXEC);
                 let rule = PathBeneath { allowed: *allowed, parent };
                 if parent < 0 || libc::syscall(libc::SYS_landlock_add_rule, ruleset, 1u32, &raw const rule, 0u32) != 0 {
@@ -96,16 +96,16 @@ impl Sandbox {
     pub unsafe fn enforce(&self, ruleset: i32) -> Result<(), u8> {
         // SAFETY: as above. The header and sets have the layout that the kernel expects.
         unsafe {
-            if let Some(kept) = self.capabilities.filter(|_| libc::geteuid() == 0) {
+            if let Some(keep_mask) = self.capabilities.filter(|_| libc::geteuid() == 0) {
                 let header = [CAPABILITY_VERSION, 0];
                 // Effective, permitted, inheritable: the low halves, then the high ones.
                 let mut sets = [0u32; 6];
                 if libc::syscall(libc::SYS_capget, header.as_ptr(), sets.as_mut_ptr()) != 0 {
                     return Err(0);
                 }
-                for (half, kept) in [(0, kept as u32), (3, (kept >> 32) as u32)] {
-                    let held = sets[half + 1] & kept;
-                    (sets[half], sets[half + 1], sets[half + 2]) = (held, held, 0);
+                for (half, keep_mask) in [(0, keep_mask as u32), (3, (keep_mask >> 32) as u32)] {
+                    let granted = sets[half + 1] & keep_mask;
+                    (sets[half], sets[half + 1], sets[half + 2]) = (granted, granted, 0);
                 }
                 if libc::syscall(libc::SYS_capset, header.as_ptr(), sets.as_ptr()) != 0 {
                     return Err(0);

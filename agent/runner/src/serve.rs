@@ -27,7 +27,7 @@ struct Client {
     stream: UnixStream,
     line: Vec<u8>,
     poll_index: usize,
-    gone: bool,
+    disconnected: bool,
     /// Descriptors received with the current request.
     files: Vec<OwnedFd>,
     exec: ExecState,
@@ -44,7 +44,7 @@ enum ExecState {
 
 impl Client {
     fn new(stream: UnixStream) -> Self {
-        Client { stream, line: Vec::new(), poll_index: usize::MAX, gone: false, files: Vec::new(), exec: ExecState::None }
+        Client { stream, line: Vec::new(), poll_index: usize::MAX, disconnected: false, files: Vec::new(), exec: ExecState::None }
     }
 }
 
@@ -96,11 +96,11 @@ impl Server {
             if set.ready(client.poll_index) {
                 client.read(&mut actions, status, &mut execs);
             }
-            if let (true, ExecState::Running(pid)) = (client.gone, client.exec) {
+            if let (true, ExecState::Running(pid)) = (client.disconnected, client.exec) {
                 actions.push(Action::KillExec { pid });
             }
         }
-        self.clients.retain(|c| !c.gone);
+        self.clients.retain(|c| !c.disconnected);
         if set.ready(self.poll_index)
             && let Ok((stream, _)) = self.listener.accept()
             && stream.set_nonblocking(true).is_ok()
@@ -158,10 +158,10 @@ impl Client {
     fn read(&mut self, actions: &mut Vec<Action>, status: &Status, execs: &mut usize) {
         let mut buffer = [0u8; LINE_MAX];
         match sys::receive(self.stream.as_raw_fd(), &mut buffer, &mut self.files) {
-            Ok(0) => self.gone = true,
+            Ok(0) => self.disconnected = true,
             Ok(n) => self.line.extend_from_slice(&buffer[..n]),
             Err(e) if matches!(e.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::Interrupted) => {}
-            Err(_) => self.gone = true,
+            Err(_) => self.disconnected = true,
         }
         while let Some(at) = self.line.iter().position(|&b| b == b'\n') {
             let line: Vec<u8> = self.line.drain(..=at).collect();
@@ -192,8 +192,8 @@ impl Client {
                 None => "error not a request\n".to_owned(),
             };
             // Drop a client that does not read its replies.
-            self.gone |= self.stream.write_all(reply.as_bytes()).is_err();
+            self.disconnected |= self.stream.write_all(reply.as_bytes()).is_err();
         }
-        self.gone |= self.line.len() >= LINE_MAX;
+        self.disconnected |= self.line.len() >= LINE_MAX;
     }
 }

@@ -50,15 +50,15 @@ impl Sidecars {
 
     fn spawn(&self, start: &StartFile, argv: &[String]) -> Result<u32, StartError> {
         let Some((output, errors)) = &self.output else { return Err(StartError::prepare(std::io::ErrorKind::BrokenPipe.into())) };
-        let own = StartFile { argv: argv.to_vec(), before: vec![], ..start.clone() };
-        child::spawn_sidecar(&own, &Stdio { input: None, output, errors, terminal: false })
+        let sidecar_start = StartFile { argv: argv.to_vec(), before: vec![], ..start.clone() };
+        child::spawn_sidecar(&sidecar_start, &Stdio { input: None, output, errors, terminal: false })
     }
 
     /// Schedules a restart if `pid` was a sidecar.
     pub fn on_child_exit(&mut self, pid: u32) {
         if let Some(sidecar) = self.all.iter_mut().find(|sidecar| sidecar.pid == Some(pid)) {
-            let steady = sidecar.since.elapsed() >= BACKOFF_RESET_AFTER;
-            sidecar.backoff = if steady { BACKOFF_MIN } else { sidecar.backoff };
+            let was_stable = sidecar.since.elapsed() >= BACKOFF_RESET_AFTER;
+            sidecar.backoff = if was_stable { BACKOFF_MIN } else { sidecar.backoff };
             (sidecar.pid, sidecar.since) = (None, Instant::now());
         }
     }

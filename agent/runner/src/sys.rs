@@ -35,10 +35,10 @@ pub fn detach(lock: RawFd) -> io::Result<()> {
 pub fn leave_service() {
     let groups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
     let only_v2 = Path::new("/sys/fs/cgroup/cgroup.procs").exists();
-    for top in groups.lines().filter_map(|line| escape_cgroup(line, only_v2)) {
+    for root in groups.lines().filter_map(|line| escape_cgroup(line, only_v2)) {
         // If this is not permitted, `KillMode=process` on the service also spares the runner.
-        let left = OpenOptions::new().write(true).open(format!("{top}/cgroup.procs"));
-        let _ = left.and_then(|mut procs| procs.write_all(b"0"));
+        let procs_file = OpenOptions::new().write(true).open(format!("{root}/cgroup.procs"));
+        let _ = procs_file.and_then(|mut procs| procs.write_all(b"0"));
     }
 }
 
@@ -47,13 +47,13 @@ pub fn leave_service() {
 fn escape_cgroup(line: &str, only_v2: bool) -> Option<&'static str> {
     let mut parts = line.splitn(3, ':').skip(1);
     let (controllers, path) = (parts.next()?, parts.next()?);
-    let top = match controllers {
+    let root = match controllers {
         "name=systemd" => "/sys/fs/cgroup/systemd",
         "" if only_v2 => "/sys/fs/cgroup",
         "" => "/sys/fs/cgroup/unified",
         _ => return None,
     };
-    path.contains(".service").then_some(top)
+    path.contains(".service").then_some(root)
 }
 
 /// Redirects stdio to `/dev/null`. Returns the original stdout, on which the agent waits for the start result. Earlier
@@ -146,12 +146,12 @@ pub fn receive(socket: RawFd, buffer: &mut [u8], files: &mut Vec<OwnedFd>) -> io
     #[repr(C, align(8))]
     struct Control([u8; CONTROL]);
     let mut control = Control([0; CONTROL]);
-    let mut piece = libc::iovec { iov_base: buffer.as_mut_ptr().cast(), iov_len: buffer.len() };
+    let mut iov = libc::iovec { iov_base: buffer.as_mut_ptr().cast(), iov_len: buffer.len() };
     // SAFETY: `message` points to buffers that outlive the call. The control messages are walked with libc's macros,
     // and this process owns each descriptor in them.
     unsafe {
         let mut message: libc::msghdr = std::mem::zeroed();
-        (message.msg_iov, message.msg_iovlen) = (&mut piece, 1);
+        (message.msg_iov, message.msg_iovlen) = (&mut iov, 1);
         (message.msg_control, message.msg_controllen) = (control.0.as_mut_ptr().cast(), CONTROL as _);
         let n = libc::recvmsg(socket, &mut message, libc::MSG_CMSG_CLOEXEC);
         if n < 0 {
@@ -282,12 +282,12 @@ impl PollSet {
         }
     }
     fn none_ready(&mut self) {
-        for place in &mut self.0 {
-            place.revents = 0;
+        for entry in &mut self.0 {
+            entry.revents = 0;
         }
     }
-    pub fn ready(&self, place: usize) -> bool {
-        self.0.get(place).is_some_and(|p| p.revents != 0)
+    pub fn ready(&self, index: usize) -> bool {
+        self.0.get(index).is_some_and(|p| p.revents != 0)
     }
 }
 

@@ -58,8 +58,8 @@ mod tests {
             for (streak, jitter) in jitters.into_iter().enumerate() {
                 let pause = delay(&policy, streak as u32, jitter);
                 prop_assert!(pause >= before, "{pause:?} after {before:?}");
-                let least = if streak < LOOP_THRESHOLD as usize { DELAY_MIN } else { LOOP_DELAY_MIN };
-                prop_assert!(pause <= Duration::from_millis(max).max(least));
+                let min_delay = if streak < LOOP_THRESHOLD as usize { DELAY_MIN } else { LOOP_DELAY_MIN };
+                prop_assert!(pause <= Duration::from_millis(max).max(min_delay));
                 prop_assert!(streak == 0 || pause >= DELAY_MIN.min(Duration::from_millis(max).max(DELAY_MIN)));
                 before = pause;
             }

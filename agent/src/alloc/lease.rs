@@ -49,9 +49,9 @@ impl Leases {
     }
     /// Extends the lease. An out-of-order renewal with an earlier expiry is ignored.
     pub fn renew(&self, until: Duration) {
-        self.until.send_if_modified(|held| {
-            let later = until > *held;
-            *held = until.max(*held);
+        self.until.send_if_modified(|current| {
+            let later = until > *current;
+            *current = until.max(*current);
             later
         });
     }

@@ -108,12 +108,12 @@ impl Reports {
 
     fn take(&self) -> Option<Report> {
         let mut inner = self.lock();
-        let Inner { generation, statuses, changed, gone_unreported: gone_untold, gone: _ } = &mut *inner;
-        if changed.is_empty() && gone_untold.is_empty() {
+        let Inner { generation, statuses, changed, gone_unreported: unreported_gone, gone: _ } = &mut *inner;
+        if changed.is_empty() && unreported_gone.is_empty() {
             return None;
         }
         let statuses = std::mem::take(changed).iter().filter_map(|id| statuses.get(id)).map(Blob::encode).collect();
-        Some(Report { generation: *generation, statuses, gone: std::mem::take(gone_untold) })
+        Some(Report { generation: *generation, statuses, gone: std::mem::take(unreported_gone) })
     }
 }
 
@@ -134,7 +134,7 @@ mod tests {
         assert!(reports.publish(&mut status(1, Phase::Starting)));
         assert!(reports.publish(&mut status(2, Phase::Starting)));
         assert!(reports.publish(&mut status(1, Phase::Running)));
-        assert!(!reports.publish(&mut status(1, Phase::Running)), "nothing changed");
+        assert!(!reports.publish(&mut status(1, Phase::Running)), "an unchanged status must not be published");
         let report = reports.next().await;
         let got: Vec<AllocStatus> = report.statuses.iter().map(|b| b.decode().unwrap()).collect();
         assert_eq!(got.iter().map(|s| s.phase).collect::<Vec<_>>(), [Phase::Running, Phase::Starting]);

@@ -12,7 +12,7 @@ pub(super) async fn serve(run: &dyn Run, argv: Vec<String>, terminal: Option<Ter
     let AttachChannels { mut from_client, to_client } = channels;
     let (input_tx, input) = mpsc::channel(CHUNK_QUEUE_MAX);
     let (output, mut output_rx) = mpsc::channel::<Output>(CHUNK_QUEUE_MAX);
-    let feed = async {
+    let forward_input = async {
         while let Some(chunk) = from_client.recv().await {
             let Some(chunk) = decode_input(chunk) else { continue };
             if input_tx.send(chunk).await.is_err() {
@@ -21,11 +21,11 @@ pub(super) async fn serve(run: &dyn Run, argv: Vec<String>, terminal: Option<Ter
             }
         }
     };
-    let answer = async {
-        while let Some(Output { is_stderr: errors, bytes }) = output_rx.recv().await {
-            let channel = if errors { channel::ERRORS } else { channel::OUTPUT };
+    let forward_output = async {
+        while let Some(Output { is_stderr: is_error_output, bytes }) = output_rx.recv().await {
+            let channel = if is_error_output { channel::STDERR } else { channel::OUTPUT };
             if to_client.send(StreamChunk { channel, bytes }).await.is_err() {
-                std::future::pending::<()>().await; // the client is gone, which `feed` detects
+                std::future::pending::<()>().await; // the client is gone, which `forward_input` detects
             }
         }
     };
@@ -38,8 +38,8 @@ pub(super) async fn serve(run: &dyn Run, argv: Vec<String>, terminal: Option<Ter
         }
     };
     tokio::select! {
-        () = feed => AttachExit::Error("the client disconnected".to_owned()),
-        (end, ()) = async { tokio::join!(command, answer) } => end,
+        () = forward_input => AttachExit::Error("the client disconnected".to_owned()),
+        (end, ()) = async { tokio::join!(command, forward_output) } => end,
     }
 }
 

@@ -26,8 +26,8 @@ pub(super) async fn download(run: &dyn Run, path: String, channels: AttachChanne
     let (pid, AttachChannels { mut from_client, to_client }) = (run.pid(), channels);
     let (root, inner) = resolve_path(pid, &path).map_err(|e| e.to_string())?;
     let pack = namespaces::with_credentials(pid, move || {
-        let give = |bytes| to_client.blocking_send(output_chunk(bytes)).is_ok();
-        root.pack(&inner, io::BufWriter::with_capacity(STREAM_CHUNK_MAX, CallbackWriter { chunk_max: STREAM_CHUNK_MAX, send: give }))
+        let send_chunk = |bytes| to_client.blocking_send(output_chunk(bytes)).is_ok();
+        root.pack(&inner, io::BufWriter::with_capacity(STREAM_CHUNK_MAX, CallbackWriter { chunk_max: STREAM_CHUNK_MAX, send: send_chunk }))
     });
     tokio::select! {
         packed = pack => packed.map_err(|error| format!("{path}: {error}")),
@@ -36,16 +36,16 @@ pub(super) async fn download(run: &dyn Run, path: String, channels: AttachChanne
 }
 
 pub(super) async fn upload(run: &dyn Run, path: String, channels: AttachChannels) -> Result<(), String> {
-    let (pid, AttachChannels { mut from_client, to_client: _still_there }) = (run.pid(), channels);
+    let (pid, AttachChannels { mut from_client, to_client: _keep_open }) = (run.pid(), channels);
     let (root, inner) = resolve_path(pid, &path).map_err(|e| e.to_string())?;
     let unpack = namespaces::with_credentials(pid, move || {
-        let take = || loop {
+        let next_chunk = || loop {
             let chunk = from_client.blocking_recv()?;
             if chunk.channel == channel::INPUT {
                 return Some(chunk.bytes);
             }
         };
-        root.unpack(&inner, CallbackReader::new(take))
+        root.unpack(&inner, CallbackReader::new(next_chunk))
     });
     match unpack.await {
         Ok(0) => Err(format!("{path}: the archive is empty")),

@@ -68,10 +68,10 @@ pub async fn with_credentials<T: Send + 'static>(pid: u32, work: impl FnOnce() -
 /// Runs `work` on a thread in the network namespace of `pid`.
 pub async fn in_network_namespace<T: Send + 'static>(pid: u32, work: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
     on_thread(move || {
-        let of = |pid: &str| PathBuf::from(format!("/proc/{pid}/ns/net"));
-        let theirs = of(&pid.to_string());
-        if fs::read_link(&theirs)? != fs::read_link(of("thread-self"))? {
-            let network = fs::File::open(theirs)?;
+        let namespace_path = |pid: &str| PathBuf::from(format!("/proc/{pid}/ns/net"));
+        let target_namespace = namespace_path(&pid.to_string());
+        if fs::read_link(&target_namespace)? != fs::read_link(namespace_path("thread-self"))? {
+            let network = fs::File::open(target_namespace)?;
             rustix::thread::move_into_link_name_space(std::os::fd::AsFd::as_fd(&network), Some(LinkNameSpaceType::Network))?;
         }
         work()
@@ -99,13 +99,13 @@ mod tests {
     #[test]
     fn file_thread_is_not_root_and_cannot_be_killed_by_workload() {
         assert!(rustix::process::geteuid().is_root(), "this test needs root: it assumes the credentials of another user");
-        let rights = Credentials { uid: 60_001, gid: 60_002, groups: vec![], capabilities: CapabilitySet::empty() };
-        let looked = std::thread::spawn(move || {
-            rights.apply().unwrap();
+        let credentials = Credentials { uid: 60_001, gid: 60_002, groups: vec![], capabilities: CapabilitySet::empty() };
+        let probe = std::thread::spawn(move || {
+            credentials.apply().unwrap();
             let setting = fs::OpenOptions::new().write(true).open("/proc/sys/kernel/core_pattern"); // nothing is written
             (setting.is_err(), fs::read_to_string("/proc/thread-self/status").unwrap())
         });
-        let (is_refused, status) = looked.join().unwrap();
+        let (is_refused, status) = probe.join().unwrap();
         let words = |name: &str| -> Vec<String> {
             let line = status.lines().find_map(|line| line.strip_prefix(name)).unwrap();
             line.split_whitespace().map(str::to_owned).collect()
@@ -114,6 +114,6 @@ mod tests {
         assert_eq!(words("Uid:"), ["0", "60001", "0", "60001"]);
         assert_eq!(words("Gid:"), ["0", "60002", "0", "60002"]);
         assert!(words("CapEff:")[0].bytes().all(|digit| digit == b'0'));
-        assert!(is_refused, "it may change a setting of the kernel");
+        assert!(is_refused, "the thread must not be able to change kernel settings");
     }
 }

@@ -31,35 +31,35 @@ pub struct FollowGuard {
 /// Follower state of one workload.
 #[derive(Default)]
 pub(super) struct FollowerState {
-    followed: Weak<FollowGuard>,
+    guard: Weak<FollowGuard>,
     /// Held by the task that follows the databases, or by an operation that needs them not to be followed.
     exclusive: Arc<tokio::sync::Mutex<()>>,
-    unsaved: Arc<Mutex<Option<UnarchivedChanges>>>,
+    unarchived: Arc<Mutex<Option<UnarchivedChanges>>>,
 }
 
-pub(super) fn lock<T>(of: &Mutex<T>) -> MutexGuard<'_, T> {
-    of.lock().unwrap_or_else(PoisonError::into_inner)
+pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Backups {
     /// Follows a workload's databases if its policy is continuous, until the last returned guard is dropped.
     pub fn follow(self: &Arc<Self>, key: &WorkloadKey, spec: &WorkloadSpec, runtime: &Runtime) -> Option<Arc<FollowGuard>> {
         let policy = spec.backup.as_deref().filter(|policy| policy.continuous.is_some())?;
-        let mut all = lock(&self.followed);
-        let databases = all.entry(key.clone()).or_default();
-        if let Some(followed) = databases.followed.upgrade() {
+        let mut followers = lock(&self.followers);
+        let follower = followers.entry(key.clone()).or_default();
+        if let Some(followed) = follower.guard.upgrade() {
             return Some(followed);
         }
         let stop = CancellationToken::new();
         let followed = Arc::new(FollowGuard { _stop: stop.clone().drop_guard() });
-        databases.followed = Arc::downgrade(&followed);
+        follower.guard = Arc::downgrade(&followed);
         let volumes = if policy.volumes.is_empty() { &spec.placement.volumes } else { &policy.volumes };
-        let (exclusive, unsaved) = (Arc::clone(&databases.exclusive), Arc::clone(&databases.unsaved));
+        let (exclusive, unsaved) = (Arc::clone(&follower.exclusive), Arc::clone(&follower.unarchived));
         let (this, clock) = (Arc::clone(self), Arc::clone(&runtime.env.clock));
         let (key, volumes, policy) = (key.clone(), volumes.clone(), policy.clone());
         runtime.spawn("databases", async move {
             let exclusive = exclusive.lock_owned().await;
-            let keep = || async {
+            let follow_loop = || async {
                 while !stop.is_cancelled() {
                     let since = clock.now();
                     if let Err(why) = this.follow_once(&key, &volumes, &policy, &stop, &unsaved).await {
@@ -72,10 +72,10 @@ impl Backups {
                     }
                 }
             };
-            restart_on_panic("databases", &*clock, &stop, keep).await;
+            restart_on_panic("databases", &*clock, &stop, follow_loop).await;
             *lock(&unsaved) = None;
             drop(exclusive);
-            lock(&this.followed).retain(|_, known| known.followed.strong_count() > 0 || Arc::strong_count(&known.exclusive) > 1);
+            lock(&this.followers).retain(|_, state| state.guard.strong_count() > 0 || Arc::strong_count(&state.exclusive) > 1);
         });
         Some(followed)
     }
@@ -90,8 +90,8 @@ impl Backups {
         unsaved: &Mutex<Option<UnarchivedChanges>>,
     ) -> Result<(), String> {
         let log = self.writable_wal_dir(key, policy.to.as_deref())?;
-        let above = self.volumes(key, None);
-        let volumes = volumes.iter().map(|name| BackupSource { name: name.to_string(), path: above.join(name.as_str()) }).collect();
+        let volumes_dir = self.volumes(key, None);
+        let volumes = volumes.iter().map(|name| BackupSource { name: name.to_string(), path: volumes_dir.join(name.as_str()) }).collect();
         let request = match policy.continuous {
             Some(ContinuousDatabase::Postgres) => {
                 ContinuousTask::Postgres(WalWatchParams { log, volumes, inbox: Some(wal_inbox(&self.data_dir, key)) })
@@ -106,15 +106,15 @@ impl Backups {
     pub(super) async fn run_follow_worker(
         &self,
         request: &ContinuousTask,
-        share: BackupLimits,
+        limits: BackupLimits,
         stop: &CancellationToken,
         unsaved: &Mutex<Option<UnarchivedChanges>>,
     ) -> io::Result<()> {
         let mut command = tokio::process::Command::new("/proc/self/exe");
         command.arg(WORKER_SUBCOMMAND).arg("--follow").stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true);
-        let mut worker = self.spawn_worker(&mut command, share)?;
-        let ends = worker.child.stdin.take().zip(worker.child.stdout.take());
-        let (mut input, output) = ends.ok_or_else(|| io::Error::other("the worker has no standard input"))?;
+        let mut worker = self.spawn_worker(&mut command, limits)?;
+        let pipes = worker.child.stdin.take().zip(worker.child.stdout.take());
+        let (mut input, output) = pipes.ok_or_else(|| io::Error::other("the worker has no standard input"))?;
         let mut line = zeroize::Zeroizing::new(serde_json::to_vec(request)?);
         line.push(b'\n');
         input.write_all(&line).await?;
@@ -140,12 +140,12 @@ impl Backups {
 
     /// Returns the follower's report of changes at risk, if any.
     pub(super) fn follower_problem(&self, key: &WorkloadKey) -> Option<UnarchivedChanges> {
-        lock(&self.followed).get(key).and_then(|databases| lock(&databases.unsaved).clone())
+        lock(&self.followers).get(key).and_then(|databases| lock(&databases.unarchived).clone())
     }
 
     /// Waits until the follower has archived its last changes and stopped. No follower starts while the guard is held.
     pub(super) async fn wait_for_follower(&self, key: &WorkloadKey) -> Option<OwnedMutexGuard<()>> {
-        let exclusive = lock(&self.followed).get(key).map(|databases| Arc::clone(&databases.exclusive))?;
+        let exclusive = lock(&self.followers).get(key).map(|databases| Arc::clone(&databases.exclusive))?;
         tokio::time::timeout(2 * STOP_TIMEOUT, exclusive.lock_owned()).await.ok()
     }
 }

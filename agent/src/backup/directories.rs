@@ -35,24 +35,24 @@ pub(super) fn resolve(allowed: &AllowedDirectories, data_dir: &Path, key: &Workl
     };
     let failed = |path: &Path, error: io::Error| format!("{}: {error}", path.display());
     let real = |path: &Path| fs::canonicalize(path).map_err(|error| failed(path, error));
-    let (at, ours) = (real(&root)?.join(rest).components().collect::<PathBuf>(), real(data_dir)?);
-    if at.starts_with(&ours) || ours.starts_with(&at) {
+    let (resolved, agent_dir) = (real(&root)?.join(rest).components().collect::<PathBuf>(), real(data_dir)?);
+    if resolved.starts_with(&agent_dir) || agent_dir.starts_with(&resolved) {
         return Err(format!("{path} overlaps the agent's data directory, which also contains the backups"));
     }
-    Ok(at)
+    Ok(resolved)
 }
 
 /// Checks that a directory can be swapped with one restored below `volumes`. The error is human-readable.
-pub(super) fn check_swappable(at: &Path, volumes: &Path) -> Result<(), String> {
+pub(super) fn check_swappable(target: &Path, volumes: &Path) -> Result<(), String> {
     let device = |path: &Path| Some(open(path).ok()?.metadata().ok()?.dev());
     // A missing directory is recreated in its parent.
-    let there = device(at).or_else(|| device(at.parent()?));
-    if there.is_some() && there == fs::metadata(volumes).ok().map(|meta| meta.dev()) {
+    let target_device = device(target).or_else(|| device(target.parent()?));
+    if target_device.is_some() && target_device == fs::metadata(volumes).ok().map(|meta| meta.dev()) {
         return Ok(());
     }
     Err(format!(
         "{} is not on the same disk as the agent's volumes, so it cannot be replaced atomically; restore with --to-new-volume instead",
-        at.display()
+        target.display()
     ))
 }
 
@@ -70,8 +70,8 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let root = fs::canonicalize(dir.path()).unwrap();
         let (disk, data) = (root.join("disk"), root.join("disk/agent"));
-        for made in [disk.join("site/files"), data.clone(), root.join("secret")] {
-            fs::create_dir_all(made).unwrap();
+        for directory in [disk.join("site/files"), data.clone(), root.join("secret")] {
+            fs::create_dir_all(directory).unwrap();
         }
         // The operator's symlink is trusted, but a workload's is not.
         symlink(&disk, root.join("srv")).unwrap();
@@ -79,14 +79,14 @@ mod tests {
         let name = |text: &str| text.parse::<Name>().unwrap();
         let allowed = AllowedDirectories::from([(name("shop"), vec![root.join("srv")])]);
         let key = |project: &str| WorkloadKey { project: name(project), environment: name("prod"), workload: name("db") };
-        let at = |project: &str, path: &str| resolve(&allowed, &data, &key(project), &root.join(path).display().to_string());
-        assert_eq!(at("shop", "srv/site"), Ok(disk.join("site")));
-        assert!(at("bank", "srv/site").unwrap_err().contains("project bank is not allowed to use"));
+        let resolve_for = |project: &str, path: &str| resolve(&allowed, &data, &key(project), &root.join(path).display().to_string());
+        assert_eq!(resolve_for("shop", "srv/site"), Ok(disk.join("site")));
+        assert!(resolve_for("bank", "srv/site").unwrap_err().contains("project bank is not allowed to use"));
         for refused in ["secret", "srvx", "srv/../secret", "srv", "srv/agent", "srv/agent/volumes"] {
-            assert!(at("shop", refused).is_err(), "{refused}");
+            assert!(resolve_for("shop", refused).is_err(), "{refused}");
         }
-        assert!(open(&at("shop", "srv/site/files").unwrap()).is_ok());
-        assert!(open(&at("shop", "srv/site/link").unwrap()).is_err());
+        assert!(open(&resolve_for("shop", "srv/site/files").unwrap()).is_ok());
+        assert!(open(&resolve_for("shop", "srv/site/link").unwrap()).is_err());
         assert_eq!(check_swappable(&disk.join("site"), &data), Ok(()));
         assert_eq!(check_swappable(&disk.join("site/gone"), &data), Ok(()));
         assert!(check_swappable(Path::new("/proc/self"), &data).is_err());

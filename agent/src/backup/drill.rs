@@ -26,7 +26,7 @@ use crate::driver::{Driver, RunEnd, StartRequest};
 use crate::logs;
 
 /// Prefix of scratch environment names. No user's environment has it followed by `ID_DIGITS` hex digits.
-const SCRATCH: &str = "drill-";
+const SCRATCH_PREFIX: &str = "drill-";
 const ID_DIGITS: usize = 32;
 
 /// The allocation that a drill's check is modelled on, and its driver.
@@ -58,7 +58,7 @@ fn remove(dir: &Path) {
 /// Removes scratch environments left by a previous agent.
 pub(super) fn sweep(volumes_dir: &Path) {
     let is_scratch =
-        |name: &str| name.strip_prefix(SCRATCH).is_some_and(|id| id.len() == ID_DIGITS && id.bytes().all(|b| b.is_ascii_hexdigit()));
+        |name: &str| name.strip_prefix(SCRATCH_PREFIX).is_some_and(|id| id.len() == ID_DIGITS && id.bytes().all(|b| b.is_ascii_hexdigit()));
     for project in fs::read_dir(volumes_dir).into_iter().flatten().flatten() {
         for environment in fs::read_dir(project.path()).into_iter().flatten().flatten() {
             if environment.file_name().to_str().is_some_and(is_scratch) {
@@ -87,11 +87,11 @@ impl Backups {
         ctx: &BackupContext,
         requester: &Requester,
     ) -> BackupEvent {
-        let environment = Name::new(format!("{SCRATCH}{}", request.id.0.simple()));
+        let environment = Name::new(format!("{SCRATCH_PREFIX}{}", request.id.0.simple()));
         let environment = environment.expect("letters, a dash and hex digits form a valid name");
         let dir = self.volumes_dir.join(request.workload.project.as_str()).join(environment.as_str());
-        let left = dir.clone();
-        let _ = tokio::task::spawn_blocking(move || remove(&left)).await; // `remove` logs failures
+        let stale_dir = dir.clone();
+        let _ = tokio::task::spawn_blocking(move || remove(&stale_dir)).await; // `remove` logs failures
         let scratch = Scratch(dir);
         // Use only the WAL stored with the backup, so that the drill tests it too.
         let replay = match drill.until.map(|until| self.replay_from_destination(request, until)).transpose() {
@@ -125,25 +125,25 @@ impl Backups {
                 return failed(FailureKind::Refused, format!("the data was restored, but the check command {reason}"));
             }
         }
-        let made = scratch.0.clone();
-        let _ = tokio::task::spawn_blocking(move || remove(&made)).await;
+        let scratch_dir = scratch.0.clone();
+        let _ = tokio::task::spawn_blocking(move || remove(&scratch_dir)).await;
         BackupEvent::Done(BackupTaskOutput::Drilled(DrillSummary { restored, checked: !drill.check.is_empty() }))
     }
 }
 
 async fn run_check(
-    order: &BackupRequest,
+    backup_request: &BackupRequest,
     drill: &DrillParams,
     environment: &Name,
     drill_target: DrillTarget,
     ctx: &BackupContext,
-    called_off: &CancellationToken,
+    cancel_drill: &CancellationToken,
 ) -> Result<(), String> {
     let DrillTarget { alloc, driver } = drill_target;
     let spec = alloc.spec().map_err(|error| format!("could not be started: {error}"))?;
-    let spec = as_check(spec, drill.check.clone());
+    let spec = to_check_spec(spec, drill.check.clone());
     let mut alloc = DesiredAlloc::clone(&alloc);
-    let id = AllocId(order.id.0); // a repeated request reuses the same run
+    let id = AllocId(backup_request.id.0); // a repeated request reuses the same run
     alloc.id = id;
     // Render the same config files as for the replica. If one cannot be rendered, a check that needs it fails on its
     // own.
@@ -152,8 +152,8 @@ async fn run_check(
     driver.reap(id, 1).await; // left by a previous agent
     let dir = alloc_dir(&ctx.allocs_dir, id);
     let _ = fs::remove_dir_all(&dir); // usually absent
-    let (alloc, spec, files, given_up) = (Arc::new(alloc), Arc::new(spec), files.map(Arc::new), CancellationToken::new());
-    let request = StartRequest { alloc, spec, attempt: 1, files, lease: None, cancel: given_up };
+    let (alloc, spec, files, cancel_start) = (Arc::new(alloc), Arc::new(spec), files.map(Arc::new), CancellationToken::new());
+    let request = StartRequest { alloc, spec, attempt: 1, files, lease: None, cancel: cancel_start };
     let started = driver.start(request).await;
     let ended = match started {
         Err(error) => Err(format!("could not be started: {}", error.reason)),
@@ -162,7 +162,7 @@ async fn run_check(
                 ended = tokio::time::timeout(drill.within.as_duration(), run.wait()) => {
                     ended.map_err(|_| format!("timed out after {}", drill.within))
                 }
-                () = called_off.cancelled() => Err("was cancelled".to_owned()),
+                () = cancel_drill.cancelled() => Err("was cancelled".to_owned()),
             };
             match ended {
                 Ok(ended) if ended.exit().is_some_and(|exit| exit.code == Some(0)) => Ok(()),
@@ -191,7 +191,7 @@ async fn run_check(
 
 /// Returns the workload's spec with the check as its command, and without anything that would interfere with its
 /// replicas.
-fn as_check(mut spec: WorkloadSpec, argv: Vec<String>) -> WorkloadSpec {
+fn to_check_spec(mut spec: WorkloadSpec, argv: Vec<String>) -> WorkloadSpec {
     spec.run = optimus_common::spec::CommandLine::Argv(argv);
     spec.ports = vec![];
     spec.placement.given = vec![];

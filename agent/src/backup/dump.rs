@@ -62,16 +62,16 @@ impl SafetyDump {
     }
 
     pub fn exists(&self) -> bool {
-        self.path().exists() && fs::read_to_string(self.dir.join(RESTORE_ID_FILE)).is_ok_and(|of| of == self.restore)
+        self.path().exists() && fs::read_to_string(self.dir.join(RESTORE_ID_FILE)).is_ok_and(|stored_id| stored_id == self.restore)
     }
 
     /// Moves a dump into place. It must be on the same file system.
-    pub fn save(&self, printed: &Path) -> io::Result<()> {
+    pub fn save(&self, dump_file: &Path) -> io::Result<()> {
         fs::DirBuilder::new().recursive(true).mode(0o700).create(&self.dir)?;
-        fs::rename(printed, self.path())?;
-        let mut of = fs::File::create(self.dir.join(RESTORE_ID_FILE))?;
-        of.write_all(self.restore.as_bytes())?;
-        of.sync_all()?;
+        fs::rename(dump_file, self.path())?;
+        let mut id_file = fs::File::create(self.dir.join(RESTORE_ID_FILE))?;
+        id_file.write_all(self.restore.as_bytes())?;
+        id_file.sync_all()?;
         fs::File::open(&self.dir)?.sync_all()
     }
 
@@ -79,15 +79,17 @@ impl SafetyDump {
     /// the restore cannot be completed.
     pub async fn roll_back(&self, runs: &[Arc<dyn Run>], argv: &[String], failure: BackupFailure) -> BackupFailure {
         let path = self.path();
-        let (at, said) = (path.display(), &failure.message);
+        let (dump_path, cause) = (path.display(), &failure.message);
         let message = match load(runs, argv, &path).await {
             Ok(()) => {
                 // Roll back only once: a repeated request would discard later writes.
                 let _ = fs::remove_file(self.dir.join(RESTORE_ID_FILE));
-                format!("{said}; the previous data was restored, and a copy is in {at}")
+                format!("{cause}; the previous data was restored, and a copy is in {dump_path}")
             }
             Err(reason) => {
-                format!("{said}; the backup may be partly loaded: the previous data is in {at}, but the command to load it {reason}")
+                format!(
+                    "{cause}; the backup may be partly loaded: the previous data is in {dump_path}, but the command to load it {reason}"
+                )
             }
         };
         BackupFailure { message, ..failure }
@@ -112,10 +114,10 @@ pub async fn load(runs: &[Arc<dyn Run>], argv: &[String], from: &Path) -> Result
     let (input_tx, input) = mpsc::channel(1);
     let feed = async {
         loop {
-            let mut piece = vec![0; CHUNK_SIZE];
-            let length = file.read(&mut piece).await.map_err(failed)?;
-            piece.truncate(length);
-            let input = if length == 0 { Input::End } else { Input::Bytes(piece) };
+            let mut chunk = vec![0; CHUNK_SIZE];
+            let length = file.read(&mut chunk).await.map_err(failed)?;
+            chunk.truncate(length);
+            let input = if length == 0 { Input::End } else { Input::Bytes(chunk) };
             if input_tx.send(input).await.is_err() || length == 0 {
                 // The command's exit status decides the result. Keep the sender alive until then.
                 return std::future::pending::<Result<(), String>>().await;
@@ -133,34 +135,34 @@ async fn run_in_replica(
     runs: &[Arc<dyn Run>],
     argv: &[String],
     input: mpsc::Receiver<Input>,
-    mut printed: Option<&mut tokio::fs::File>,
+    mut stdout_file: Option<&mut tokio::fs::File>,
 ) -> Result<(), String> {
     let run = runs.first().ok_or("needs a running replica, and there is none")?;
-    let (output, mut take) = mpsc::channel::<Output>(4);
+    let (output, mut output_rx) = mpsc::channel::<Output>(4);
     let command = run.exec(Command { argv: argv.to_vec(), terminal: None, input, output });
     let collect = async {
-        let (mut said, mut written) = (Vec::new(), Ok(()));
-        while let Some(Output { is_stderr: errors, bytes }) = take.recv().await {
-            match &mut printed {
+        let (mut diagnostics, mut written) = (Vec::new(), Ok(()));
+        while let Some(Output { is_stderr: errors, bytes }) = output_rx.recv().await {
+            match &mut stdout_file {
                 Some(file) if !errors && written.is_ok() => written = file.write_all(&bytes).await,
                 Some(_) if !errors => {}
                 _ => {
-                    said.extend_from_slice(&bytes);
-                    said.drain(..said.len().saturating_sub(DIAGNOSTICS_MAX));
+                    diagnostics.extend_from_slice(&bytes);
+                    diagnostics.drain(..diagnostics.len().saturating_sub(DIAGNOSTICS_MAX));
                 }
             }
         }
-        if let Some(file) = &mut printed
+        if let Some(file) = &mut stdout_file
             && written.is_ok()
         {
             written = file.flush().await;
         }
-        (said, written)
+        (diagnostics, written)
     };
-    let (exit, (said, written)) = tokio::time::timeout(COMMAND_TIMEOUT, async { tokio::join!(command, collect) })
+    let (exit, (diagnostics, written)) = tokio::time::timeout(COMMAND_TIMEOUT, async { tokio::join!(command, collect) })
         .await
         .map_err(|_| "timed out after 12 hours".to_owned())?;
-    let last = String::from_utf8_lossy(&said).lines().last().map(|line| format!(": {}", line.chars().take(200).collect::<String>()));
+    let last = String::from_utf8_lossy(&diagnostics).lines().last().map(|line| format!(": {}", line.chars().take(200).collect::<String>()));
     match exit {
         Ok(CommandExit::Code(0)) => written.map_err(|error| format!("produced output that could not be saved: {error}")),
         Ok(CommandExit::Code(code)) => Err(format!("exited with code {code}{}", last.unwrap_or_default())),
@@ -177,16 +179,16 @@ mod tests {
     #[test]
     fn safety_dump_belongs_to_one_restore() {
         let dir = tempfile::tempdir().unwrap();
-        let kept = |restore| SafetyDump::new(dir.path().join("before"), RunId(uuid::Uuid::from_u128(restore)));
-        let keep = |restore, printed: &str| {
-            fs::write(dir.path().join("now"), printed).unwrap();
-            kept(restore).save(&dir.path().join("now")).unwrap();
+        let safety_dump = |restore| SafetyDump::new(dir.path().join("before"), RunId(uuid::Uuid::from_u128(restore)));
+        let save_dump = |restore, content: &str| {
+            fs::write(dir.path().join("now"), content).unwrap();
+            safety_dump(restore).save(&dir.path().join("now")).unwrap();
         };
-        assert!(!kept(1).exists());
-        keep(1, "first");
-        assert!(kept(1).exists() && !kept(2).exists());
-        keep(2, "second");
-        assert!(kept(2).exists() && !kept(1).exists());
-        assert_eq!(fs::read_to_string(kept(2).path()).unwrap(), "second");
+        assert!(!safety_dump(1).exists());
+        save_dump(1, "first");
+        assert!(safety_dump(1).exists() && !safety_dump(2).exists());
+        save_dump(2, "second");
+        assert!(safety_dump(2).exists() && !safety_dump(1).exists());
+        assert_eq!(fs::read_to_string(safety_dump(2).path()).unwrap(), "second");
     }
 }

@@ -20,7 +20,7 @@ impl Backups {
     pub async fn fetch(&self, request: &BackupRequest, snapshot: &str, path: &str, out: mpsc::Sender<BackupEvent>) {
         tokio::select! {
             () = out.closed() => {}
-            last = self.restore_and_stream(request, snapshot, path, &out) => drop(out.send(last).await), // the receiver may have just closed
+            final_event = self.restore_and_stream(request, snapshot, path, &out) => drop(out.send(final_event).await), // the receiver may have just closed
         }
     }
 
@@ -36,7 +36,7 @@ impl Backups {
             Ok(repository) => repository,
             Err(reason) => return failed(FailureKind::Storage, reason),
         };
-        let spool = match Spool::new(self.own_dir.join(format!(".fetch-{}", request.id))) {
+        let spool = match Spool::new(self.local_backups_dir.join(format!(".fetch-{}", request.id))) {
             Ok(spool) => spool,
             Err(error) => return failed(FailureKind::Storage, format!("failed to create a temporary directory: {error}")),
         };
@@ -59,12 +59,12 @@ impl Backups {
             BackupEvent::Done(BackupTaskOutput::Restored(restored)) => restored,
             other => return other,
         };
-        let (inner, pieces) = (Path::new(path.trim_start_matches('/')).to_owned(), out.clone());
+        let (inner, chunk_sender) = (Path::new(path.trim_start_matches('/')).to_owned(), out.clone());
         let packed = tokio::task::spawn_blocking(move || {
             let _spool = spool;
-            let give = |bytes| pieces.blocking_send(BackupEvent::Piece(bytes)).is_ok();
+            let send_chunk = |bytes| chunk_sender.blocking_send(BackupEvent::Piece(bytes)).is_ok();
             ConfinedDir::open(&target)?
-                .pack(&inner, BufWriter::with_capacity(STREAM_CHUNK_MAX, CallbackWriter { chunk_max: STREAM_CHUNK_MAX, send: give }))
+                .pack(&inner, BufWriter::with_capacity(STREAM_CHUNK_MAX, CallbackWriter { chunk_max: STREAM_CHUNK_MAX, send: send_chunk }))
         });
         match packed.await {
             Ok(Ok(())) => BackupEvent::Done(BackupTaskOutput::Restored(RestoreSummary { place: String::new(), ..restored })),

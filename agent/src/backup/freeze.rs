@@ -36,7 +36,7 @@ struct FreezeTargets {
 /// Answers the worker's query for the cgroups to freeze, and thaws them on drop.
 pub(super) struct FreezeCoordinator<'a> {
     key: &'a WorkloadKey,
-    live: &'a RunRegistry,
+    run_registry: &'a RunRegistry,
     at_most: Span,
     spool: Spool,
     targets: Mutex<FreezeTargets>,
@@ -44,9 +44,9 @@ pub(super) struct FreezeCoordinator<'a> {
 
 /// Creates the directory for the query file, in memory if possible. Remote backups are needed most when the disk is
 /// full.
-pub(super) fn query_dir(place: &TmpfsRoot, own_dir: &Path, run: RunId) -> io::Result<Spool> {
+pub(super) fn query_dir(tmpfs: &TmpfsRoot, own_dir: &Path, run: RunId) -> io::Result<Spool> {
     let name = format!("stop-{run}");
-    place.scratch_dir(&name).map(Spool).or_else(|_| Spool::new(own_dir.join(format!(".{name}"))))
+    tmpfs.scratch_dir(&name).map(Spool).or_else(|_| Spool::new(own_dir.join(format!(".{name}"))))
 }
 
 fn pids(runs: &[Arc<dyn Run>]) -> Vec<u32> {
@@ -70,17 +70,17 @@ fn switches_of(pids: &[u32]) -> Result<Vec<FreezeSwitch>, String> {
 
 /// Writes the reply atomically, so that the worker sees either its empty query or the whole reply.
 fn write_reply(query: &Path, switches: &Result<Vec<FreezeSwitch>, String>) -> io::Result<()> {
-    let new = query.with_extension("new");
-    fs::write(&new, serde_json::to_vec(switches)?)?;
-    fs::rename(new, query)
+    let temp_path = query.with_extension("new");
+    fs::write(&temp_path, serde_json::to_vec(switches)?)?;
+    fs::rename(temp_path, query)
 }
 
 impl<'a> FreezeCoordinator<'a> {
     /// Collects the workload's current runs. The error is human-readable.
-    pub fn new(spool: Spool, key: &'a WorkloadKey, live: &'a RunRegistry, at_most: Span) -> Result<Self, String> {
-        let pids = pids(&live.for_workload(key));
-        let told = FreezeTargets { switches: switches_of(&pids)?, pids };
-        Ok(FreezeCoordinator { key, live, at_most, spool, targets: Mutex::new(told) })
+    pub fn new(spool: Spool, key: &'a WorkloadKey, registry: &'a RunRegistry, at_most: Span) -> Result<Self, String> {
+        let pids = pids(&registry.for_workload(key));
+        let initial_targets = FreezeTargets { switches: switches_of(&pids)?, pids };
+        Ok(FreezeCoordinator { key, run_registry: registry, at_most, spool, targets: Mutex::new(initial_targets) })
     }
 
     fn query_path(&self) -> PathBuf {
@@ -97,10 +97,10 @@ impl<'a> FreezeCoordinator<'a> {
         let query = self.query_path();
         loop {
             clock.sleep(POLL_INTERVAL).await;
-            if !fs::metadata(&query).is_ok_and(|asked| asked.len() == 0) {
+            if !fs::metadata(&query).is_ok_and(|meta| meta.len() == 0) {
                 continue;
             }
-            let pids = pids(&self.live.for_workload(self.key));
+            let pids = pids(&self.run_registry.for_workload(self.key));
             if pids.iter().any(|pid| !Path::new("/proc").join(pid.to_string()).exists()) {
                 continue; // it has just exited, and its other processes may still write
             }
@@ -113,9 +113,9 @@ impl<'a> FreezeCoordinator<'a> {
     }
 
     /// Whether a replica ran during the final pass without being frozen.
-    pub fn missed_a_replica(&self, made: &CreatedSnapshot) -> bool {
-        let (targets, until) = (lock(&self.targets), made.at + made.frozen.unwrap_or(made.took));
-        self.live.for_workload(self.key).iter().any(|run| run.started_at() <= until && !targets.pids.contains(&run.pid()))
+    pub fn missed_a_replica(&self, snapshot: &CreatedSnapshot) -> bool {
+        let (targets, until) = (lock(&self.targets), snapshot.at + snapshot.frozen.unwrap_or(snapshot.took));
+        self.run_registry.for_workload(self.key).iter().any(|run| run.started_at() <= until && !targets.pids.contains(&run.pid()))
     }
 }
 
@@ -139,25 +139,25 @@ mod tests {
 
     #[test]
     fn freeze_query_works_when_the_disk_is_full() {
-        let (dir, place) = (tempfile::tempdir().unwrap(), TmpfsRoot::find("optimus-test-standstill"));
+        let (dir, tmpfs) = (tempfile::tempdir().unwrap(), TmpfsRoot::find("optimus-test-standstill"));
         let full = dir.path().join("full");
         fs::write(&full, "").unwrap(); // a file, so nothing can be created in it
-        let spool = query_dir(&place, &full, RunId(uuid::Uuid::from_u128(1))).unwrap();
+        let spool = query_dir(&tmpfs, &full, RunId(uuid::Uuid::from_u128(1))).unwrap();
         let query = spool.0.join(QUERY_FILE);
         fs::write(&query, "").unwrap();
         write_reply(&query, &Ok(vec![])).unwrap();
         let at = spool.0.clone();
         drop(spool);
         assert!(!at.exists());
-        place.sweep(&Default::default());
+        tmpfs.sweep(&Default::default());
     }
 
     #[tokio::test]
     async fn replica_started_at_the_freeze_is_detected() {
-        let (dir, env, live, spec) = (tempfile::tempdir().unwrap(), test_env(), RunRegistry::default(), spec(&["a"]));
+        let (dir, env, registry, spec) = (tempfile::tempdir().unwrap(), test_env(), RunRegistry::default(), spec(&["a"]));
         let alloc = Arc::new(desired(1, &spec));
         let spool = Spool::new(dir.path().join("stop")).unwrap();
-        let coordinator = FreezeCoordinator::new(spool, &alloc.key, &live, Span::secs(10)).unwrap();
+        let coordinator = FreezeCoordinator::new(spool, &alloc.key, &registry, Span::secs(10)).unwrap();
         let query = coordinator.initial_freeze().now.unwrap();
         fs::write(&query, "").unwrap();
         let answered = async {
@@ -167,16 +167,19 @@ mod tests {
         };
         tokio::select! {
             () = answered => {}
-            _ = coordinator.serve_queries(&*env.clock) => panic!("it never ends"),
+            _ = coordinator.serve_queries(&*env.clock) => panic!("serve_queries must never return"),
         }
         assert_eq!(fs::read_to_string(&query).unwrap(), r#"{"Ok":[]}"#, "nobody runs");
 
-        let (spec, given_up) = (Arc::new(spec), CancellationToken::new());
-        let request = StartRequest { alloc: Arc::clone(&alloc), spec, attempt: 1, files: None, lease: None, cancel: given_up };
+        let (spec, cancel_token) = (Arc::new(spec), CancellationToken::new());
+        let request = StartRequest { alloc: Arc::clone(&alloc), spec, attempt: 1, files: None, lease: None, cancel: cancel_token };
         let run = MockDriver::new(env).start(request).await.unwrap();
         let started = run.started_at();
-        live.insert(alloc.id, &alloc.key, run);
+        registry.insert(alloc.id, &alloc.key, run);
         let missed = |at| coordinator.missed_a_replica(&CreatedSnapshot { at, frozen: Some(Span::secs(1)), ..CreatedSnapshot::default() });
-        assert!(missed(started) && !missed(started - Span::secs(5)), "in the second case it came later");
+        assert!(
+            missed(started) && !missed(started - Span::secs(5)),
+            "only a replica that started before the freeze ended counts as missed"
+        );
     }
 }

@@ -63,7 +63,7 @@ pub struct Backups {
     /// Holds `PROJECT/ENV/VOLUME`.
     volumes_dir: PathBuf,
     /// Holds the repositories of policies that name no destination.
-    own_dir: PathBuf,
+    local_backups_dir: PathBuf,
     /// Holds the repositories hosted for other nodes.
     hosted_dir: PathBuf,
     data_dir: PathBuf,
@@ -74,7 +74,7 @@ pub struct Backups {
     serving: Semaphore,
     /// WAL shipping tasks, by workload and destination.
     wal_shippers: Mutex<BTreeMap<(WorkloadKey, String), wal_shipping::ShipperHandle>>,
-    followed: Mutex<BTreeMap<WorkloadKey, continuous::FollowerState>>,
+    followers: Mutex<BTreeMap<WorkloadKey, continuous::FollowerState>>,
     /// Post-backup hooks that a previous agent did not get to run.
     pending_hooks: post_hook::PendingHooks,
 }
@@ -100,8 +100,8 @@ struct Requester {
 
 impl Requester {
     fn new() -> (Requester, watch::Receiver<BackupEvent>) {
-        let (tell, told) = watch::channel(BackupEvent::Progress(Progress::default()));
-        (Requester { events: tell, cancel: CancellationToken::new() }, told)
+        let (sender, receiver) = watch::channel(BackupEvent::Progress(Progress::default()));
+        (Requester { events: sender, cancel: CancellationToken::new() }, receiver)
     }
 }
 
@@ -121,9 +121,9 @@ struct LocalContext<'a> {
     requester: &'a Requester,
 }
 
-async fn blocking<T: Send + 'static>(place: &Staging, work: fn(&Staging) -> io::Result<T>) -> io::Result<T> {
-    let place = place.clone();
-    tokio::task::spawn_blocking(move || work(&place)).await.map_err(io::Error::other).flatten()
+async fn blocking<T: Send + 'static>(staging: &Staging, work: fn(&Staging) -> io::Result<T>) -> io::Result<T> {
+    let staging = staging.clone();
+    tokio::task::spawn_blocking(move || work(&staging)).await.map_err(io::Error::other).flatten()
 }
 
 impl Backups {
@@ -139,7 +139,7 @@ impl Backups {
         Arc::new(Backups {
             volumes_dir: volumes_dir.to_owned(),
             pending_hooks: post_hook::load_pending(&own_dir),
-            own_dir,
+            local_backups_dir: own_dir,
             hosted_dir: data_dir.join("kept-backups"),
             data_dir: data_dir.to_owned(),
             directories,
@@ -148,7 +148,7 @@ impl Backups {
             link: watch::Sender::new(None),
             serving: Semaphore::new(SERVING_MAX),
             wal_shippers: Mutex::default(),
-            followed: Mutex::default(),
+            followers: Mutex::default(),
         })
     }
 
@@ -167,11 +167,11 @@ impl Backups {
         ctx: &Arc<BackupContext>,
     ) -> watch::Receiver<BackupEvent> {
         let mut requests = self.requests.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(known) = requests.get(&request.id) {
+        if let Some(tracked) = requests.get(&request.id) {
             if request.called_off {
-                known.cancel.cancel();
+                tracked.cancel.cancel();
             }
-            return known.events.clone();
+            return tracked.events.clone();
         }
         // A cancelled restore still runs: a previous agent may have completed it, or left part of it behind.
         if request.called_off && !matches!(request.task, BackupOperation::Restore { .. }) {
@@ -179,27 +179,28 @@ impl Backups {
         }
         while requests.len() >= REQUESTS_MAX {
             // IDs are roughly ordered by creation time.
-            let over = requests.iter().find(|(_, known)| !matches!(*known.events.borrow(), BackupEvent::Progress(_))).map(|(id, _)| *id);
-            let Some(over) = over else { break };
-            requests.remove(&over);
+            let finished_id =
+                requests.iter().find(|(_, tracked)| !matches!(*tracked.events.borrow(), BackupEvent::Progress(_))).map(|(id, _)| *id);
+            let Some(finished_id) = finished_id else { break };
+            requests.remove(&finished_id);
         }
-        let (requester, told) = Requester::new();
+        let (requester, receiver) = Requester::new();
         if request.called_off {
             requester.cancel.cancel();
         }
-        requests.insert(request.id, TrackedRequest { events: told.clone(), cancel: requester.cancel.clone() });
+        requests.insert(request.id, TrackedRequest { events: receiver.clone(), cancel: requester.cancel.clone() });
         drop(requests);
         let (this, detach, leave, shared) = (self.clone(), ctx.runtime.detach.clone(), ctx.runtime.leave.clone(), Arc::clone(ctx));
         ctx.runtime.spawn("backup", async move {
-            let last = tokio::select! {
-                last = this.execute(&request, runs, drill_target, &shared, &requester) => last,
+            let final_event = tokio::select! {
+                final_event = this.execute(&request, runs, drill_target, &shared, &requester) => final_event,
                 // The worker exits when its stdin closes. The requester retries with the next agent.
                 () = detach.cancelled() => return,
                 () = leave.cancelled() => return,
             };
-            requester.events.send_replace(last);
+            requester.events.send_replace(final_event);
         });
-        told
+        receiver
     }
 
     async fn execute(
@@ -208,22 +209,22 @@ impl Backups {
         runs: Vec<Arc<dyn Run>>,
         drill_target: Option<DrillTarget>,
         ctx: &BackupContext,
-        asker: &Requester,
+        requester_handle: &Requester,
     ) -> BackupEvent {
         let mut tunnels = Tunnels::new();
         let repository = match self.repository(request, &mut tunnels) {
             Ok(repository) => repository,
             Err(reason) => return failed(FailureKind::Storage, reason),
         };
-        let here = LocalContext { runs: &runs, requester: asker };
+        let local = LocalContext { runs: &runs, requester: requester_handle };
         let task = match &request.task {
-            BackupOperation::Backup { .. } => return self.back_up(request, repository, here, ctx).await,
+            BackupOperation::Backup { .. } => return self.back_up(request, repository, local, ctx).await,
             BackupOperation::Restore { snapshot, load: Some(load), .. } => {
-                return self.load(request, snapshot, load, repository, here).await;
+                return self.load(request, snapshot, load, repository, local).await;
             }
-            BackupOperation::Restore { .. } => return self.restore(request, repository, asker).await,
+            BackupOperation::Restore { .. } => return self.restore(request, repository, requester_handle).await,
             BackupOperation::Undo { restore, directories } => return self.undo(request, *restore, directories).await,
-            BackupOperation::Drill(drill) => return self.drill(request, drill, repository, drill_target, ctx, asker).await,
+            BackupOperation::Drill(drill) => return self.drill(request, drill, repository, drill_target, ctx, requester_handle).await,
             BackupOperation::Fetch { .. } | BackupOperation::Log { .. } => {
                 return failed(FailureKind::Refused, "this operation cannot be queued");
             }
@@ -244,7 +245,7 @@ impl Backups {
                 }
             }
         };
-        self.run_job(WorkerJob { repository, task }, asker).await
+        self.run_job(WorkerJob { repository, task }, requester_handle).await
     }
 
     /// Returns the directory that holds an environment's volumes.
@@ -255,8 +256,8 @@ impl Backups {
     /// Resolves host directories to real paths, keyed by their names in the backup. The error is human-readable.
     fn directories(&self, request: &BackupRequest, named: &[String]) -> Result<BTreeMap<String, PathBuf>, String> {
         let find = |path: &String| {
-            let at = directories::resolve(&self.directories, &self.data_dir, &request.workload, path)?;
-            Ok((directory::to_entry_name(path), at))
+            let real_path = directories::resolve(&self.directories, &self.data_dir, &request.workload, path)?;
+            Ok((directory::to_entry_name(path), real_path))
         };
         named.iter().map(find).collect()
     }
@@ -265,7 +266,7 @@ impl Backups {
         &self,
         order: &BackupRequest,
         repository: RepositoryConfig,
-        LocalContext { runs, requester: asker }: LocalContext<'_>,
+        LocalContext { runs, requester: requester_handle }: LocalContext<'_>,
         ctx: &BackupContext,
     ) -> BackupEvent {
         let BackupOperation::Backup { volumes: names, directories, pre, post, freeze, continuous, dump, tolerate, exclude } = &order.task
@@ -277,8 +278,8 @@ impl Backups {
             Err(why) => return failed(FailureKind::Storage, why),
         };
         let new_coordinator = |at_most| {
-            let room = freeze::query_dir(ctx.files.root(), &self.own_dir, order.id).map_err(|error| error.to_string())?;
-            FreezeCoordinator::new(room, &order.workload, &ctx.run_registry, at_most)
+            let query_spool = freeze::query_dir(ctx.files.root(), &self.local_backups_dir, order.id).map_err(|error| error.to_string())?;
+            FreezeCoordinator::new(query_spool, &order.workload, &ctx.run_registry, at_most)
         };
         let coordinator = match freeze.map(new_coordinator).transpose() {
             Ok(coordinator) => coordinator,
@@ -293,44 +294,44 @@ impl Backups {
         }
         let (id, workload) = (order.id.to_string(), order.workload.to_string());
         let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
-        let before = async {
+        let prepared = async {
             self.record_post_hook(&order.workload, post).await;
             run_hook(runs, pre).await.map_err(|why| format!("the `backup.pre` command {why}"))?;
             if dump.is_empty() {
                 return Ok(None);
             }
-            let spool = Spool::new(self.own_dir.join(format!(".dump-{}", order.id))).map_err(|error| error.to_string())?;
+            let spool = Spool::new(self.local_backups_dir.join(format!(".dump-{}", order.id))).map_err(|error| error.to_string())?;
             dump::dump(runs, dump, &spool.0.join(dump::FILE)).await.map_err(|why| format!("the `backup.dump` command {why}"))?;
             Ok::<_, String>(Some(spool))
         };
-        let before = tokio::select! {
-            before = before => before.map_err(|why| BackupFailure::new(FailureKind::Refused, why)),
-            () = asker.cancel.cancelled() => Err(cancelled()),
+        let prepared = tokio::select! {
+            prepared = prepared => prepared.map_err(|why| BackupFailure::new(FailureKind::Refused, why)),
+            () = requester_handle.cancel.cancelled() => Err(cancelled()),
         };
-        let mut outcome = match before {
+        let mut outcome = match prepared {
             Ok(spool) => {
                 sources.extend(spool.iter().map(|spool| BackupSource { name: dump::FILE.to_owned(), path: spool.0.clone() }));
                 let (may_create, tolerate, exclude) = (order.first, tolerate.clone(), exclude.clone());
                 let freeze = coordinator.as_ref().map(FreezeCoordinator::initial_freeze);
                 let backup = BackupParams { id, workload, host, sources, may_create, freeze, wal, tolerate, exclude };
-                let answering = async {
+                let serve_queries = async {
                     match &coordinator {
                         Some(coordinator) => coordinator.serve_queries(&*ctx.runtime.env.clock).await,
                         None => std::future::pending().await,
                     }
                 };
                 tokio::select! {
-                    last = self.run_job(WorkerJob { repository, task: WorkerTask::Backup(backup) }, asker) => last,
-                    never = answering => never,
+                    last = self.run_job(WorkerJob { repository, task: WorkerTask::Backup(backup) }, requester_handle) => last,
+                    never = serve_queries => never,
                 }
             }
             Err(failure) => BackupEvent::Failed(failure),
         };
-        let has_missed_one = match (&coordinator, &outcome) {
-            (Some(coordinator), BackupEvent::Done(BackupTaskOutput::Backup(made))) => coordinator.missed_a_replica(made),
+        let missed_replica = match (&coordinator, &outcome) {
+            (Some(coordinator), BackupEvent::Done(BackupTaskOutput::Backup(snapshot))) => coordinator.missed_a_replica(snapshot),
             _ => false,
         };
-        if has_missed_one {
+        if missed_replica {
             // The next backup removes the snapshot, as for any failed run.
             outcome =
                 failed(FailureKind::Incomplete, "a replica started while the workload was being frozen and wrote data during the backup");
@@ -345,8 +346,8 @@ impl Backups {
         // Look up the runs again, because the earlier ones may have ended.
         if let Err(why) = run_hook(&ctx.run_registry.for_workload(&order.workload), post).await {
             tracing::warn!(workload = %order.workload, why, "the `backup.post` command failed");
-            if let BackupEvent::Done(BackupTaskOutput::Backup(made)) = &mut outcome {
-                made.note += &format!("; but the `backup.post` command {why}");
+            if let BackupEvent::Done(BackupTaskOutput::Backup(snapshot)) = &mut outcome {
+                snapshot.note += &format!("; but the `backup.post` command {why}");
             }
         }
         if !post.is_empty() {
@@ -364,7 +365,7 @@ impl Backups {
         let mut place = Staging::new(self.volumes(&request.workload, into.as_ref()), request, *in_place);
         if let Some(done) = place.completed_result() {
             if *in_place && until.is_some() {
-                self.note_restore(request); // the previous agent may have died before this
+                self.record_restore_in_wal(request); // the previous agent may have died before this
             }
             return BackupEvent::Done(BackupTaskOutput::Restored(RestoreSummary { place: done, ..RestoreSummary::default() }));
         }
@@ -379,13 +380,13 @@ impl Backups {
                 Err(reason) => return failed(FailureKind::Refused, reason),
             }
         }
-        let _settled = if *in_place && !*dry_run { self.wait_for_follower(&request.workload).await } else { None };
+        let _follower_guard = if *in_place && !*dry_run { self.wait_for_follower(&request.workload).await } else { None };
         // Do this first: a previous agent may have died in the middle of a swap.
         if let Err(error) = blocking(&place, Staging::clear).await {
             return failed(FailureKind::Storage, format!("failed to prepare a directory for the restored data: {error}"));
         }
         // WAL that is not archived yet exists only on this disk, and is about to be moved aside.
-        let left = if until.is_some() && !*dry_run { self.collect_unarchived(request, volumes).await.err() } else { None };
+        let collect_error = if until.is_some() && !*dry_run { self.collect_unarchived(request, volumes).await.err() } else { None };
         let (replay, _log) = match self.replay(request, *until, *in_place) {
             Ok(replay) => replay,
             Err(reason) => return failed(FailureKind::Storage, reason),
@@ -402,11 +403,11 @@ impl Backups {
             BackupEvent::Done(BackupTaskOutput::Restored(mut restored)) if !*dry_run => match blocking(&place, Staging::commit).await {
                 Ok(place) => {
                     restored.place = place;
-                    if let Some(reason) = left {
+                    if let Some(reason) = collect_error {
                         restored.place += &format!("; changes that the database had not archived yet are not included: {reason}");
                     }
                     if *in_place && until.is_some() {
-                        self.note_restore(request);
+                        self.record_restore_in_wal(request);
                     }
                     BackupEvent::Done(BackupTaskOutput::Restored(restored))
                 }
@@ -424,16 +425,16 @@ impl Backups {
     }
 
     /// Marks the restore in the WAL archive: the database's later writes belong to a new timeline.
-    fn note_restore(&self, order: &BackupRequest) {
-        let noted = self.wal_dir(&order.workload, order.log_to.as_deref()).map(|wal| wal::note_restore(&wal, order.number));
-        if let Ok(Err(error)) = noted {
+    fn record_restore_in_wal(&self, order: &BackupRequest) {
+        let recorded = self.wal_dir(&order.workload, order.log_to.as_deref()).map(|wal| wal::mark_restored(&wal, order.number));
+        if let Ok(Err(error)) = recorded {
             tracing::warn!(workload = %order.workload, %error, "failed to record the restore in the WAL archive; a later restore may choose the wrong timeline");
         }
     }
 
     /// Undoes an in-place restore by swapping the previous data back.
     async fn undo(&self, order: &BackupRequest, restore: RunId, directories: &[String]) -> BackupEvent {
-        let _settled = self.wait_for_follower(&order.workload).await;
+        let _follower_guard = self.wait_for_follower(&order.workload).await;
         let directories = match self.directories(order, directories) {
             Ok(directories) => directories,
             Err(reason) => return failed(FailureKind::Refused, reason),
@@ -441,8 +442,8 @@ impl Backups {
         let place = Staging::new(self.volumes(&order.workload, None), order, true).with_directories(directories).for_restore(restore);
         match blocking(&place, Staging::undo).await {
             Ok(place) => {
-                let noted = self.wal_dir(&order.workload, order.log_to.as_deref()).map(|wal| wal::note_undone(&wal, order.number));
-                if let Ok(Err(error)) = noted {
+                let recorded = self.wal_dir(&order.workload, order.log_to.as_deref()).map(|wal| wal::mark_undone(&wal, order.number));
+                if let Ok(Err(error)) = recorded {
                     tracing::warn!(workload = %order.workload, %error, "failed to record the undo in the WAL archive; a later restore may choose the wrong timeline");
                 }
                 BackupEvent::Done(BackupTaskOutput::Restored(RestoreSummary { place, ..RestoreSummary::default() }))
@@ -458,22 +459,22 @@ impl Backups {
         snapshot: &str,
         load: &DumpCommands,
         repository: RepositoryConfig,
-        LocalContext { runs, requester: asker }: LocalContext<'_>,
+        LocalContext { runs, requester: requester_handle }: LocalContext<'_>,
     ) -> BackupEvent {
         let refused = |reason: String| failed(FailureKind::Refused, reason);
         let WorkloadKey { project, environment, workload } = &request.workload;
-        let safety_dump = self.own_dir.join(project.as_str()).join(environment.as_str()).join("before").join(workload.as_str());
+        let safety_dump = self.local_backups_dir.join(project.as_str()).join(environment.as_str()).join("before").join(workload.as_str());
         let safety_dump = dump::SafetyDump::new(safety_dump, request.id);
-        let spool = match Spool::new(self.own_dir.join(format!(".load-{}", request.id))) {
+        let spool = match Spool::new(self.local_backups_dir.join(format!(".load-{}", request.id))) {
             Ok(spool) => spool,
             Err(error) => return failed(FailureKind::Storage, format!("failed to prepare a directory for the restored data: {error}")),
         };
-        let (target, now) = (spool.0.join("restored"), spool.0.join("now"));
+        let (target, current_dump) = (spool.0.join("restored"), spool.0.join("now"));
         let snapshot = snapshot.to_owned();
         let restore = RestoreParams { snapshot, paths: vec![], target: target.clone(), dry_run: false, replay: None, durable: false };
-        let last = self.run_job(WorkerJob { repository, task: WorkerTask::Restore(restore) }, asker).await;
-        let last = if asker.cancel.is_cancelled() { BackupEvent::Failed(cancelled()) } else { last };
-        let mut restored = match last {
+        let event = self.run_job(WorkerJob { repository, task: WorkerTask::Restore(restore) }, requester_handle).await;
+        let event = if requester_handle.cancel.is_cancelled() { BackupEvent::Failed(cancelled()) } else { event };
+        let mut restored = match event {
             BackupEvent::Done(BackupTaskOutput::Restored(restored)) => restored,
             BackupEvent::Failed(failure) if safety_dump.exists() => {
                 return BackupEvent::Failed(safety_dump.roll_back(runs, &load.load, failure).await);
@@ -483,12 +484,12 @@ impl Backups {
         // Do not dump again if a previous agent died during the load: the current data is then a mix of old and
         // restored.
         if !safety_dump.exists() {
-            if let Err(reason) = dump::dump(runs, &load.dump, &now).await {
+            if let Err(reason) = dump::dump(runs, &load.dump, &current_dump).await {
                 return refused(format!(
                     "nothing was changed because the current data could not be saved: the `backup.dump` command {reason}"
                 ));
             }
-            if let Err(error) = safety_dump.save(&now) {
+            if let Err(error) = safety_dump.save(&current_dump) {
                 return failed(FailureKind::Storage, format!("nothing was changed because the current data could not be saved: {error}"));
             }
         }
@@ -507,23 +508,23 @@ impl Backups {
         &self,
         request: &BackupRequest,
         until: Option<Timestamp>,
-        goes_on: bool,
+        continues_archiving: bool,
     ) -> Result<(Option<ReplayParams>, Option<Spool>), String> {
         let Some(until) = until else { return Ok((None, None)) };
         let log = self.wal_dir(&request.workload, request.log_to.as_deref())?;
-        let is_beside =
+        let is_wal_with_backups =
             BackupDestination::is_local(request.to.as_deref()) && self.wal_dir(&request.workload, request.to.as_deref())? == log;
-        let remote = (!is_beside).then(|| request.workload.workload.to_string());
-        if goes_on || is_beside || log.join(RECIPIENT).exists() {
-            return Ok((Some(ReplayParams { wal: log, until, far: remote, goes_on }), None));
+        let remote = (!is_wal_with_backups).then(|| request.workload.workload.to_string());
+        if continues_archiving || is_wal_with_backups || log.join(RECIPIENT).exists() {
+            return Ok((Some(ReplayParams { wal: log, until, far: remote, goes_on: continues_archiving }), None));
         }
         let (wal, spool) = self.scratch_wal_dir(request)?;
-        Ok((Some(ReplayParams { wal, until, far: remote, goes_on }), Some(spool)))
+        Ok((Some(ReplayParams { wal, until, far: remote, goes_on: continues_archiving }), Some(spool)))
     }
 
     /// Creates a temporary directory for WAL downloaded from a backup's destination.
     fn scratch_wal_dir(&self, request: &BackupRequest) -> Result<(PathBuf, Spool), String> {
-        let spool = Spool::new(self.own_dir.join(format!(".log-{}", request.id)))
+        let spool = Spool::new(self.local_backups_dir.join(format!(".log-{}", request.id)))
             .map_err(|error| format!("failed to create a temporary directory for the WAL: {error}"))?;
         Ok((spool.0.clone(), spool))
     }
@@ -535,10 +536,10 @@ async fn run_hook(runs: &[Arc<dyn Run>], argv: &[String]) -> Result<(), String> 
         return Ok(());
     }
     let run = runs.first().ok_or("needs a running replica, and there is none")?;
-    let ran = exec_captured(&**run, argv.to_vec(), HOOK_TIMEOUT).await.map_err(|reason| format!("could not run: {reason}"))?;
-    if ran.code == 0 {
+    let result = exec_captured(&**run, argv.to_vec(), HOOK_TIMEOUT).await.map_err(|reason| format!("could not run: {reason}"))?;
+    if result.code == 0 {
         return Ok(());
     }
-    let output = String::from_utf8_lossy(&ran.output);
-    Err(format!("exited with code {}: {}", ran.code, output.lines().last().unwrap_or_default().chars().take(200).collect::<String>()))
+    let output = String::from_utf8_lossy(&result.output);
+    Err(format!("exited with code {}: {}", result.code, output.lines().last().unwrap_or_default().chars().take(200).collect::<String>()))
 }

@@ -37,8 +37,8 @@ fn record_path(own_dir: &Path, key: &WorkloadKey) -> PathBuf {
 /// started.
 pub(super) fn load_pending(own_dir: &Path) -> PendingHooks {
     let read = |record: fs::DirEntry| serde_json::from_slice::<(WorkloadKey, Vec<String>)>(&fs::read(record.path()).ok()?).ok();
-    let notes = fs::read_dir(own_dir.join(PENDING_DIR)).into_iter().flatten().flatten();
-    notes.filter_map(read).map(|(key, argv)| (key, Mutex::new(argv))).collect()
+    let records = fs::read_dir(own_dir.join(PENDING_DIR)).into_iter().flatten().flatten();
+    records.filter_map(read).map(|(key, argv)| (key, Mutex::new(argv))).collect()
 }
 
 impl Backups {
@@ -51,8 +51,8 @@ impl Backups {
             earlier.lock().await.clear();
         }
         let write = || {
-            fs::DirBuilder::new().recursive(true).mode(0o700).create(self.own_dir.join(PENDING_DIR))?;
-            let mut record = fs::File::create(record_path(&self.own_dir, key))?;
+            fs::DirBuilder::new().recursive(true).mode(0o700).create(self.local_backups_dir.join(PENDING_DIR))?;
+            let mut record = fs::File::create(record_path(&self.local_backups_dir, key))?;
             record.write_all(&serde_json::to_vec(&(key, argv))?)?;
             record.sync_all()
         };
@@ -63,7 +63,7 @@ impl Backups {
 
     /// Removes the record after the hook has run, successfully or not.
     pub(super) fn clear_post_hook(&self, key: &WorkloadKey) {
-        let _ = fs::remove_file(record_path(&self.own_dir, key)); // at worst the hook runs again
+        let _ = fs::remove_file(record_path(&self.local_backups_dir, key)); // at worst the hook runs again
     }
 
     /// Runs the hooks that a previous agent left pending.
@@ -80,17 +80,17 @@ impl Backups {
         }
     }
 
-    async fn run_pending_hook(&self, key: &WorkloadKey, live: &RunRegistry, clock: &dyn Clock) {
+    async fn run_pending_hook(&self, key: &WorkloadKey, run_registry: &RunRegistry, clock: &dyn Clock) {
         let Some(pending) = self.pending_hooks.get(key) else { return };
-        let until = clock.monotonic() + REPLICA_TIMEOUT;
+        let deadline = clock.monotonic() + REPLICA_TIMEOUT;
         loop {
             {
                 let mut argv = pending.lock().await; // a new backup waits for this lock
                 if argv.is_empty() {
                     return;
                 }
-                let runs = live.for_workload(key);
-                if !runs.is_empty() || clock.monotonic() >= until {
+                let runs = run_registry.for_workload(key);
+                if !runs.is_empty() || clock.monotonic() >= deadline {
                     if let Err(why) = run_hook(&runs, &argv).await {
                         tracing::warn!(workload = %key, why, "the `backup.post` command of a backup interrupted by an agent crash failed");
                     }
@@ -115,23 +115,23 @@ mod tests {
 
     #[tokio::test]
     async fn next_agent_runs_the_pending_post_hook() {
-        let (dir, env, live, spec) = (tempfile::tempdir().unwrap(), test_env(), RunRegistry::default(), Arc::new(spec(&["a"])));
+        let (dir, env, run_registry, spec) = (tempfile::tempdir().unwrap(), test_env(), RunRegistry::default(), Arc::new(spec(&["a"])));
         let (mock, alloc) = (MockDriver::new(env.clone()), Arc::new(desired(1, &spec)));
-        let (ran, given_up) = (mock.enable_exec(), CancellationToken::new());
-        let request = StartRequest { alloc: Arc::clone(&alloc), spec, attempt: 1, files: None, lease: None, cancel: given_up };
-        live.insert(alloc.id, &alloc.key, mock.start(request).await.unwrap());
+        let (ran, cancel_token) = (mock.enable_exec(), CancellationToken::new());
+        let request = StartRequest { alloc: Arc::clone(&alloc), spec, attempt: 1, files: None, lease: None, cancel: cancel_token };
+        run_registry.insert(alloc.id, &alloc.key, mock.start(request).await.unwrap());
         let agent = || Backups::new(dir.path(), &dir.path().join("volumes"), "\0", Default::default());
         let post = vec!["rm".to_owned(), "dump".to_owned()];
         agent().record_post_hook(&alloc.key, &post).await;
-        agent().run_pending_hook(&alloc.key, &live, &*env.clock).await;
+        agent().run_pending_hook(&alloc.key, &run_registry, &*env.clock).await;
         assert_eq!(*ran.lock().unwrap(), [(post.clone(), vec![])]);
         assert!(agent().pending_hooks.is_empty(), "once");
 
         agent().record_post_hook(&alloc.key, &post).await;
         let next = agent();
         next.record_post_hook(&alloc.key, &post).await;
-        next.run_pending_hook(&alloc.key, &live, &*env.clock).await;
-        assert_eq!((ran.lock().unwrap().len(), agent().pending_hooks.len()), (1, 1), "a backup that has begun since sees to it");
+        next.run_pending_hook(&alloc.key, &run_registry, &*env.clock).await;
+        assert_eq!((ran.lock().unwrap().len(), agent().pending_hooks.len()), (1, 1), "a later backup must take over the pending hook");
         next.clear_post_hook(&alloc.key);
         assert!(agent().pending_hooks.is_empty());
     }

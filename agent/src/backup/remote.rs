@@ -50,8 +50,8 @@ impl Tunnel {
         let path = dir.join(name);
         let _ = fs::remove_file(&path); // may be left from a previous agent
         // Bind through the directory's descriptor, because socket paths are limited to 107 bytes.
-        let at = File::open(dir)?;
-        let listener = UnixListener::bind(format!("/proc/self/fd/{}/{name}", at.as_raw_fd()))?;
+        let dir_handle = File::open(dir)?;
+        let listener = UnixListener::bind(format!("/proc/self/fd/{}/{name}", dir_handle.as_raw_fd()))?;
         Ok(Tunnel { path, listener })
     }
 
@@ -61,14 +61,14 @@ impl Tunnel {
 
     /// Accepts and relays connections until the future is dropped.
     pub async fn serve(self, link: watch::Receiver<Option<ServerLink>>, request: RepositoryOpen) {
-        let mut open = JoinSet::new();
+        let mut connections = JoinSet::new();
         loop {
             tokio::select! {
                 worker = self.listener.accept() => match worker {
-                    Ok((worker, _)) => drop(open.spawn(relay_connection(worker, link.clone(), request.clone()))),
+                    Ok((worker, _)) => drop(connections.spawn(relay_connection(worker, link.clone(), request.clone()))),
                     Err(error) => return tracing::warn!(%error, "failed to accept a tunnel connection from a backup worker"),
                 },
-                Some(_) = open.join_next() => {}
+                Some(_) = connections.join_next() => {}
             }
         }
     }
@@ -122,15 +122,15 @@ async fn relay(
     mut to_a: impl AsyncWrite + Unpin,
 ) {
     let (mut from_a, mut from_b) = (BufReader::with_capacity(BUFFER_SIZE, from_a), BufReader::with_capacity(BUFFER_SIZE, from_b));
-    let there = async {
+    let a_to_b = async {
         tokio::io::copy_buf(&mut from_a, &mut to_b).await?;
         to_b.shutdown().await
     };
-    let back = async {
+    let b_to_a = async {
         tokio::io::copy_buf(&mut from_b, &mut to_a).await?;
         to_a.shutdown().await
     };
-    if let Err(error) = tokio::try_join!(there, back) {
+    if let Err(error) = tokio::try_join!(a_to_b, b_to_a) {
         tracing::debug!(%error, "repository tunnel disconnected"); // the worker reconnects
     }
 }
@@ -142,8 +142,8 @@ impl Backups {
     }
 
     /// Serves a hosted repository to a client that a server has already authorized.
-    pub async fn serve_repository(&self, at: RepositoryServe, reader: FrameReader, mut writer: FrameWriter) {
-        let directory = self.hosted_repository_dir(at.project.as_str(), at.environment.as_str());
+    pub async fn serve_repository(&self, request: RepositoryServe, reader: FrameReader, mut writer: FrameWriter) {
+        let directory = self.hosted_repository_dir(request.project.as_str(), request.environment.as_str());
         let mut command = tokio::process::Command::new("/proc/self/exe");
         command.arg(WORKER_SUBCOMMAND).arg("--keep").arg(directory).stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true);
         let started =
@@ -151,9 +151,9 @@ impl Backups {
                 let mut worker = self
                     .spawn_worker(&mut command, BackupLimits::default())
                     .map_err(|error| format!("failed to start the repository worker: {error}"))?;
-                let ends =
+                let pipes =
                     worker.child.stdin.take().zip(worker.child.stdout.take()).ok_or("the repository worker has no standard input")?;
-                Ok((permit, worker, ends))
+                Ok((permit, worker, pipes))
             });
         let (_permit, worker, (input, output)) = match started {
             Ok(started) => started,

@@ -18,36 +18,37 @@ pub(super) type Tunnels = JoinSet<()>;
 
 impl Backups {
     /// Returns the repository that a request refers to.
-    pub(super) fn repository(&self, order: &BackupRequest, tunnels: &mut Tunnels) -> Result<RepositoryConfig, String> {
-        self.repository_at(order, order.to.as_deref(), order.way.as_ref(), order.first, tunnels)
+    pub(super) fn repository(&self, request: &BackupRequest, tunnels: &mut Tunnels) -> Result<RepositoryConfig, String> {
+        self.repository_at(request, request.to.as_deref(), request.way.as_ref(), request.first, tunnels)
     }
 
-    /// Returns the environment's repository at the destination `to`. With `first`, the repository may not exist yet.
+    /// Returns the environment's repository at the destination `to`. With `may_create`, the repository may not exist
+    /// yet.
     pub(super) fn repository_at(
         &self,
-        order: &BackupRequest,
+        request: &BackupRequest,
         to: Option<&str>,
-        way: Option<&RepositoryAccess>,
-        first: bool,
+        access: Option<&RepositoryAccess>,
+        may_create: bool,
         tunnels: &mut Tunnels,
     ) -> Result<RepositoryConfig, String> {
-        let site = self.site(order, to, way, first, tunnels)?;
-        let BackupRequest { password, former, recovery, share, lost, .. } = order;
+        let storage = self.resolve_storage(request, to, access, may_create, tunnels)?;
+        let BackupRequest { password, former, recovery, share, lost, .. } = request;
         let (password, former, recovery, lost) = (password.clone(), former.clone(), recovery.clone(), lost.clone());
-        Ok(RepositoryConfig { site, password, former, recovery, share: *share, lost })
+        Ok(RepositoryConfig { site: storage, password, former, recovery, share: *share, lost })
     }
 
-    pub(super) fn site(
+    pub(super) fn resolve_storage(
         &self,
-        order: &BackupRequest,
+        backup_request: &BackupRequest,
         to: Option<&str>,
-        way: Option<&RepositoryAccess>,
-        first: bool,
+        access: Option<&RepositoryAccess>,
+        may_create: bool,
         tunnels: &mut Tunnels,
     ) -> Result<RepositoryStorage, String> {
-        let (project, environment) = (order.workload.project.as_str(), order.workload.environment.as_str());
-        let above = match (to.map(BackupDestination::parse).transpose()?, way) {
-            (None, _) => self.own_dir.clone(),
+        let (project, environment) = (backup_request.workload.project.as_str(), backup_request.workload.environment.as_str());
+        let base_dir = match (to.map(BackupDestination::parse).transpose()?, access) {
+            (None, _) => self.local_backups_dir.clone(),
             (Some(BackupDestination::Directory(to)), _) => require_mounted(&to)?,
             (Some(BackupDestination::Node(_)), Some(RepositoryAccess::Here)) => {
                 return Ok(RepositoryStorage::Kept(self.hosted_repository_dir(project, environment)));
@@ -56,10 +57,14 @@ impl Backups {
                 // One request may open several tunnels, each with its own socket.
                 static NUMBER: AtomicU64 = AtomicU64::new(0);
                 let number = NUMBER.fetch_add(1, Ordering::Relaxed);
-                let tunnel = Tunnel::new(&self.own_dir.join(".ways"), &format!("{}-{number}", order.id));
+                let tunnel = Tunnel::new(&self.local_backups_dir.join(".ways"), &format!("{}-{number}", backup_request.id));
                 let tunnel = tunnel.map_err(|error| format!("failed to open a tunnel to node {name}: {error}"))?;
                 let socket = tunnel.path().to_owned();
-                let request = RepositoryOpen { workload: order.workload.clone(), run: order.id, to: to.unwrap_or_default().to_owned() };
+                let request = RepositoryOpen {
+                    workload: backup_request.workload.clone(),
+                    run: backup_request.id,
+                    to: to.unwrap_or_default().to_owned(),
+                };
                 tunnels.spawn(tunnel.serve(self.link.subscribe(), request));
                 return Ok(RepositoryStorage::Node { name, socket });
             }
@@ -74,12 +79,12 @@ impl Backups {
                     secret: secret.clone(),
                 }));
             }
-            (Some(place), _) => return Err(format!("the server sent no connection details for {place}")),
+            (Some(destination), _) => return Err(format!("the server sent no connection details for {destination}")),
         };
-        let dir = above.join(project).join(environment);
-        if first {
-            let made = fs::DirBuilder::new().recursive(true).mode(0o700).create(&dir);
-            made.map_err(|error| format!("failed to create {}: {error}", dir.display()))?;
+        let dir = base_dir.join(project).join(environment);
+        if may_create {
+            let created = fs::DirBuilder::new().recursive(true).mode(0o700).create(&dir);
+            created.map_err(|error| format!("failed to create {}: {error}", dir.display()))?;
         }
         Ok(RepositoryStorage::Directory(dir))
     }
@@ -105,16 +110,16 @@ mod tests {
     async fn tunnels_of_one_request_have_distinct_sockets() {
         let dir = tempfile::tempdir().unwrap();
         let backups = Backups::new(dir.path(), &dir.path().join("volumes"), "\0", Default::default());
-        let order = test_request(1);
-        let way = |to: &str, tunnels: &mut Tunnels| match backups
-            .site(&order, Some(to), Some(&RepositoryAccess::Servers), false, tunnels)
+        let request = test_request(1);
+        let socket_for = |to: &str, tunnels: &mut Tunnels| match backups
+            .resolve_storage(&request, Some(to), Some(&RepositoryAccess::Servers), false, tunnels)
             .unwrap()
         {
             RepositoryStorage::Node { socket, .. } => socket,
             other => panic!("{other:?}"),
         };
         // Each destination of a WAL archive has its own worker.
-        let (mut first, mut second) = (Tunnels::new(), Tunnels::new());
-        assert_ne!(way("node:host-a", &mut first), way("node:host-b", &mut second));
+        let (mut may_create, mut second) = (Tunnels::new(), Tunnels::new());
+        assert_ne!(socket_for("node:host-a", &mut may_create), socket_for("node:host-b", &mut second));
     }
 }

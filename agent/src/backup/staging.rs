@@ -81,11 +81,11 @@ impl Staging {
 
     /// Returns the parent directory and name where an entry of the backup belongs.
     fn target_of(&self, name: &OsStr) -> io::Result<(fs::File, OsString)> {
-        let Some(at) = name.to_str().and_then(|name| self.directories.get(name)) else {
+        let Some(host_dir) = name.to_str().and_then(|name| self.directories.get(name)) else {
             return Ok((fs::File::open(&self.volumes)?, name.to_owned()));
         };
-        let (above, name) = at.parent().zip(at.file_name()).ok_or_else(|| io::Error::other("cannot restore over /"))?;
-        Ok((directories::open(above)?, name.to_owned()))
+        let (parent, name) = host_dir.parent().zip(host_dir.file_name()).ok_or_else(|| io::Error::other("cannot restore over /"))?;
+        Ok((directories::open(parent)?, name.to_owned()))
     }
 
     /// Prepares for a restore and removes the leftovers of an earlier attempt. Must not be called after the restore is
@@ -109,8 +109,8 @@ impl Staging {
         if !self.in_place {
             return self.dir().join(JOURNAL).exists().then(|| self.rename_alongside().ok()).flatten();
         }
-        let before = self.previous_dir();
-        (before.is_dir() && !before.join(JOURNAL).exists()).then(|| self.in_place_message())
+        let previous = self.previous_dir();
+        (previous.is_dir() && !previous.join(JOURNAL).exists()).then(|| self.in_place_message())
     }
 
     fn in_place_message(&self) -> String {
@@ -121,20 +121,20 @@ impl Staging {
     pub fn commit(&self) -> io::Result<String> {
         if !self.in_place {
             self.remove_expired_journals();
-            let besides: Vec<String> = names(&self.dir())?.iter().map(|name| self.alongside_name(name)).collect();
+            let new_names: Vec<String> = names(&self.dir())?.iter().map(|name| self.alongside_name(name)).collect();
             let mut journal = fs::File::create(self.dir().join(JOURNAL))?;
-            journal.write_all(besides.join(", ").as_bytes())?;
+            journal.write_all(new_names.join(", ").as_bytes())?;
             journal.sync_all()?;
             return self.rename_alongside();
         }
         let _locks = self.lock_volumes(&self.dir())?;
         self.swap(&self.dir(), &self.previous_dir())?;
-        let ours = format!("{PRE_RESTORE_PREFIX}{}.", self.workload);
+        let workload_prefix = format!("{PRE_RESTORE_PREFIX}{}.", self.workload);
         // The restore has succeeded, whether or not this cleanup does.
         for entry in fs::read_dir(&self.volumes).into_iter().flatten().flatten() {
             // A directory with a journal belongs to an interrupted restore, and may hold the only copy of its data.
-            let is_over = entry.path() != self.previous_dir() && !entry.path().join(JOURNAL).exists();
-            if is_over && entry.file_name().to_string_lossy().starts_with(&ours) {
+            let is_obsolete = entry.path() != self.previous_dir() && !entry.path().join(JOURNAL).exists();
+            if is_obsolete && entry.file_name().to_string_lossy().starts_with(&workload_prefix) {
                 let removed = fs::remove_dir_all(entry.path());
                 if let Err(error) = removed {
                     tracing::warn!(path = %entry.path().display(), %error, "failed to remove the leftovers of an earlier restore");
@@ -146,9 +146,9 @@ impl Staging {
 
     /// Returns the volume name for an entry that is restored alongside the existing data.
     fn alongside_name(&self, name: &OsStr) -> String {
-        let shown = name.to_string_lossy();
-        let volume =
-            directory::from_entry_name(&shown).map_or_else(|| shown.to_string(), |path| directory::to_volume_name(&path).to_string());
+        let entry_name = name.to_string_lossy();
+        let volume = directory::from_entry_name(&entry_name)
+            .map_or_else(|| entry_name.to_string(), |path| directory::to_volume_name(&path).to_string());
         format!("{volume}-restored-{}", self.number)
     }
 
@@ -163,9 +163,9 @@ impl Staging {
     /// Removes the expired journals of restores alongside.
     fn remove_expired_journals(&self) {
         for entry in fs::read_dir(&self.volumes).into_iter().flatten().flatten() {
-            let noted =
+            let journal_age =
                 fs::metadata(entry.path().join(JOURNAL)).and_then(|journal| journal.modified()).ok().and_then(|at| at.elapsed().ok());
-            if entry.file_name().to_string_lossy().starts_with(STAGING_PREFIX) && noted.is_some_and(|age| age > RESULT_RETENTION) {
+            if entry.file_name().to_string_lossy().starts_with(STAGING_PREFIX) && journal_age.is_some_and(|age| age > RESULT_RETENTION) {
                 let _ = fs::remove_dir_all(entry.path()); // retried next time
             }
         }
@@ -173,13 +173,13 @@ impl Staging {
 
     /// Swaps the previous data back. Resumes an interrupted undo.
     pub fn undo(&self) -> io::Result<String> {
-        let (before, undone) = (self.previous_dir(), self.undone_dir());
-        if before.is_dir() {
-            let _locks = self.lock_volumes(&before)?;
-            self.swap(&before, &undone)?;
+        let (previous, undone) = (self.previous_dir(), self.undone_dir());
+        if previous.is_dir() {
+            let _locks = self.lock_volumes(&previous)?;
+            self.swap(&previous, &undone)?;
         } else if undone.join(JOURNAL).exists() {
             let _locks = self.lock_volumes(&undone)?;
-            self.finish(&before, &undone)?;
+            self.finish(&previous, &undone)?;
         } else if !undone.is_dir() {
             return Err(io::Error::new(io::ErrorKind::NotFound, "the previous data no longer exists"));
         }
@@ -188,18 +188,19 @@ impl Staging {
 
     /// Recovers after a crash: rolls back an interrupted restore, or finishes an interrupted undo.
     fn recover(&self) -> io::Result<()> {
-        let (before, undone) = (self.previous_dir(), self.undone_dir());
+        let (previous, undone) = (self.previous_dir(), self.undone_dir());
         if undone.join(JOURNAL).exists() {
             let _locks = self.lock_volumes(&undone)?;
-            return self.finish(&before, &undone);
+            return self.finish(&previous, &undone);
         }
-        let noted = read_journal(&before)?;
-        let is_here = |name: &OsString| fs::symlink_metadata(before.join(name)).is_ok_and(|found| noted.contains(&found.ino()));
-        if names(&before)?.iter().all(is_here) {
+        let journal_inodes = read_journal(&previous)?;
+        let is_unmoved =
+            |name: &OsString| fs::symlink_metadata(previous.join(name)).is_ok_and(|found| journal_inodes.contains(&found.ino()));
+        if names(&previous)?.iter().all(is_unmoved) {
             return Ok(()); // nothing has moved; only a repeated request knows if this was a restore or an undo
         }
-        let _locks = self.lock_volumes(&before)?;
-        self.roll_back(&self.dir(), &before)
+        let _locks = self.lock_volumes(&previous)?;
+        self.roll_back(&self.dir(), &previous)
     }
 
     /// Locks the volumes named in `dir`, so that no replica can run on them. The replicas were stopped, but a
@@ -208,11 +209,11 @@ impl Staging {
         let is_volume = |name: &&OsString| name.to_str().is_none_or(|name| !self.directories.contains_key(name));
         let lock = |name: &OsString| self.volumes.join(name).with_extension("lock");
         let locks: Vec<PathBuf> = names(dir)?.iter().filter(is_volume).map(lock).collect();
-        let until = Instant::now() + LOCK_TIMEOUT;
+        let deadline = Instant::now() + LOCK_TIMEOUT;
         loop {
             match optimus_runner::acquire_locks(&locks) {
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock && Instant::now() < until => std::thread::sleep(POLL_INTERVAL),
-                held => return held,
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock && Instant::now() < deadline => std::thread::sleep(POLL_INTERVAL),
+                result => return result,
             }
         }
     }
@@ -247,37 +248,38 @@ impl Staging {
         fs::remove_file(from.join(JOURNAL))
     }
 
-    /// Swaps entries until all inodes in the journal of `dir` are at their targets (`has_left`), or none are.
-    fn swap_entries(&self, dir: &Path, has_left: bool) -> io::Result<()> {
+    /// Swaps entries until all inodes in the journal of `dir` are at their targets (`move_to_targets`), or none are.
+    fn swap_entries(&self, dir: &Path, move_to_targets: bool) -> io::Result<()> {
         // All of the directories are on this file system.
         let disk = fs::File::open(&self.volumes)?;
         syncfs(&disk)?; // the journal must be durable before anything moves
-        let noted = read_journal(dir)?;
+        let journal_inodes = read_journal(dir)?;
         for name in names(dir)? {
-            let here = dir.join(&name);
-            let is_here = noted.contains(&fs::symlink_metadata(&here)?.ino());
-            if is_here && !has_left {
+            let staged_path = dir.join(&name);
+            let is_staged = journal_inodes.contains(&fs::symlink_metadata(&staged_path)?.ino());
+            if is_staged && !move_to_targets {
                 continue;
             }
-            let (above, there) = self.target_of(&name)?;
-            let is_there = statat(&above, &there, AtFlags::SYMLINK_NOFOLLOW).is_ok_and(|found| noted.contains(&found.st_ino));
-            if is_here == is_there {
+            let (parent, target_name) = self.target_of(&name)?;
+            let is_at_target =
+                statat(&parent, &target_name, AtFlags::SYMLINK_NOFOLLOW).is_ok_and(|found| journal_inodes.contains(&found.st_ino));
+            if is_staged == is_at_target {
                 // Some file systems assign different inodes after a restart.
                 return Err(io::Error::other(format!(
                     "cannot determine whether {} or its counterpart holds the restored data",
-                    here.display()
+                    staged_path.display()
                 )));
             }
-            if is_there && has_left {
+            if is_at_target && move_to_targets {
                 continue;
             }
             failpoint::hit(RESTORE_STEP);
-            match mkdirat(&above, &there, Mode::RWXU) {
+            match mkdirat(&parent, &target_name, Mode::RWXU) {
                 Err(Errno::EXIST) => {}
                 made => made?, // a missing target is replaced by an empty directory
             }
             failpoint::hit(RESTORE_STEP);
-            renameat_with(CWD, here, above, there, RenameFlags::EXCHANGE)?;
+            renameat_with(CWD, staged_path, parent, target_name, RenameFlags::EXCHANGE)?;
         }
         failpoint::hit(RESTORE_STEP);
         Ok(syncfs(disk)?)
@@ -290,13 +292,13 @@ type ResolveDirectory<'a> = &'a dyn Fn(&WorkloadKey, &str) -> Result<PathBuf, St
 /// Recovers from swaps that a previous agent left unfinished. Must run before any replica starts: the requester may
 /// have abandoned the restore, and the replica would run on a mix of old and restored data.
 pub(super) fn recover_interrupted_swap(volumes_dir: &Path, find: ResolveDirectory<'_>) {
-    let inner = |dir: PathBuf| fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path());
-    let is_left = |dir: &PathBuf| {
+    let children = |dir: PathBuf| fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path());
+    let is_interrupted = |dir: &PathBuf| {
         let name = dir.file_name().unwrap_or_default();
         name.as_encoded_bytes().starts_with(PRE_RESTORE_PREFIX.as_bytes()) && dir.join(JOURNAL).exists()
     };
-    let left: Vec<PathBuf> = inner(volumes_dir.to_owned()).flat_map(inner).flat_map(inner).filter(is_left).collect();
-    for dir in left {
+    let interrupted: Vec<PathBuf> = children(volumes_dir.to_owned()).flat_map(children).flat_map(children).filter(is_interrupted).collect();
+    for dir in interrupted {
         match staging_from_dir(&dir, find).and_then(|staging| staging.recover().map_err(|error| error.to_string())) {
             Ok(()) => {
                 tracing::info!(path = %dir.display(), "recovered from a restore that an agent crash interrupted; the volumes are consistent")
@@ -312,19 +314,19 @@ pub(super) fn recover_interrupted_swap(volumes_dir: &Path, find: ResolveDirector
 fn staging_from_dir(dir: &Path, find: ResolveDirectory<'_>) -> Result<Staging, String> {
     let read = || {
         let (workload, id) = dir.file_name()?.to_str()?.strip_prefix(PRE_RESTORE_PREFIX)?.split_once('.')?;
-        let (volumes, above) = (dir.parent()?, dir.parent()?.parent()?);
+        let (volumes, parent) = (dir.parent()?, dir.parent()?.parent()?);
         let name = |of: &Path| of.file_name()?.to_str()?.parse::<Name>().ok();
-        let key = WorkloadKey { project: name(above)?, environment: name(volumes)?, workload: workload.parse().ok()? };
+        let key = WorkloadKey { project: name(parent)?, environment: name(volumes)?, workload: workload.parse().ok()? };
         Some((volumes.to_owned(), key, id.split('.').next()?.parse::<RunId>().ok()?))
     };
     let (volumes, key, id) = read().ok_or("unrecognized restore directory name")?;
-    let mut places = BTreeMap::new();
+    let mut host_dirs = BTreeMap::new();
     for name in names(dir).map_err(|error| error.to_string())? {
         if let Some(path) = name.to_str().and_then(directory::from_entry_name) {
-            places.insert(directory::to_entry_name(&path), find(&key, &path)?);
+            host_dirs.insert(directory::to_entry_name(&path), find(&key, &path)?);
         }
     }
-    Ok(Staging { volumes, id, number: 0, workload: key.workload, in_place: true, directories: places })
+    Ok(Staging { volumes, id, number: 0, workload: key.workload, in_place: true, directories: host_dirs })
 }
 
 /// Reads the inodes from the journal in `dir`.
@@ -384,13 +386,13 @@ pub(super) mod tests {
                 fs::write(staging.dir().join(name).join("file"), content).unwrap();
             }
             staging.commit().unwrap();
-            assert!(staging.completed_result().is_some(), "asked again, it is not done again");
+            assert!(staging.completed_result().is_some(), "a repeated request must return the earlier result");
             assert_eq!(fs::read_to_string(volumes.join("data/file")).unwrap(), content);
         }
         let staging = Staging::new(volumes.clone(), &test_request(2), false);
         assert_eq!(fs::read_to_string(staging.previous_dir().join("data/file")).unwrap(), "first");
         let kept = fs::read_dir(&volumes).unwrap().filter(|entry| entry.as_ref().unwrap().path().is_dir());
-        assert_eq!(kept.count(), 3, "data, more, and what was before");
+        assert_eq!(kept.count(), 3, "expected both volumes and the latest pre-restore directory");
         fs::create_dir_all(staging.dir().join("data")).unwrap();
         assert!(staging.commit().unwrap().contains("data-restored-7"));
         assert!(volumes.join("data-restored-7").is_dir());
@@ -403,11 +405,11 @@ pub(super) mod tests {
         staging.clear().unwrap();
         write(&volumes.join("data"), "old");
         write(&staging.dir().join("data"), "new");
-        let copy = optimus_runner::acquire_locks(&[volumes.join("data.lock")]).unwrap();
+        let replica_lock = optimus_runner::acquire_locks(&[volumes.join("data.lock")]).unwrap();
         let refused = staging.commit().unwrap_err();
         assert!(refused.to_string().contains("is locked by another run"), "{refused}");
         assert_eq!(fs::read_to_string(volumes.join("data/file")).unwrap(), "old");
-        drop(copy);
+        drop(replica_lock);
         staging.commit().unwrap();
         assert_eq!(fs::read_to_string(volumes.join("data/file")).unwrap(), "new");
     }
@@ -485,7 +487,7 @@ pub(super) mod tests {
             return commit_or_undo(Path::new(&root));
         }
         let (old, new) = (["old", "", "old"], ["new"; 3]);
-        for (is_undone, is_given_up) in [(false, false), (true, false), (false, true), (true, true)] {
+        for (is_undone, is_abandoned) in [(false, false), (true, false), (false, true), (true, true)] {
             for step in 1.. {
                 let dir = tempfile::tempdir_in("/dev/shm").unwrap(); // the many syncs are free on tmpfs
                 let root = fs::canonicalize(dir.path()).unwrap();
@@ -497,10 +499,10 @@ pub(super) mod tests {
                     staging.commit().unwrap();
                 }
                 let is_killed = is_killed_at(step, &root);
-                if is_given_up {
+                if is_abandoned {
                     start(&root);
                     let now = read(&root);
-                    assert!(now == old || now == new, "step {step}, undone: {is_undone}: copies would start on {now:?}");
+                    assert!(now == old || now == new, "step {step}, undone: {is_undone}: replicas would start on mixed data: {now:?}");
                 }
                 if !is_undone && staging.completed_result().is_none() {
                     staging.clear().unwrap();
@@ -513,7 +515,7 @@ pub(super) mod tests {
                 }
                 let message = staging.undo().unwrap();
                 assert_eq!(read(&root), old, "step {step}, undone: {is_undone}");
-                assert_eq!(staging.undo().unwrap(), message, "asked again, it is not done again");
+                assert_eq!(staging.undo().unwrap(), message, "a repeated undo must return the same result");
                 assert!(NAMES.iter().all(|name| fs::read_to_string(staging.undone_dir().join(name).join("file")).unwrap() == "new"));
                 if !is_killed {
                     assert!(step > 8, "this build has no failpoints");
@@ -534,6 +536,6 @@ pub(super) mod tests {
         assert_eq!(read(&root), ["old", "", ""]);
         staging.clear().unwrap();
         assert_eq!(read(&root), ["old", "", ""]);
-        assert!(staging.undo().is_err(), "there was no such restore");
+        assert!(staging.undo().is_err(), "undoing a failed restore must fail");
     }
 }

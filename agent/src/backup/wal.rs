@@ -57,34 +57,34 @@ pub fn listen(data_dir: &Path, backups: &Arc<Backups>, owner_of: OwnerOf, runtim
         }
     };
     let (backups, permits) = (Arc::clone(backups), Arc::new(Semaphore::new(CONCURRENT_MAX)));
-    let for_each = runtime.clone();
-    let end = (runtime.detach.clone(), runtime.leave.clone());
+    let task_runtime = runtime.clone();
+    let shutdown = (runtime.detach.clone(), runtime.leave.clone());
     runtime.spawn("wal", async move {
-        let keep = || async {
+        let accept_loop = || async {
             loop {
                 let accepted = tokio::select! {
-                    () = end.0.cancelled() => return,
-                    () = end.1.cancelled() => return,
+                    () = shutdown.0.cancelled() => return,
+                    () = shutdown.1.cancelled() => return,
                     accepted = async { (Arc::clone(&permits).acquire_owned().await, socket.accept().await) } => accepted,
                 };
-                let (Ok(place), Ok((stream, _))) = accepted else {
-                    for_each.env.clock.sleep(Duration::from_millis(100)).await; // for example, out of file descriptors
+                let (Ok(permit), Ok((stream, _))) = accepted else {
+                    task_runtime.env.clock.sleep(Duration::from_millis(100)).await; // for example, out of file descriptors
                     continue;
                 };
-                let (backups, owner_of, end) = (Arc::clone(&backups), Arc::clone(&owner_of), end.clone());
-                for_each.spawn("wal file", async move {
-                    let _permit = place;
+                let (backups, owner_of, shutdown) = (Arc::clone(&backups), Arc::clone(&owner_of), shutdown.clone());
+                task_runtime.spawn("wal file", async move {
+                    let _permit = permit;
                     tokio::select! {
-                        () = end.0.cancelled() => {}
-                        () = end.1.cancelled() => {}
-                        taken = backups.handle_push(stream, &owner_of) => if let Err(error) = taken {
+                        () = shutdown.0.cancelled() => {}
+                        () = shutdown.1.cancelled() => {}
+                        result = backups.handle_push(stream, &owner_of) => if let Err(error) = result {
                             tracing::info!(%error, "a WAL push did not complete");
                         }
                     }
                 });
             }
         };
-        restart_on_panic("wal", &*for_each.env.clock, &end.0, keep).await;
+        restart_on_panic("wal", &*task_runtime.env.clock, &shutdown.0, accept_loop).await;
     });
 }
 
@@ -98,31 +98,31 @@ impl Backups {
     /// Returns a workload's WAL archive directory: beside its backups if they are in a local directory, otherwise in
     /// the agent's own.
     pub(super) fn wal_dir(&self, key: &WorkloadKey, to: Option<&str>) -> Result<PathBuf, String> {
-        let above = to.filter(|to| to.starts_with('/')).map_or_else(|| Ok(self.own_dir.clone()), require_mounted)?;
-        Ok(above.join(key.project.as_str()).join(key.environment.as_str()).join("wal").join(key.workload.as_str()))
+        let base_dir = to.filter(|to| to.starts_with('/')).map_or_else(|| Ok(self.local_backups_dir.clone()), require_mounted)?;
+        Ok(base_dir.join(key.project.as_str()).join(key.environment.as_str()).join("wal").join(key.workload.as_str()))
     }
 
     /// Like `wal_dir`, for writers. Fails if an archive that had started is gone, which means that a disk is not
     /// mounted. That must not be mistaken for a workload without backups, whose WAL is discarded.
     pub(super) fn writable_wal_dir(&self, key: &WorkloadKey, to: Option<&str>) -> Result<PathBuf, String> {
         let log = self.wal_dir(key, to)?;
-        let has_begun = to.is_some_and(|to| fs::read_to_string(self.started_marker(key)).is_ok_and(|noted| noted == to));
-        if has_begun && !log.join(RECIPIENT).exists() {
+        let has_started = to.is_some_and(|to| fs::read_to_string(self.started_marker(key)).is_ok_and(|recorded| recorded == to));
+        if has_started && !log.join(RECIPIENT).exists() {
             return Err(format!("the WAL archive is no longer in {}; check that its disk is mounted", log.display()));
         }
         Ok(log)
     }
 
     fn started_marker(&self, key: &WorkloadKey) -> PathBuf {
-        self.own_dir.join(STARTED_DIR).join(key.project.as_str()).join(key.environment.as_str()).join(key.workload.as_str())
+        self.local_backups_dir.join(STARTED_DIR).join(key.project.as_str()).join(key.environment.as_str()).join(key.workload.as_str())
     }
 
     /// Records that an archive has started, if it is in a policy's directory.
     pub(super) fn mark_wal_started(&self, key: &WorkloadKey, to: Option<&str>) -> io::Result<()> {
         let Some(to) = to.filter(|to| to.starts_with('/')) else { return Ok(()) };
-        let note = self.started_marker(key);
-        fs::DirBuilder::new().recursive(true).mode(0o700).create(note.parent().unwrap_or(&self.own_dir))?;
-        fs::write(note, to)
+        let marker = self.started_marker(key);
+        fs::DirBuilder::new().recursive(true).mode(0o700).create(marker.parent().unwrap_or(&self.local_backups_dir))?;
+        fs::write(marker, to)
     }
 
     async fn handle_push(&self, stream: UnixStream, owner_of: &OwnerOf) -> io::Result<()> {
@@ -132,25 +132,25 @@ impl Backups {
         let mut line = String::new();
         with_timeout((&mut read).take(LINE_MAX as u64).read_line(&mut line)).await?;
         let offer: WalOffer = serde_json::from_str(&line)?;
-        let (owner_of, looked) = (Arc::clone(owner_of), offer.clone());
+        let (owner_of, checked_offer) = (Arc::clone(owner_of), offer.clone());
         let owner = tokio::task::spawn_blocking(move || pid.and_then(|pid| owner_of(pid))).await.map_err(io::Error::other)?;
-        let answer = match self.push_target(owner.as_deref(), &looked) {
-            Err(answer) => answer,
-            Ok(place) => {
-                send_reply(&mut write, &WalResponse::Send { recipient: place.recipient.clone() }).await?;
-                match receive_file(&mut read, &place.dir, &offer).await {
-                    Ok(answer) => answer,
+        let reply = match self.push_target(owner.as_deref(), &checked_offer) {
+            Err(reply) => reply,
+            Ok(target) => {
+                send_reply(&mut write, &WalResponse::Send { recipient: target.recipient.clone() }).await?;
+                match receive_file(&mut read, &target.dir, &offer).await {
+                    Ok(reply) => reply,
                     Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Err(error),
                     Err(error) => {
-                        WalResponse::Refused { why: format!("failed to archive {} in {}: {error}", offer.name, place.dir.display()) }
+                        WalResponse::Refused { why: format!("failed to archive {} in {}: {error}", offer.name, target.dir.display()) }
                     }
                 }
             }
         };
-        if let WalResponse::Refused { why } = &answer {
+        if let WalResponse::Refused { why } = &reply {
             tracing::warn!(workload = owner.map(|owner| owner.key.to_string()), why, "rejected a WAL file");
         }
-        send_reply(&mut write, &answer).await
+        send_reply(&mut write, &reply).await
     }
 
     fn push_target(&self, owner: Option<&DesiredAlloc>, offer: &WalOffer) -> Result<PushTarget, WalResponse> {
@@ -174,7 +174,7 @@ impl Backups {
         let dir = log.join(offer.system.to_string());
         match fs::read_to_string(log.join(RECIPIENT)) {
             Ok(recipient) => match check_existing(&dir, offer) {
-                Some(answer) => Err(answer),
+                Some(reply) => Err(reply),
                 None => Ok(PushTarget { dir, recipient: recipient.trim().to_owned() }),
             },
             Err(error) if error.kind() == io::ErrorKind::NotFound => Err(WalResponse::Unneeded),
@@ -188,8 +188,8 @@ fn check_existing(dir: &Path, offer: &WalOffer) -> Option<WalResponse> {
     if !dir.join(format!("{}{ENCRYPTED_SUFFIX}", offer.name)).exists() {
         return None;
     }
-    let sum = fs::read_to_string(dir.join(format!("{}.sha256", offer.name))).unwrap_or_default();
-    if sum.split_whitespace().next() == Some(offer.sha256.as_str()) {
+    let checksum = fs::read_to_string(dir.join(format!("{}.sha256", offer.name))).unwrap_or_default();
+    if checksum.split_whitespace().next() == Some(offer.sha256.as_str()) {
         return Some(WalResponse::There);
     }
     let why = format!("{} is already archived with different content: two database servers are writing to the same timeline", offer.name);
@@ -202,8 +202,8 @@ async fn with_timeout<T>(work: impl Future<Output = io::Result<T>>) -> io::Resul
         .unwrap_or_else(|_| Err(io::Error::new(io::ErrorKind::UnexpectedEof, "timed out waiting for data")))
 }
 
-async fn send_reply(write: &mut tokio::net::unix::OwnedWriteHalf, answer: &WalResponse) -> io::Result<()> {
-    let mut line = serde_json::to_vec(answer)?;
+async fn send_reply(write: &mut tokio::net::unix::OwnedWriteHalf, reply: &WalResponse) -> io::Result<()> {
+    let mut line = serde_json::to_vec(reply)?;
     line.push(b'\n');
     with_timeout(write.write_all(&line)).await
 }
@@ -213,9 +213,9 @@ async fn receive_file(read: &mut (impl tokio::io::AsyncRead + Unpin), dir: &Path
     // Gives concurrent writes distinct temporary names. A previous agent's leftovers are overwritten.
     static WRITES: AtomicU64 = AtomicU64::new(0);
     fs::DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
-    let unfinished = TempFile(dir.join(format!(".{}.{}", offer.name, WRITES.fetch_add(1, Ordering::Relaxed))));
-    let mut file = tokio::fs::File::create(&unfinished.0).await?;
-    let (mut piece, mut total) = (Vec::new(), 0);
+    let temp_file = TempFile(dir.join(format!(".{}.{}", offer.name, WRITES.fetch_add(1, Ordering::Relaxed))));
+    let mut file = tokio::fs::File::create(&temp_file.0).await?;
+    let (mut chunk, mut total) = (Vec::new(), 0);
     loop {
         let length = with_timeout(read.read_u32_le()).await? as usize;
         total += length as u64;
@@ -225,31 +225,31 @@ async fn receive_file(read: &mut (impl tokio::io::AsyncRead + Unpin), dir: &Path
         if length == 0 {
             break;
         }
-        piece.resize(length, 0);
-        with_timeout(read.read_exact(&mut piece)).await?;
-        file.write_all(&piece).await?;
+        chunk.resize(length, 0);
+        with_timeout(read.read_exact(&mut chunk)).await?;
+        file.write_all(&chunk).await?;
     }
     file.flush().await?;
     file.sync_all().await?;
     let (dir, offer) = (dir.to_owned(), offer.clone());
-    tokio::task::spawn_blocking(move || commit_file(&unfinished.0, &dir, &offer)).await.map_err(io::Error::other)?
+    tokio::task::spawn_blocking(move || commit_file(&temp_file.0, &dir, &offer)).await.map_err(io::Error::other)?
 }
 
-fn commit_file(unfinished: &Path, dir: &Path, offer: &WalOffer) -> io::Result<WalResponse> {
+fn commit_file(temp_file: &Path, dir: &Path, offer: &WalOffer) -> io::Result<WalResponse> {
     let WalOffer { system: _, name, sha256, bytes: _ } = offer;
-    if let Some(answer) = check_existing(dir, offer) {
-        return Ok(answer); // another push was quicker
+    if let Some(reply) = check_existing(dir, offer) {
+        return Ok(reply); // another push was quicker
     }
     // Write the checksum first, so that every stored file can be compared.
-    let (sum, new) = (dir.join(format!("{name}.sha256")), dir.join(format!(".{name}.sha256")));
-    fs::write(&new, format!("{sha256}  {name}\n"))?;
-    File::open(&new)?.sync_all()?;
-    fs::rename(&new, sum)?;
+    let (checksum, temp_checksum) = (dir.join(format!("{name}.sha256")), dir.join(format!(".{name}.sha256")));
+    fs::write(&temp_checksum, format!("{sha256}  {name}\n"))?;
+    File::open(&temp_checksum)?.sync_all()?;
+    fs::rename(&temp_checksum, checksum)?;
     let sealed = dir.join(format!("{name}{ENCRYPTED_SUFFIX}"));
     // Use a hard link, which never replaces an existing file. Fall back to a rename where links are unsupported.
-    match fs::hard_link(unfinished, &sealed) {
+    match fs::hard_link(temp_file, &sealed) {
         Err(error) if matches!(error.kind(), io::ErrorKind::PermissionDenied | io::ErrorKind::Unsupported) => {
-            fs::rename(unfinished, sealed)?
+            fs::rename(temp_file, sealed)?
         }
         linked => linked?,
     }
@@ -267,7 +267,7 @@ impl Drop for TempFile {
 }
 
 /// Marks a restore to an earlier time: the database's later writes belong to a new timeline.
-pub(super) fn note_restore(dir: &Path, number: u64) -> io::Result<()> {
+pub(super) fn mark_restored(dir: &Path, number: u64) -> io::Result<()> {
     fs::create_dir_all(dir)?;
     let _ = fs::remove_file(dir.join(POSITION_FILE)); // progress in the replaced data; usually absent
     File::create(dir.join(format!("{RESTORED_PREFIX}{number}")))?;
@@ -275,7 +275,7 @@ pub(super) fn note_restore(dir: &Path, number: u64) -> io::Result<()> {
 }
 
 /// Marks such a restore as undone: nothing continues from the writes made after it.
-pub(super) fn note_undone(dir: &Path, number: u64) -> io::Result<()> {
+pub(super) fn mark_undone(dir: &Path, number: u64) -> io::Result<()> {
     if !dir.join(format!("{RESTORED_PREFIX}{number}")).exists() {
         return Ok(()); // the restore had no WAL archive
     }
@@ -296,28 +296,28 @@ mod tests {
         WalOffer { system: 7, name: "000000010000000000000001".into(), bytes: 5, sha256: sha256.into() }
     }
 
-    async fn push(dir: &Path, offer: &WalOffer, pieces: &[&[u8]]) -> io::Result<WalResponse> {
-        let mut all = Vec::new();
-        for piece in pieces {
-            all.extend((piece.len() as u32).to_le_bytes());
-            all.extend(*piece);
+    async fn push(dir: &Path, offer: &WalOffer, chunks: &[&[u8]]) -> io::Result<WalResponse> {
+        let mut stream = Vec::new();
+        for chunk in chunks {
+            stream.extend((chunk.len() as u32).to_le_bytes());
+            stream.extend(*chunk);
         }
-        receive_file(&mut all.as_slice(), dir, offer).await
+        receive_file(&mut stream.as_slice(), dir, offer).await
     }
 
     #[tokio::test]
     async fn file_is_stored_atomically_and_never_changed() {
         let dir = tempfile::tempdir().unwrap();
         let sealed = dir.path().join("000000010000000000000001.zst.age");
-        let cut = push(dir.path(), &offer("aa"), &[b"he"]).await;
-        assert!(cut.is_err() && fs::read_dir(dir.path()).unwrap().count() == 0, "nothing is left of one that was cut off");
+        let truncated = push(dir.path(), &offer("aa"), &[b"he"]).await;
+        assert!(truncated.is_err() && fs::read_dir(dir.path()).unwrap().count() == 0, "a truncated push must not leave any file");
         assert_eq!(push(dir.path(), &offer("aa"), &[b"he", b"llo", b""]).await.unwrap(), WalResponse::Kept);
         assert_eq!(push(dir.path(), &offer("aa"), &[b"again", b""]).await.unwrap(), WalResponse::There);
         assert!(matches!(push(dir.path(), &offer("bb"), &[b"other", b""]).await.unwrap(), WalResponse::Refused { .. }));
         assert_eq!(fs::read(&sealed).unwrap(), b"hello");
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 2);
-        let much = vec![0; WAL_CHUNK_MAX];
-        assert!(push(dir.path(), &WalOffer { name: "2".into(), ..offer("aa") }, &[&much, &much, b""]).await.is_err());
+        let max_chunk = vec![0; WAL_CHUNK_MAX];
+        assert!(push(dir.path(), &WalOffer { name: "2".into(), ..offer("aa") }, &[&max_chunk, &max_chunk, b""]).await.is_err());
     }
 
     #[test]
@@ -326,13 +326,13 @@ mod tests {
         let backups = Backups::new(dir.path(), &dir.path().join("volumes"), "\0", Default::default());
         let to = disk.path().display().to_string();
         let policy = BackupPolicy { continuous: Some(ContinuousDatabase::Postgres), to: Some(to.clone()), ..BackupPolicy::default() };
-        let copy = desired(1, &WorkloadSpec { backup: Some(Box::new(policy)), ..spec(&["postgres"]) });
-        let refused = || backups.push_target(Some(&copy), &offer("aa")).err();
-        assert_eq!(refused(), Some(WalResponse::Unneeded), "there is no backup yet");
-        backups.mark_wal_started(&copy.key, Some(&to)).unwrap();
+        let replica = desired(1, &WorkloadSpec { backup: Some(Box::new(policy)), ..spec(&["postgres"]) });
+        let refused = || backups.push_target(Some(&replica), &offer("aa")).err();
+        assert_eq!(refused(), Some(WalResponse::Unneeded), "WAL is not needed before the first backup");
+        backups.mark_wal_started(&replica.key, Some(&to)).unwrap();
         assert!(matches!(refused(), Some(WalResponse::Refused { why }) if why.contains("check that its disk is mounted")));
-        assert!(backups.writable_wal_dir(&copy.key, None).is_ok(), "elsewhere none has begun");
-        let log = backups.wal_dir(&copy.key, Some(&to)).unwrap();
+        assert!(backups.writable_wal_dir(&replica.key, None).is_ok(), "a destination without a started archive must be writable");
+        let log = backups.wal_dir(&replica.key, Some(&to)).unwrap();
         fs::create_dir_all(&log).unwrap();
         fs::write(log.join(RECIPIENT), "age1").unwrap();
         assert_eq!(refused(), None);

@@ -31,12 +31,12 @@ use crate::runtime::Runtime;
 /// Shipped files stay on this node for this long, so that a restore to a recent time needs no network.
 const LOCAL_RETENTION: Duration = Duration::from_secs(24 * 3600);
 /// Interval at which older files are removed. The mtime of `TRIM_STAMP` records the last time.
-const TRIM_EVERY: Duration = Duration::from_secs(3600);
+const TRIM_INTERVAL: Duration = Duration::from_secs(3600);
 const TRIM_STAMP: &str = ".cleared";
 /// Shipping continues for this long after the last request from a server.
-const LAPSES_AFTER: Duration = Duration::from_secs(3600);
+const SHIPPING_TTL: Duration = Duration::from_secs(3600);
 /// Tolerance for the writes that a database makes while it archives a segment.
-const SLACK: Duration = Duration::from_secs(2);
+const MTIME_TOLERANCE: Duration = Duration::from_secs(2);
 /// Maximum depth of a data directory in a volume.
 const DEPTH_MAX: usize = 4;
 /// This file starts with the database's system identifier.
@@ -44,8 +44,10 @@ const CONTROL: &str = "global/pg_control";
 
 /// Handle of the task that ships one workload's WAL to one destination.
 pub(super) struct ShipperHandle {
-    wanted: watch::Sender<(BackupRequest, WalDestination)>,
-    missing: Arc<Mutex<Option<UnarchivedChanges>>>,
+    /// The most recent request from a server. Sending one renews shipping.
+    latest_request: watch::Sender<(BackupRequest, WalDestination)>,
+    /// Changes that have not reached the destination, or `None` if it is up to date.
+    unshipped: Arc<Mutex<Option<UnarchivedChanges>>>,
 }
 
 fn timestamp(at: SystemTime) -> Timestamp {
@@ -64,7 +66,7 @@ impl Backups {
     ) {
         tokio::select! {
             () = out.closed() => {}
-            last = self.maintain_wal_once(request, volumes, destinations, runtime) => drop(out.send(last).await), // the receiver may have just closed
+            final_event = self.maintain_wal_once(request, volumes, destinations, runtime) => drop(out.send(final_event).await), // the receiver may have just closed
         }
     }
 
@@ -94,39 +96,39 @@ impl Backups {
                 ))
             })
         };
-        let (at_home, begins) = match status.await.map_err(io::Error::other).flatten() {
-            Ok((Some(_), at_home, begins)) => (at_home, begins),
+        let (lagging_since, begins) = match status.await.map_err(io::Error::other).flatten() {
+            Ok((Some(_), lagging_since, begins)) => (lagging_since, begins),
             Ok((None, ..)) => return BackupEvent::Done(BackupTaskOutput::Logged { unsaved: None, begins: None }), // archiving starts with the next backup
             Err(error) => return failed(FailureKind::Storage, format!("{}: {error}", log.display())),
         };
-        let behind = at_home.map(|since| UnarchivedChanges {
+        let local_lag = lagging_since.map(|since| UnarchivedChanges {
             since: timestamp(since),
             why: "the database has not archived its WAL; check archive_mode, archive_command and archive_timeout".into(),
         });
-        let missing: Vec<UnarchivedChanges> =
+        let unshipped: Vec<UnarchivedChanges> =
             destinations.iter().filter_map(|destination| self.ship(request, destination, runtime)).collect();
-        if missing.is_empty() && !destinations.is_empty() && !BackupDestination::is_local(request.log_to.as_deref()) {
+        if unshipped.is_empty() && !destinations.is_empty() && !BackupDestination::is_local(request.log_to.as_deref()) {
             self.trim_shipped(request, &log).await;
         }
-        let behind = behind.or_else(|| self.follower_problem(&request.workload));
+        let local_lag = local_lag.or_else(|| self.follower_problem(&request.workload));
         BackupEvent::Done(BackupTaskOutput::Logged {
-            unsaved: behind.into_iter().chain(missing).min_by_key(|unsaved| unsaved.since),
+            unsaved: local_lag.into_iter().chain(unshipped).min_by_key(|unsaved| unsaved.since),
             begins,
         })
     }
 
     /// Removes old local files. Call it only when all destinations have them.
     async fn trim_shipped(&self, order: &BackupRequest, log: &Path) {
-        let cleared = log.join(TRIM_STAMP);
-        let age = fs::metadata(&cleared).and_then(|meta| meta.modified()).ok().and_then(|at| at.elapsed().ok());
-        if age.is_some_and(|age| age < TRIM_EVERY) {
+        let stamp = log.join(TRIM_STAMP);
+        let age = fs::metadata(&stamp).and_then(|meta| meta.modified()).ok().and_then(|at| at.elapsed().ok());
+        if age.is_some_and(|age| age < TRIM_INTERVAL) {
             return;
         }
         let clear_before = Some(timestamp(SystemTime::now() - LOCAL_RETENTION));
         let done = self
             .run_collect_job(order, CollectWalParams { inbox: None, volumes: vec![], log: log.to_owned(), system: 0, clear_before })
             .await;
-        if let Err(why) = done.and_then(|()| fs::write(cleared, "").map_err(|error| error.to_string())) {
+        if let Err(why) = done.and_then(|()| fs::write(stamp, "").map_err(|error| error.to_string())) {
             tracing::warn!(workload = %order.workload, why, "failed to remove local WAL files that were already shipped");
         }
     }
@@ -160,8 +162,8 @@ impl Backups {
     /// Archives the files that containerized replicas have put in the inbox.
     async fn collect_inbox(&self, request: &BackupRequest, log: &Path, volumes: &[PathBuf]) -> Result<(), String> {
         let inbox = wal_inbox(&self.data_dir, &request.workload);
-        let is_whole = |entry: fs::DirEntry| !entry.file_name().to_string_lossy().starts_with('.');
-        if !fs::read_dir(&inbox).is_ok_and(|entries| entries.flatten().any(is_whole)) {
+        let is_complete = |entry: fs::DirEntry| !entry.file_name().to_string_lossy().starts_with('.');
+        if !fs::read_dir(&inbox).is_ok_and(|entries| entries.flatten().any(is_complete)) {
             return Ok(());
         }
         let volumes = volumes.to_vec();
@@ -175,9 +177,9 @@ impl Backups {
         .await
     }
 
-    async fn run_collect_job(&self, request: &BackupRequest, taking: CollectWalParams) -> Result<(), String> {
-        let repository = RepositoryConfig::in_directory(&taking.log, request.password.clone()); // this task never opens it
-        match self.run_job(WorkerJob { repository, task: WorkerTask::Take(taking) }, &Requester::new().0).await {
+    async fn run_collect_job(&self, request: &BackupRequest, params: CollectWalParams) -> Result<(), String> {
+        let repository = RepositoryConfig::in_directory(&params.log, request.password.clone()); // this task never opens it
+        match self.run_job(WorkerJob { repository, task: WorkerTask::Take(params) }, &Requester::new().0).await {
             BackupEvent::Done(_) => Ok(()),
             BackupEvent::Failed(failure) => Err(failure.message),
             _ => Err("the backup worker ended without a result".into()),
@@ -187,19 +189,19 @@ impl Backups {
     /// Starts or renews shipping to a destination. Returns the changes that have not arrived there yet.
     fn ship(self: &Arc<Self>, request: &BackupRequest, destination: &WalDestination, runtime: &Runtime) -> Option<UnarchivedChanges> {
         let (key, wanted) = ((request.workload.clone(), destination.to.clone()), (request.clone(), destination.clone()));
-        let mut all = lock(&self.wal_shippers);
-        if let Some(known) = all.get(&key)
-            && known.wanted.send(wanted.clone()).is_ok()
+        let mut shippers = lock(&self.wal_shippers);
+        if let Some(existing) = shippers.get(&key)
+            && existing.latest_request.send(wanted.clone()).is_ok()
         {
-            return lock(&known.missing).clone();
+            return lock(&existing.unshipped).clone();
         }
-        all.retain(|_, known| !known.wanted.is_closed());
+        shippers.retain(|_, existing| !existing.latest_request.is_closed());
         let missing =
             UnarchivedChanges { since: runtime.env.clock.now(), why: format!("the WAL is still being shipped to {}", destination.to) };
         let (sender, wanted) = watch::channel(wanted);
-        let shipped = ShipperHandle { wanted: sender, missing: Arc::new(Mutex::new(Some(missing.clone()))) };
-        let (this, shared, unsaved) = (Arc::clone(self), runtime.clone(), Arc::clone(&shipped.missing));
-        all.insert(key, shipped);
+        let handle = ShipperHandle { latest_request: sender, unshipped: Arc::new(Mutex::new(Some(missing.clone()))) };
+        let (this, shared, unsaved) = (Arc::clone(self), runtime.clone(), Arc::clone(&handle.unshipped));
+        shippers.insert(key, handle);
         runtime.spawn("log", async move {
             tokio::select! {
                 () = this.keep_shipping(wanted, &unsaved, &*shared.env.clock) => {}
@@ -216,8 +218,8 @@ impl Backups {
         missing: &Mutex<Option<UnarchivedChanges>>,
         clock: &dyn Clock,
     ) {
-        let mut heard_at = clock.monotonic();
-        while clock.monotonic().saturating_sub(heard_at) < LAPSES_AFTER {
+        let mut last_request_at = clock.monotonic();
+        while clock.monotonic().saturating_sub(last_request_at) < SHIPPING_TTL {
             let (order, destination) = wanted.borrow_and_update().clone();
             let stop = CancellationToken::new();
             let mut work = std::pin::pin!(self.ship_until(&order, &destination, &stop, missing));
@@ -225,24 +227,24 @@ impl Backups {
                 tokio::select! {
                     ended = &mut work => break ended,
                     Ok(()) = wanted.changed(), if !stop.is_cancelled() => {
-                        heard_at = clock.monotonic();
-                        let (now, at) = &*wanted.borrow_and_update();
-                        if (at, now.share, &now.log_to) != (&destination, order.share, &order.log_to) {
+                        last_request_at = clock.monotonic();
+                        let (new_request, new_destination) = &*wanted.borrow_and_update();
+                        if (new_destination, new_request.share, &new_request.log_to) != (&destination, order.share, &order.log_to) {
                             stop.cancel();
                         }
                     }
-                    () = clock.sleep(LAPSES_AFTER), if !stop.is_cancelled() => stop.cancel(),
+                    () = clock.sleep(SHIPPING_TTL), if !stop.is_cancelled() => stop.cancel(),
                 }
             };
             if let Err(why) = ended {
-                let known = lock(missing).clone();
-                if known.as_ref().is_none_or(|known| known.why != why) {
+                let previous = lock(missing).clone();
+                if previous.as_ref().is_none_or(|previous| previous.why != why) {
                     tracing::warn!(workload = %order.workload, to = destination.to, why, "failed to ship the WAL");
                 }
-                *lock(missing) = Some(UnarchivedChanges { since: known.map_or_else(|| clock.now(), |known| known.since), why });
+                *lock(missing) = Some(UnarchivedChanges { since: previous.map_or_else(|| clock.now(), |previous| previous.since), why });
                 clock.sleep(RESTART_DELAY).await;
-                if wanted.has_changed().is_ok_and(|heard| heard) {
-                    heard_at = clock.monotonic();
+                if wanted.has_changed().is_ok_and(|changed| changed) {
+                    last_request_at = clock.monotonic();
                 }
             }
         }
@@ -256,7 +258,7 @@ impl Backups {
         missing: &Mutex<Option<UnarchivedChanges>>,
     ) -> Result<(), String> {
         let mut tunnels = Tunnels::new();
-        let site = self.site(request, Some(&destination.to), destination.way.as_ref(), false, &mut tunnels)?;
+        let site = self.resolve_storage(request, Some(&destination.to), destination.way.as_ref(), false, &mut tunnels)?;
         let (log, name) = (self.wal_dir(&request.workload, request.log_to.as_deref())?, request.workload.workload.to_string());
         let shipping = ContinuousTask::Log(WalShippingParams { log, name, site, from: destination.from, rate: request.share.rate });
         let shipped = self.run_follow_worker(&shipping, request.share, stop, missing).await;
@@ -293,10 +295,10 @@ fn last_archived_at(log: &Path) -> io::Result<Option<SystemTime>> {
 /// Returns since when the archive has had no gap in any database. `None` if it never had one, or gaps cannot be
 /// detected.
 fn contiguous_since(log: &Path, now: SystemTime) -> Option<Timestamp> {
-    let stretch = |file: &fs::DirEntry| SqliteSegment::parse(file.file_name().to_str()?.strip_suffix(ENCRYPTED_SUFFIX)?);
+    let segment = |file: &fs::DirEntry| SqliteSegment::parse(file.file_name().to_str()?.strip_suffix(ENCRYPTED_SUFFIX)?);
     let since = |system: fs::DirEntry| {
         let files: Vec<fs::DirEntry> = fs::read_dir(system.path()).into_iter().flatten().flatten().collect();
-        SqliteSegment::contiguous_since(files.iter().filter_map(stretch).collect()).or_else(|| after_gap(&files, now))
+        SqliteSegment::contiguous_since(files.iter().filter_map(segment).collect()).or_else(|| after_gap(&files, now))
     };
     fs::read_dir(log).ok()?.flatten().filter_map(since).max()
 }
@@ -304,25 +306,25 @@ fn contiguous_since(log: &Path, now: SystemTime) -> Option<Timestamp> {
 /// Returns when PostgreSQL archived the first segment after the last gap. Gaps between old segments are ignored,
 /// because shipped files are trimmed.
 fn after_gap(files: &[fs::DirEntry], now: SystemTime) -> Option<Timestamp> {
-    let at = |file: &fs::DirEntry| file.metadata().ok()?.modified().ok();
-    let mut known: Vec<(String, &fs::DirEntry)> = files
+    let modified_at = |file: &fs::DirEntry| file.metadata().ok()?.modified().ok();
+    let mut segments: Vec<(String, &fs::DirEntry)> = files
         .iter()
         .filter_map(|file| {
             Some((file.file_name().to_str()?.strip_suffix(ENCRYPTED_SUFFIX).filter(|name| name.len() == 24)?.to_owned(), file))
         })
         .collect();
-    known.sort_by(|a, b| a.0.cmp(&b.0));
-    let gaps = known
-        .windows(2)
-        .filter(|pair| !is_consecutive(&pair[0].0, &pair[1].0) && at(pair[0].1).is_some_and(|at| at + LOCAL_RETENTION > now));
-    gaps.filter_map(|pair| at(pair[1].1).map(timestamp)).max()
+    segments.sort_by(|a, b| a.0.cmp(&b.0));
+    let gaps = segments.windows(2).filter(|pair| {
+        !is_consecutive(&pair[0].0, &pair[1].0) && modified_at(pair[0].1).is_some_and(|modified_at| modified_at + LOCAL_RETENTION > now)
+    });
+    gaps.filter_map(|pair| modified_at(pair[1].1).map(timestamp)).max()
 }
 
 /// Whether no segment can be missing between two segment names. A new timeline may start at any position.
 fn is_consecutive(before: &str, next: &str) -> bool {
-    let part = |name: &str, n: usize| name.get(n * 8..n * 8 + 8).and_then(|part| u32::from_str_radix(part, 16).ok());
+    let hex_field = |name: &str, n: usize| name.get(n * 8..n * 8 + 8).and_then(|hex_field| u32::from_str_radix(hex_field, 16).ok());
     let [(timeline, high, low), (next_timeline, next_high, next_low)] =
-        [before, next].map(|name| (part(name, 0), part(name, 1), part(name, 2)));
+        [before, next].map(|name| (hex_field(name, 0), hex_field(name, 1), hex_field(name, 2)));
     // The range of the low number depends on the segment size.
     let is_next = |number: Option<u32>, next: Option<u32>| number.and_then(|number| number.checked_add(1)) == next;
     timeline != next_timeline || (high == next_high && is_next(low, next_low)) || (is_next(high, next_high) && next_low == Some(0))
@@ -339,7 +341,7 @@ fn archive_lag_since(volumes: &[PathBuf], archived_at: SystemTime) -> Option<Sys
 fn segments_written_since(volumes: &[PathBuf], archived_at: SystemTime) -> usize {
     let Some((volume, data)) = volumes.iter().find_map(|volume| find_database(volume)) else { return 0 };
     let files = volume.list(&data.join("pg_wal")).into_iter().flatten().filter(|(name, _)| name.len() == 24);
-    files.filter(|(_, meta)| meta.modified().is_ok_and(|written| written > archived_at + SLACK)).count()
+    files.filter(|(_, meta)| meta.modified().is_ok_and(|written| written > archived_at + MTIME_TOLERANCE)).count()
 }
 
 /// Returns the system identifier of the database in a volume.
@@ -395,7 +397,11 @@ mod tests {
         touch(wal.join("other"), 900);
         assert_eq!(archive_lag_since(std::slice::from_ref(&volume), archived_at), None);
         touch(wal.join("000000010000000000000002"), 210);
-        assert_eq!(archive_lag_since(std::slice::from_ref(&volume), archived_at), None, "it may only have rested");
+        assert_eq!(
+            archive_lag_since(std::slice::from_ref(&volume), archived_at),
+            None,
+            "one written segment is not lag, because the server may be idle"
+        );
         touch(wal.join("000000010000000000000003"), 220);
         assert_eq!(archive_lag_since(&[volume], archived_at), Some(at(200)));
         assert_eq!(contiguous_since(&log, at(1000)), None);
@@ -403,17 +409,17 @@ mod tests {
             touch(log.join(format!("7/{file}.zst.age")), seconds);
         }
         let gap = Some(timestamp(at(300)));
-        assert_eq!(contiguous_since(&log, at(1000)), gap, "there was a first one");
+        assert_eq!(contiguous_since(&log, at(1000)), gap, "the gap after the first segment must be detected");
         touch(log.join("7/000000020000000100000005.zst.age"), 400);
         touch(log.join("7/000000020000000100000007.unfinished-1777897800250.zst.age"), 500);
-        assert_eq!(contiguous_since(&log, at(1000)), gap, "another history");
-        for (system, stretch) in [(8, (1, 5)), (8, (5, 9)), (9, (2, 3)), (9, (4, 4)), (9, (4, 8))] {
+        assert_eq!(contiguous_since(&log, at(1000)), gap, "a new timeline must not count as a gap");
+        for (system, segment) in [(8, (1, 5)), (8, (5, 9)), (9, (2, 3)), (9, (4, 4)), (9, (4, 8))] {
             let at = |moment: u64| Timestamp(1_777_897_800_000 + moment);
-            let stretch = SqliteSegment { from: at(stretch.0), until: at(stretch.1) };
+            let segment = SqliteSegment { from: at(segment.0), until: at(segment.1) };
             fs::create_dir_all(log.join(system.to_string())).unwrap();
-            fs::write(log.join(format!("{system}/{stretch}{ENCRYPTED_SUFFIX}")), "").unwrap();
+            fs::write(log.join(format!("{system}/{segment}{ENCRYPTED_SUFFIX}")), "").unwrap();
         }
-        assert_eq!(contiguous_since(&log, at(1000)), Some(Timestamp(1_777_897_800_004)), "the last gap in any");
+        assert_eq!(contiguous_since(&log, at(1000)), Some(Timestamp(1_777_897_800_004)), "the latest gap of any database must be reported");
     }
 
     #[test]
@@ -428,9 +434,9 @@ mod tests {
         assert_eq!(system_identifier(&volume), Some(7));
         fs::remove_file(&control).unwrap();
         std::os::unix::fs::symlink(&outside, &control).unwrap();
-        assert_eq!(system_identifier(&volume), None, "a link that leads out");
+        assert_eq!(system_identifier(&volume), None, "a symlink that leaves the volume must not be followed");
         fs::remove_file(&control).unwrap();
         rustix::fs::mknodat(rustix::fs::CWD, &control, rustix::fs::FileType::Fifo, rustix::fs::Mode::RWXU, 0).unwrap();
-        assert_eq!(system_identifier(&volume), None, "a pipe into which nobody writes");
+        assert_eq!(system_identifier(&volume), None, "a FIFO must be ignored without blocking");
     }
 }

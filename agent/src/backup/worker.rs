@@ -30,7 +30,7 @@ impl Backups {
     /// Runs a job in a worker, forwards its progress and returns its final event.
     pub(super) async fn run_job(&self, job: WorkerJob, requester: &Requester) -> BackupEvent {
         match self.try_run_job(job, requester).await {
-            Ok(last) => last,
+            Ok(final_event) => final_event,
             Err(error) => failed(FailureKind::Refused, format!("the backup worker failed: {error}")),
         }
     }
@@ -39,8 +39,8 @@ impl Backups {
         // Run this same binary, even if its path has since been replaced.
         let mut command = tokio::process::Command::new("/proc/self/exe");
         command.arg(WORKER_SUBCOMMAND).stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true);
-        let share = if matches!(job.task, WorkerTask::Restore(_)) { BackupLimits::default() } else { job.repository.share };
-        let mut worker = self.spawn_worker(&mut command, share)?;
+        let backup_limits = if matches!(job.task, WorkerTask::Restore(_)) { BackupLimits::default() } else { job.repository.share };
+        let mut worker = self.spawn_worker(&mut command, backup_limits)?;
         if let (WorkerTask::Backup(BackupParams { freeze: Some(freeze), .. }), Some(group)) = (&mut job.task, &worker.group) {
             // Lift the worker's limits while the workload is frozen for it.
             freeze.switches.splice(0..0, group.limit_lift_switches(Disk::from_path(&self.volumes_dir).ok().as_ref()));
@@ -64,7 +64,7 @@ impl Backups {
                 }
                 match serde_json::from_str::<BackupEvent>(&text)? {
                     progress @ BackupEvent::Progress(_) => drop(requester.events.send_replace(progress)),
-                    last => return Ok(Some(last)),
+                    final_event => return Ok(Some(final_event)),
                 }
             }
         };
@@ -73,37 +73,37 @@ impl Backups {
             drop(input); // the worker exits when its stdin closes
             tokio::time::sleep(STOP_TIMEOUT).await;
         };
-        let last = tokio::select! {
-            last = listening => last?,
+        let final_event = tokio::select! {
+            final_event = listening => final_event?,
             () = cancellation => {
                 worker.kill().await;
                 return Ok(BackupEvent::Failed(cancelled()));
             }
         };
         let status = worker.child.wait().await?;
-        let ran_out = worker.group.as_ref().and_then(|group| group.usage().ok()).is_some_and(|usage| usage.oom_kills > 0);
+        let was_oom_killed = worker.group.as_ref().and_then(|group| group.usage().ok()).is_some_and(|usage| usage.oom_kills > 0);
         worker.kill().await;
-        last.ok_or_else(|| {
-            let reason = if ran_out { "the worker ran out of memory".to_owned() } else { format!("the worker exited ({status})") };
+        final_event.ok_or_else(|| {
+            let reason = if was_oom_killed { "the worker ran out of memory".to_owned() } else { format!("the worker exited ({status})") };
             io::Error::other(reason)
         })
     }
 
-    pub(super) fn spawn_worker(&self, command: &mut tokio::process::Command, share: BackupLimits) -> io::Result<Worker> {
+    pub(super) fn spawn_worker(&self, command: &mut tokio::process::Command, backup_limits: BackupLimits) -> io::Result<Worker> {
         let child = command.spawn()?;
-        let group = self.create_cgroup(child.id().unwrap_or_default(), share);
+        let group = self.create_cgroup(child.id().unwrap_or_default(), backup_limits);
         Ok(Worker { child, group })
     }
 
     /// Moves the process into a new cgroup. Without cgroups it runs unlimited, like everything else on such a host.
-    fn create_cgroup(&self, pid: u32, share: BackupLimits) -> Option<ControlGroup> {
-        let cpu_millicores = share.cpu.map(|cpu| cpu.0);
+    fn create_cgroup(&self, pid: u32, backup_limits: BackupLimits) -> Option<ControlGroup> {
+        let cpu_millicores = backup_limits.cpu.map(|cpu| cpu.0);
         let limits = Limits { cpu_millicores, memory_limit: Some(WORKER_MEMORY), pids: Some(WORKER_PIDS), ..Limits::default() };
         let group = self.cgroups.as_ref()?.create(&format!("backup.{pid}"), &limits);
         let group = group.inspect_err(|error| tracing::warn!(%error, "the backup worker is running without resource limits")).ok()?;
-        if !share.io.is_unlimited() {
-            let limited =
-                Disk::from_path(&self.volumes_dir).and_then(|disk| group.limit_io(&disk, &share.io).map_err(|error| error_chain(&error)));
+        if !backup_limits.io.is_unlimited() {
+            let limited = Disk::from_path(&self.volumes_dir)
+                .and_then(|disk| group.limit_io(&disk, &backup_limits.io).map_err(|error| error_chain(&error)));
             if let Err(why) = limited {
                 tracing::warn!(why, "the backup worker is running without disk I/O limits");
             }

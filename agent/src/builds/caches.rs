@@ -46,8 +46,8 @@ impl Caches {
 
     /// Returns the storage path of a workload's cache. `source` is the directory where the steps run, and `tools` lists
     /// the toolchain versions.
-    pub fn path_for(&self, of: &WorkloadKey, cache: &Cache, source: &Path, tools: &str) -> io::Result<PathBuf> {
-        let mut key_material = format!("{of}\0{}\0{:?}\0", cache.name, cache.at).into_bytes();
+    pub fn path_for(&self, workload: &WorkloadKey, cache: &Cache, source: &Path, tools: &str) -> io::Result<PathBuf> {
+        let mut key_material = format!("{workload}\0{}\0{:?}\0", cache.name, cache.at).into_bytes();
         if !cache.key.is_empty() {
             key_material.extend_from_slice(tools.as_bytes());
         }
@@ -61,20 +61,20 @@ impl Caches {
     }
 
     /// Copies a cache to where the steps expect it. Returns false if the cache does not exist.
-    pub fn restore(&self, cache_dir: &Path, at: &Path, owner: Owner) -> io::Result<bool> {
+    pub fn restore(&self, cache_dir: &Path, target: &Path, owner: Owner) -> io::Result<bool> {
         let _guard = self.lock_copying();
         if !cache_dir.is_dir() {
             return Ok(false);
         }
         File::open(cache_dir)?.set_modified(SystemTime::now())?; // mark as recently used
-        if let Some(above) = at.parent() {
-            make_dirs(above, owner)?;
+        if let Some(parent_dir) = target.parent() {
+            make_dirs(parent_dir, owner)?;
         }
-        match fs::remove_dir_all(at) {
+        match fs::remove_dir_all(target) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             _ => {}
         }
-        copy(cache_dir, at, Some(owner), None)?;
+        copy(cache_dir, target, Some(owner), None)?;
         Ok(true)
     }
 
@@ -105,27 +105,27 @@ impl Caches {
 
     /// Waits for exclusive use of the image engine's data directory, which lasts while the guard is held.
     pub async fn images(&self) -> io::Result<(PathBuf, OwnedMutexGuard<()>)> {
-        let (dir, alone) = (self.dir.join(IMAGES), self.images.clone().lock_owned().await);
+        let (dir, images_guard) = (self.dir.join(IMAGES), self.images.clone().lock_owned().await);
         make_dir(&dir)?;
         File::open(&dir)?.set_modified(SystemTime::now())?; // mark as recently used
-        Ok((dir, alone))
+        Ok((dir, images_guard))
     }
 
     /// Evicts caches, least recently used first, until the rest are within the size and age limits.
     pub fn sweep(&self) -> io::Result<()> {
         let _guard = self.lock_copying();
         let images = self.images.try_lock();
-        let mut all = Vec::new();
+        let mut entries = Vec::new();
         for entry in fs::read_dir(&self.dir)? {
             let entry = entry?;
-            all.push((entry.metadata()?.modified()?, entry.path()));
+            entries.push((entry.metadata()?.modified()?, entry.path()));
         }
-        all.sort_unstable();
-        let mut kept = 0;
-        for (used_at, path) in all.into_iter().rev() {
-            kept += crate::storage::artifacts::dir_size(&path);
+        entries.sort_unstable();
+        let mut total_bytes = 0;
+        for (used_at, path) in entries.into_iter().rev() {
+            total_bytes += crate::storage::artifacts::dir_size(&path);
             let is_used = images.is_err() && path.ends_with(IMAGES);
-            if !is_used && (kept > BYTES_MAX || SystemTime::now().duration_since(used_at).unwrap_or_default() >= CACHE_TTL) {
+            if !is_used && (total_bytes > BYTES_MAX || SystemTime::now().duration_since(used_at).unwrap_or_default() >= CACHE_TTL) {
                 fs::remove_dir_all(path)?;
             }
         }
@@ -143,7 +143,7 @@ pub fn path_in_build(cache: &Cache, home: &Path, source: &Path) -> PathBuf {
 
 /// Whether the path from `build_dir` to `at` contains a symlink, by which the source could redirect the copy. No step
 /// has run yet, so the result cannot change.
-pub fn is_behind_a_link(build_dir: &Path, at: &Path) -> bool {
+pub fn path_contains_symlink(build_dir: &Path, at: &Path) -> bool {
     let below = at.ancestors().take_while(|dir| *dir != build_dir);
     below.into_iter().any(|dir| fs::symlink_metadata(dir).is_ok_and(|meta| meta.is_symlink()))
 }
@@ -152,24 +152,24 @@ fn make_dirs(dir: &Path, owner: Owner) -> io::Result<()> {
     if dir.is_dir() {
         return Ok(());
     }
-    dir.parent().map_or(Ok(()), |above| make_dirs(above, owner))?;
+    dir.parent().map_or(Ok(()), |parent_dir| make_dirs(parent_dir, owner))?;
     fs::create_dir(dir)?;
     lchown(dir, Some(owner.0), Some(owner.1))
 }
 
-/// Copies a tree and preserves mtimes, which some tools use to detect stale files. With `only_of`, skips files of other
-/// users, which a build could only have hard-linked.
-fn copy(from: &Path, to: &Path, owner: Option<Owner>, only_of: Option<u32>) -> io::Result<()> {
+/// Copies a tree and preserves mtimes, which some tools use to detect stale files. With `only_uid`, skips files of
+/// other users, which a build could only have hard-linked.
+fn copy(from: &Path, to: &Path, owner: Option<Owner>, only_uid: Option<u32>) -> io::Result<()> {
     fs::DirBuilder::new().mode(0o755).create(to)?;
     for entry in fs::read_dir(from)? {
         let entry = entry?;
         let (meta, target) = (entry.metadata()?, to.join(entry.file_name()));
-        if only_of.is_some_and(|user| meta.uid() != user) {
+        if only_uid.is_some_and(|user| meta.uid() != user) {
             continue;
         }
         let kind = meta.file_type();
         if kind.is_dir() {
-            copy(&entry.path(), &target, owner, only_of)?;
+            copy(&entry.path(), &target, owner, only_uid)?;
         } else if kind.is_symlink() {
             symlink(fs::read_link(entry.path())?, &target)?;
         } else if kind.is_file() {
@@ -219,7 +219,7 @@ mod tests {
         assert_eq!(fs::read_to_string(from.join("a/index.js")).unwrap(), "a");
 
         fs::write(source.join("lock"), "2").unwrap();
-        assert_ne!(cache_dir(), first, "another lock file, another cache");
+        assert_ne!(cache_dir(), first, "a changed lock file must select a different cache");
         fs::write(source.join("lock"), "1").unwrap();
         assert_eq!(cache_dir(), first);
         assert_ne!(caches.path_for(&web, &cache, &source, "node 22.0").unwrap(), first);
@@ -231,12 +231,12 @@ mod tests {
     async fn images_stay_while_an_engine_uses_them() {
         let dir = tempfile::tempdir().unwrap();
         let caches = Caches::open(&dir.path().join("caches")).unwrap();
-        let (images, alone) = caches.images().await.unwrap();
+        let (images, images_guard) = caches.images().await.unwrap();
         let long_ago = SystemTime::now() - CACHE_TTL;
         File::open(&images).unwrap().set_modified(long_ago).unwrap();
         caches.sweep().unwrap();
         assert!(images.is_dir());
-        drop(alone);
+        drop(images_guard);
         caches.sweep().unwrap();
         assert!(!images.exists());
     }
@@ -275,7 +275,7 @@ mod tests {
         let source = build_dir.path().join("source");
         fs::create_dir_all(source.join("web/node_modules")).unwrap();
         symlink("/etc", source.join("away")).unwrap();
-        let behind = |at: &str| is_behind_a_link(build_dir.path(), &source.join(at));
+        let behind = |at: &str| path_contains_symlink(build_dir.path(), &source.join(at));
         assert_eq!(["web/node_modules", "web/not/there/yet"].map(behind), [false; 2]);
         assert_eq!(["away", "away/node_modules"].map(behind), [true; 2]);
     }

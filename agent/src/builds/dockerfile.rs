@@ -25,19 +25,19 @@ static VARIABLE: LazyLock<Regex> =
 ///
 /// An image that is loaded rather than pulled cannot be found by digest, so digest references are rewritten to tags.
 pub fn bases(text: &str) -> (Vec<BaseImage>, String) {
-    let (mut read, mut built, mut continues) = (DockerfileParser::default(), String::with_capacity(text.len()), false);
+    let (mut parser, mut built, mut continues) = (DockerfileParser::default(), String::with_capacity(text.len()), false);
     for line in text.split_inclusive('\n') {
-        let bare = line.trim();
+        let trimmed = line.trim();
         // Blank lines and comments do not end a continued instruction.
-        let is_nothing = bare.is_empty() || bare.starts_with('#');
-        let base = if is_nothing || continues { None } else { read.instruction(bare) };
+        let is_blank_or_comment = trimmed.is_empty() || trimmed.starts_with('#');
+        let base = if is_blank_or_comment || continues { None } else { parser.instruction(trimmed) };
         match base {
             Some((word, base)) if base.image != base.name => built += &line.replacen(&word, &base.name, 1),
             _ => built += line,
         }
-        continues = if is_nothing { continues } else { bare.ends_with('\\') };
+        continues = if is_blank_or_comment { continues } else { trimmed.ends_with('\\') };
     }
-    (read.bases, built)
+    (parser.bases, built)
 }
 
 #[derive(Default)]
@@ -45,7 +45,7 @@ struct DockerfileParser {
     /// `ARG` values from before the first stage, which may appear in image references.
     args: BTreeMap<String, String>,
     stages: BTreeSet<String>,
-    begun: bool,
+    seen_from: bool,
     bases: Vec<BaseImage>,
 }
 
@@ -55,14 +55,14 @@ impl DockerfileParser {
         let (instruction, rest) = line.split_once(char::is_whitespace)?;
         let mut words = rest.split_whitespace();
         match instruction.to_ascii_uppercase().as_str() {
-            "ARG" if !self.begun => {
+            "ARG" if !self.seen_from => {
                 for (name, value) in shell_words::split(rest).ok()?.iter().filter_map(|word| word.split_once('=')) {
                     self.args.insert(name.to_owned(), self.expand_args(value));
                 }
                 None
             }
             "FROM" => {
-                self.begun = true;
+                self.seen_from = true;
                 let mut words = words.skip_while(|word| word.starts_with("--"));
                 let word = words.next()?;
                 let base = self.base(self.expand_args(word));

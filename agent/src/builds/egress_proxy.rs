@@ -50,11 +50,11 @@ pub fn deny_reason(address: IpAddr, servers: &BTreeSet<IpAddr>, is_own: impl FnO
 
 /// Whether an address belongs to this host. The kernel then picks that same address as the source.
 fn is_own(address: IpAddr) -> bool {
-    let asked = std::net::UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).and_then(|socket| {
+    let local_address = std::net::UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).and_then(|socket| {
         socket.connect((address, 9))?;
         socket.local_addr()
     });
-    asked.is_ok_and(|from| from.ip() == address)
+    local_address.is_ok_and(|from| from.ip() == address)
 }
 
 /// The host's DNS resolvers from `/etc/resolv.conf`, in priority order. Never empty.
@@ -70,14 +70,14 @@ fn resolvers_in(text: &str) -> Vec<SocketAddr> {
 
 /// Proxies a build's permitted connections and its DNS queries. Calls `remark` once for each blocked address. Dropping
 /// the future closes all connections.
-pub async fn serve(way: EgressSockets, servers: BTreeSet<IpAddr>, remark: impl Fn(String) + Send + Sync + 'static) -> io::Result<()> {
-    let EgressSockets { connections, dns: questions, steering: _steering } = way;
-    let (connections, questions) = (TcpListener::from_std(connections)?, Arc::new(UdpSocket::from_std(questions)?));
+pub async fn serve(sockets: EgressSockets, servers: BTreeSet<IpAddr>, remark: impl Fn(String) + Send + Sync + 'static) -> io::Result<()> {
+    let EgressSockets { connections, dns: dns_socket, steering: _steering } = sockets;
+    let (connections, dns_socket) = (TcpListener::from_std(connections)?, Arc::new(UdpSocket::from_std(dns_socket)?));
     let (servers, permits, dns_permits) =
         (Arc::new(servers), Arc::new(Semaphore::new(CONNECTIONS_MAX)), Arc::new(Semaphore::new(DNS_QUERIES_MAX)));
-    let remarks = Arc::new(DenialLog { reported: Mutex::default(), remark });
+    let denials = Arc::new(DenialLog { reported: Mutex::default(), log_message: remark });
     let mut tasks = JoinSet::new();
-    let mut question = [0; DATAGRAM_MAX];
+    let mut query = [0; DATAGRAM_MAX];
     loop {
         tokio::select! {
             permit = async {
@@ -85,18 +85,18 @@ pub async fn serve(way: EgressSockets, servers: BTreeSet<IpAddr>, remark: impl F
                 (permit, connections.accept().await)
             } => {
                 let (Ok(permit), Ok((stream, _))) = permit else { continue };
-                let (servers, remarks) = (servers.clone(), remarks.clone());
+                let (servers, denials) = (servers.clone(), denials.clone());
                 tasks.spawn(async move {
-                    connect(stream, &servers, &*remarks).await;
+                    connect(stream, &servers, &*denials).await;
                     drop(permit);
                 });
             }
-            asked = questions.recv_from(&mut question) => {
-                let (Ok((length, from)), Ok(permit)) = (asked, dns_permits.clone().try_acquire_owned()) else { continue };
-                let (question, questions) = (question[..length].to_vec(), questions.clone());
+            received = dns_socket.recv_from(&mut query) => {
+                let (Ok((length, from)), Ok(permit)) = (received, dns_permits.clone().try_acquire_owned()) else { continue };
+                let (query, dns_socket) = (query[..length].to_vec(), dns_socket.clone());
                 tasks.spawn(async move {
-                    if let Ok(Ok(answer)) = tokio::time::timeout(DNS_TIMEOUT, first_success(&resolvers(), |to| query_resolver(to, &question))).await {
-                        let _ = questions.send_to(&answer, from).await; // the client retries
+                    if let Ok(Ok(response)) = tokio::time::timeout(DNS_TIMEOUT, first_success(&resolvers(), |to| query_resolver(to, &query))).await {
+                        let _ = dns_socket.send_to(&response, from).await; // the client retries
                     }
                     drop(permit);
                 });
@@ -108,63 +108,63 @@ pub async fn serve(way: EgressSockets, servers: BTreeSet<IpAddr>, remark: impl F
 
 struct DenialLog<F> {
     reported: Mutex<BTreeSet<IpAddr>>,
-    remark: F,
+    log_message: F,
 }
 
 impl<F: Fn(String)> DenialLog<F> {
     fn refused(&self, to: SocketAddr, reason: &str) {
         let mut reported = self.reported.lock().unwrap_or_else(PoisonError::into_inner);
         if reported.len() < REPORTED_MAX && reported.insert(to.ip()) {
-            (self.remark)(format!("connection to {to} was not established: {reason}"));
+            (self.log_message)(format!("connection to {to} was not established: {reason}"));
         }
     }
 }
 
-async fn connect<F: Fn(String)>(mut stream: TcpStream, servers: &BTreeSet<IpAddr>, remarks: &DenialLog<F>) {
-    let Ok(wanted) = stream.local_addr() else { return };
-    let is_dns = wanted.ip() == IpAddr::V4(RESOLVER);
-    let refused = if is_dns { None } else { deny_reason(wanted.ip(), servers, is_own) };
-    let reached = match refused {
+async fn connect<F: Fn(String)>(mut stream: TcpStream, servers: &BTreeSet<IpAddr>, denials: &DenialLog<F>) {
+    let Ok(destination) = stream.local_addr() else { return };
+    let is_dns = destination.ip() == IpAddr::V4(RESOLVER);
+    let refused = if is_dns { None } else { deny_reason(destination.ip(), servers, is_own) };
+    let connected = match refused {
         Some(reason) => {
-            remarks.refused(wanted, reason);
+            denials.refused(destination, reason);
             None
         }
         None => {
-            let to = if is_dns { resolvers() } else { vec![wanted] };
+            let to = if is_dns { resolvers() } else { vec![destination] };
             tokio::time::timeout(CONNECT_TIMEOUT, first_success(&to, TcpStream::connect)).await.ok().and_then(Result::ok)
         }
     };
-    match reached {
+    match connected {
         // Either side may disconnect at any time.
-        Some(mut other) => drop(copy_bidirectional(&mut stream, &mut other).await),
+        Some(mut upstream) => drop(copy_bidirectional(&mut stream, &mut upstream).await),
         // Reset the connection, as a host that refuses it would.
         None => drop(stream.set_zero_linger()),
     }
 }
 
 /// Returns the first successful result. Each address is tried shortly after the previous one, which may still succeed.
-async fn first_success<T, F: Future<Output = io::Result<T>>>(all: &[SocketAddr], ask: impl Fn(SocketAddr) -> F) -> io::Result<T> {
-    let mut asked = Vec::new();
-    for (n, to) in (0u32..).zip(all) {
-        let answer = ask(*to);
-        asked.push(Box::pin(async move {
+async fn first_success<T, F: Future<Output = io::Result<T>>>(addresses: &[SocketAddr], attempt: impl Fn(SocketAddr) -> F) -> io::Result<T> {
+    let mut attempts = Vec::new();
+    for (n, to) in (0u32..).zip(addresses) {
+        let response = attempt(*to);
+        attempts.push(Box::pin(async move {
             tokio::time::sleep(FALLBACK_DELAY * n).await;
-            answer.await
+            response.await
         }));
     }
-    select_ok(asked).await.map(|(answer, _)| answer)
+    select_ok(attempts).await.map(|(response, _)| response)
 }
 
-async fn query_resolver(resolver: SocketAddr, question: &[u8]) -> io::Result<Vec<u8>> {
+async fn query_resolver(resolver: SocketAddr, query: &[u8]) -> io::Result<Vec<u8>> {
     // Many hosts resolve over IPv6, although builds use only IPv4.
     let any: IpAddr = if resolver.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
     let socket = UdpSocket::bind((any, 0)).await?;
     socket.connect(resolver).await?;
-    socket.send(question).await?;
-    let mut answer = vec![0; DATAGRAM_MAX];
-    let length = socket.recv(&mut answer).await?;
-    answer.truncate(length);
-    Ok(answer)
+    socket.send(query).await?;
+    let mut response = vec![0; DATAGRAM_MAX];
+    let length = socket.recv(&mut response).await?;
+    response.truncate(length);
+    Ok(response)
 }
 
 #[cfg(test)]
@@ -194,13 +194,13 @@ mod tests {
                 bound => bound.unwrap(),
             };
             let at = resolver.local_addr().unwrap();
-            let answer = async {
-                let mut question = [0; 8];
-                let (length, from) = resolver.recv_from(&mut question).await.unwrap();
-                resolver.send_to(&question[..length], from).await.unwrap();
+            let response = async {
+                let mut query = [0; 8];
+                let (length, from) = resolver.recv_from(&mut query).await.unwrap();
+                resolver.send_to(&query[..length], from).await.unwrap();
             };
-            let (answer, ()) = tokio::join!(query_resolver(at, b"who?"), answer);
-            assert_eq!(answer.unwrap(), b"who?", "{address}");
+            let (response, ()) = tokio::join!(query_resolver(at, b"who?"), response);
+            assert_eq!(response.unwrap(), b"who?", "{address}");
         }
     }
 
@@ -215,12 +215,12 @@ mod tests {
     async fn next_resolver_is_queried_when_the_first_is_silent() {
         let (silent, other) = (UdpSocket::bind("127.0.0.1:0").await.unwrap(), UdpSocket::bind("127.0.0.1:0").await.unwrap());
         let all = [silent.local_addr().unwrap(), other.local_addr().unwrap()];
-        let answer = async {
-            let mut question = [0; 8];
-            let (length, from) = other.recv_from(&mut question).await.unwrap();
-            other.send_to(&question[..length], from).await.unwrap();
+        let response = async {
+            let mut query = [0; 8];
+            let (length, from) = other.recv_from(&mut query).await.unwrap();
+            other.send_to(&query[..length], from).await.unwrap();
         };
-        let (answer, ()) = tokio::join!(first_success(&all, |to| query_resolver(to, b"who?")), answer);
-        assert_eq!(answer.unwrap(), b"who?");
+        let (response, ()) = tokio::join!(first_success(&all, |to| query_resolver(to, b"who?")), response);
+        assert_eq!(response.unwrap(), b"who?");
     }
 }

@@ -44,7 +44,7 @@ const ATTEMPT: u32 = 1;
 /// Size of one segment of the engine's log.
 const LOG_SEGMENT: u64 = 256 << 10;
 /// Number of log lines quoted in an error.
-const LINES: usize = 3;
+const ERROR_LINES: usize = 3;
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -63,24 +63,24 @@ pub fn group_name(id: BuildId) -> String {
 }
 
 /// Starts the engine once no other one is using the image directory. It runs until the build is killed.
-pub(super) async fn start(builds: &Arc<Builds>, order: &BuildJob, log: &BuildLogWriter) -> Result<ImageEngine, ExecuteError> {
-    let mut free = std::pin::pin!(builds.caches.images());
+pub(super) async fn start(builds: &Arc<Builds>, job: &BuildJob, log: &BuildLogWriter) -> Result<ImageEngine, ExecuteError> {
+    let mut acquire_images = std::pin::pin!(builds.caches.images());
     let (images, images_guard) = tokio::select! {
         biased;
-        free = &mut free => free?,
+        acquire_images = &mut acquire_images => acquire_images?,
         () = std::future::ready(()) => {
-            log.remark(0, "waiting for another image build: a node builds one image at a time");
-            free.await?
+            log.log_message(0, "waiting for another image build: a node builds one image at a time");
+            acquire_images.await?
         }
     };
-    let (this, ordered) = (builds.clone(), order.clone());
-    let (isolation, way) = blocking(move || EngineIsolation::make(&this, &ordered)).await?;
-    let (this, id, env) = (builds.clone(), order.id, log.env.clone());
+    let (this, job_clone) = (builds.clone(), job.clone());
+    let (isolation, engine_egress) = blocking(move || EngineIsolation::make(&this, &job_clone)).await?;
+    let (this, id, env) = (builds.clone(), job.id, log.env.clone());
     let run = blocking(move || launch(&this, id, &isolation, images, images_guard, &env)).await?;
 
     let dir = File::open(builds.dir_of(id).join(sandbox::ENGINE))?;
     let socket = PathBuf::from(format!("/proc/self/fd/{}/{SOCKET}", dir.as_raw_fd()));
-    let up = async {
+    let wait_until_ready = async {
         loop {
             let engine = Engine::open(Some(socket.clone()), log.env.clone()).await;
             if engine.connection().is_ok() {
@@ -90,12 +90,12 @@ pub(super) async fn start(builds: &Arc<Builds>, order: &BuildJob, log: &BuildLog
         }
     };
     let reason = tokio::select! {
-        engine = up => return Ok(ImageEngine { engine, egress: way, dir }),
+        engine = wait_until_ready => return Ok(ImageEngine { engine, egress: engine_egress, dir }),
         ended = run.wait() => ended.reason.to_string(),
         () = log.env.clock.sleep(START_TIMEOUT) => format!("timed out after {START_TIMEOUT:?}"),
     };
     let output = logs::last_lines(&builds.dir_of(id).join(RUN), ATTEMPT).unwrap_or_default();
-    let output = output[output.len().saturating_sub(LINES)..].join("; ");
+    let output = output[output.len().saturating_sub(ERROR_LINES)..].join("; ");
     Err(ExecuteError::NodeFault(format!("the image build engine did not become ready: {reason}; output: {output}")))
 }
 
@@ -108,18 +108,18 @@ struct EngineIsolation {
 
 impl EngineIsolation {
     /// Creates the cgroups and the network. Blocking.
-    fn make(builds: &Builds, order: &BuildJob) -> Result<(EngineIsolation, Option<EgressSockets>), ExecuteError> {
+    fn make(builds: &Builds, job: &BuildJob) -> Result<(EngineIsolation, Option<EgressSockets>), ExecuteError> {
         if users::current().uid != 0 || !dynamic_user::is_range_available() {
             return Err(ExecuteError::NodeFault(
                 "building images requires an agent that runs as root on the node, outside a container".into(),
             ));
         }
-        let steps = sandbox::group(builds, order).map_err(ExecuteError::NodeFault)?;
+        let steps = sandbox::group(builds, job).map_err(ExecuteError::NodeFault)?;
         let (Some(steps), Some(root)) = (steps, &builds.cgroups) else {
             return Err(ExecuteError::NodeFault("building images requires cgroups, which are not available on this node".into()));
         };
-        let group = root.create(&group_name(order.id), &Limits::default()).map_err(|error| ExecuteError::NodeFault(error_chain(&error)))?;
-        let (network, egress) = sandbox::network(order).map_err(ExecuteError::NodeFault)?;
+        let group = root.create(&group_name(job.id), &Limits::default()).map_err(|error| ExecuteError::NodeFault(error_chain(&error)))?;
+        let (network, egress) = sandbox::network(job).map_err(ExecuteError::NodeFault)?;
         Ok((EngineIsolation { group: Arc::new(group), steps, network }, egress))
     }
 }
@@ -133,13 +133,13 @@ fn launch(
     images_guard: OwnedMutexGuard<()>,
     env: &Env,
 ) -> Result<Arc<dyn Run>, ExecuteError> {
-    let (dir, own) = (builds.dir_of(id), builds.dir_of(id).join(sandbox::ENGINE));
+    let (dir, engine_dir) = (builds.dir_of(id), builds.dir_of(id).join(sandbox::ENGINE));
     let run_dir = dir.join(RUN).join(ATTEMPT.to_string());
     match fs::remove_dir_all(dir.join(RUN)) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error.into()),
         _ => {}
     }
-    for dir in [&own, &own.join("containerd"), &dir.join(RUN), &run_dir] {
+    for dir in [&engine_dir, &engine_dir.join("containerd"), &dir.join(RUN), &run_dir] {
         make_dir(dir)?;
     }
     // Any non-root user works: it only selects the ID range in the subordinate ID files.
@@ -159,23 +159,23 @@ fn launch(
         "ip6tables": false,
         "ip-forward": false,
     });
-    fs::write(own.join("config"), config.to_string())?;
-    fs::write(own.join("users"), format!("{}:{first}:{count}\n", nobody.name))?;
-    fs::write(own.join("resolv.conf"), format!("nameserver {RESOLVER}\n"))?;
+    fs::write(engine_dir.join("config"), config.to_string())?;
+    fs::write(engine_dir.join("users"), format!("{}:{first}:{count}\n", nobody.name))?;
+    fs::write(engine_dir.join("resolv.conf"), format!("nameserver {RESOLVER}\n"))?;
 
     let mut binds: Vec<(PathBuf, PathBuf)> =
-        vec![(own.clone(), ENGINE_MOUNT.into()), (images, IMAGES.into()), (own.join("containerd"), CONTAINERD.into())];
-    for (_, at) in &binds {
-        fs::create_dir_all(at)?;
+        vec![(engine_dir.clone(), ENGINE_MOUNT.into()), (images, IMAGES.into()), (engine_dir.join("containerd"), CONTAINERD.into())];
+    for (_, target) in &binds {
+        fs::create_dir_all(target)?;
     }
     for list in ["/etc/subuid", "/etc/subgid"] {
         if !Path::new(list).exists() {
             fs::write(list, "")?; // an empty file means the same as none
         }
-        binds.push((own.join("users"), list.into()));
+        binds.push((engine_dir.join("users"), list.into()));
     }
-    if let Ok(at) = fs::canonicalize("/etc/resolv.conf") {
-        binds.push((own.join("resolv.conf"), at));
+    if let Ok(target) = fs::canonicalize("/etc/resolv.conf") {
+        binds.push((engine_dir.join("resolv.conf"), target));
     }
     let path = ("PATH".to_owned(), default_path().to_owned());
     let start = StartFile {
@@ -198,11 +198,11 @@ fn launch(
     let supervised = start_in(Some(&isolation.network), &builds.config.runner, &run_dir, &start);
     let supervised = supervised.map_err(|reason| ExecuteError::NodeFault(format!("the image build engine failed to start: {reason}")))?;
     let run = process::adopt_runner(env.clone(), Some(isolation.group.clone()), run_dir, ATTEMPT, supervised)?;
-    let it = run.clone();
+    let watched_run = run.clone();
     env.spawn.spawn(
         "image-engine",
         Box::pin(async move {
-            it.wait().await;
+            watched_run.wait().await;
             drop(images_guard); // release the image directory
         }),
     );

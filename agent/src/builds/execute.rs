@@ -48,20 +48,20 @@ impl From<std::io::Error> for ExecuteError {
     }
 }
 
-pub(super) async fn run_build(builds: &Arc<Builds>, order: &BuildJob, tell: &watch::Sender<BuildUpdate>, env: &Env) -> BuildUpdate {
+pub(super) async fn run_build(builds: &Arc<Builds>, order: &BuildJob, progress: &watch::Sender<BuildUpdate>, env: &Env) -> BuildUpdate {
     let log = BuildLogWriter { dir: builds.dir_of(order.id), env: env.clone() };
-    let made = match &order.plan.dockerfile {
-        Some(file) => image::build(builds, order, file, tell, &log).await,
-        None => BuildExecutor { builds, order, updates: tell, log: &log }.run().await,
+    let result = match &order.plan.dockerfile {
+        Some(file) => image::build(builds, order, file, progress, &log).await,
+        None => BuildExecutor { builds, job: order, updates: progress, log: &log }.run().await,
     };
-    match made {
+    match result {
         Ok(outcome) => BuildUpdate::Done(outcome),
         Err(ExecuteError::Failed(failure)) => {
-            log.remark(u32::MAX, &format!("the build failed: {}", failure.why));
+            log.log_message(u32::MAX, &format!("the build failed: {}", failure.why));
             BuildUpdate::Failed(failure)
         }
         Err(ExecuteError::NodeFault(why)) => {
-            log.remark(u32::MAX, &format!("this node could not run the build: {why}"));
+            log.log_message(u32::MAX, &format!("this node could not run the build: {why}"));
             tracing::warn!(build = %order.id, why, "build failed because of a node error");
             BuildUpdate::Broken(why)
         }
@@ -76,7 +76,7 @@ pub(super) struct BuildLogWriter {
 
 impl BuildLogWriter {
     /// Appends a message to the log of `attempt`, in the same place and format as a runner.
-    pub fn remark(&self, attempt: u32, text: &str) {
+    pub fn log_message(&self, attempt: u32, text: &str) {
         let dir = self.dir.join(attempt.to_string());
         let Timestamp(now) = self.env.clock.now();
         let lines: String = text.lines().map(|line| format!("{now} E {line}\n")).collect();
@@ -102,7 +102,7 @@ pub(super) async fn disk_is_full(log: &BuildLogWriter) -> String {
 
 struct BuildExecutor<'a> {
     builds: &'a Arc<Builds>,
-    order: &'a BuildJob,
+    job: &'a BuildJob,
     updates: &'a watch::Sender<BuildUpdate>,
     log: &'a BuildLogWriter,
 }
@@ -115,38 +115,38 @@ fn attempt(step: usize) -> u32 {
 
 impl BuildExecutor<'_> {
     async fn run(&self) -> Result<BuildProduct, ExecuteError> {
-        let BuildExecutor { builds, order, updates: tell, log } = *self;
-        let tree = builds.config.artifacts.tree(order.source).await.map_err(|error| ExecuteError::NodeFault(error.to_string()))?;
-        let (this, ordered) = (builds.clone(), order.clone());
-        let (room, egress, servers) = blocking(move || {
+        let BuildExecutor { builds, job: build_job, updates: progress, log } = *self;
+        let tree = builds.config.artifacts.tree(build_job.source).await.map_err(|error| ExecuteError::NodeFault(error.to_string()))?;
+        let (this, job_clone) = (builds.clone(), build_job.clone());
+        let (build_sandbox, egress, servers) = blocking(move || {
             this.sweep_caches();
-            let (room, egress) = BuildSandbox::make(&this, &ordered, &tree.path()).map_err(ExecuteError::NodeFault)?;
-            Ok((Arc::new(room), egress, sandbox::addresses(&ordered.servers)))
+            let (build_sandbox, egress) = BuildSandbox::make(&this, &job_clone, &tree.path()).map_err(ExecuteError::NodeFault)?;
+            Ok((Arc::new(build_sandbox), egress, sandbox::addresses(&job_clone.servers)))
         })
         .await?;
-        for remark in &room.remarks {
-            log.remark(0, remark);
+        for remark in &build_sandbox.warnings {
+            log.log_message(0, remark);
         }
         let steps = async {
-            let kept = self.restore_caches(&room).await?;
-            let left = order.plan.timeout.as_duration();
-            let steps = self.run_steps(&room, &kept);
-            match tokio::time::timeout(left, steps).await {
+            let cache_slots = self.restore_caches(&build_sandbox).await?;
+            let time_limit = build_job.plan.timeout.as_duration();
+            let steps = self.run_steps(&build_sandbox, &cache_slots);
+            match tokio::time::timeout(time_limit, steps).await {
                 Ok(done) => done?,
                 Err(_) => {
-                    let BuildUpdate::Step(step) = *tell.borrow() else {
+                    let BuildUpdate::Step(step) = *progress.borrow() else {
                         return Err(ExecuteError::NodeFault("the build timed out at an unknown step".into()));
                     };
-                    let why = format!("{} exceeded `build.timeout` ({})", self.describe_step(step as usize), order.plan.timeout);
+                    let why = format!("{} exceeded `build.timeout` ({})", self.describe_step(step as usize), build_job.plan.timeout);
                     let last_lines = self.last_lines(attempt(step as usize));
                     return Err(ExecuteError::Failed(BuildFailure { why, last_lines }));
                 }
             }
-            tell.send_replace(BuildUpdate::Step(order.plan.steps.len() as u32 + 1));
-            self.save_unkeyed_caches(&room, &kept).await
+            progress.send_replace(BuildUpdate::Step(build_job.plan.steps.len() as u32 + 1));
+            self.save_unkeyed_caches(&build_sandbox, &cache_slots).await
         };
         let (dir, env) = (log.dir.clone(), log.env.clone());
-        let remark = move |text: String| BuildLogWriter { dir: dir.clone(), env: env.clone() }.remark(u32::MAX - 1, &text);
+        let remark = move |text: String| BuildLogWriter { dir: dir.clone(), env: env.clone() }.log_message(u32::MAX - 1, &text);
         let run_proxy = async {
             match egress {
                 Some(egress) => egress_proxy::serve(egress, servers, remark).await.map_err(ExecuteError::from),
@@ -155,15 +155,15 @@ impl BuildExecutor<'_> {
         };
         tokio::select! {
             done = steps => done?,
-            Err(broken) = run_proxy => return Err(broken),
+            Err(proxy_error) = run_proxy => return Err(proxy_error),
             full = disk_is_full(log) => return Err(ExecuteError::NodeFault(full)),
         }
-        self.pack(room).await
+        self.pack(build_sandbox).await
     }
 
     /// Describes a step, as in `step 2 of 3 (npm ci)`.
     fn describe_step(&self, step: usize) -> String {
-        let steps = self.order.plan.display_steps();
+        let steps = self.job.plan.display_steps();
         format!("step {step} of {} ({})", steps.len(), steps.get(step.wrapping_sub(1)).map_or("", String::as_str))
     }
 
@@ -171,21 +171,21 @@ impl BuildExecutor<'_> {
         logs::last_lines(&self.log.dir, attempt).unwrap_or_default()
     }
 
-    async fn run_steps(&self, sandbox: &Arc<BuildSandbox>, kept: &[CacheSlot]) -> Result<(), ExecuteError> {
-        let plan = &self.order.plan;
+    async fn run_steps(&self, sandbox: &Arc<BuildSandbox>, slot: &[CacheSlot]) -> Result<(), ExecuteError> {
+        let plan = &self.job.plan;
         for (n, step) in plan.steps.iter().enumerate() {
             let number = n + 1;
             self.updates.send_replace(BuildUpdate::Step(number as u32));
-            let fills = step.fills.as_ref().and_then(|name| kept.iter().find(|kept| kept.cache.name == *name));
-            if fills.is_some_and(|kept| kept.found) {
-                self.log.remark(attempt(number) - 1, &format!("# {}: cached, skipping", step.run.display()));
+            let fills = step.fills.as_ref().and_then(|name| slot.iter().find(|slot| slot.cache.name == *name));
+            if fills.is_some_and(|slot| slot.was_restored) {
+                self.log.log_message(attempt(number) - 1, &format!("# {}: cached, skipping", step.run.display()));
                 continue;
             }
-            self.log.remark(attempt(number) - 1, &format!("$ {}", step.run.display()));
+            self.log.log_message(attempt(number) - 1, &format!("$ {}", step.run.display()));
             self.run_step(sandbox, number, step.run.argv()).await?;
             let last = !plan.steps[number..].iter().any(|later| later.fills == step.fills);
-            if let Some(kept) = fills.filter(|_| last) {
-                self.save_cache(sandbox, kept).await?;
+            if let Some(slot) = fills.filter(|_| last) {
+                self.save_cache(sandbox, slot).await?;
             }
         }
         Ok(())
@@ -213,26 +213,26 @@ impl BuildExecutor<'_> {
     }
 
     async fn restore_caches(&self, sandbox: &Arc<BuildSandbox>) -> Result<Vec<CacheSlot>, ExecuteError> {
-        let (builds, order, sandbox) = (self.builds.clone(), self.order.clone(), sandbox.clone());
+        let (builds, build_job, sandbox) = (self.builds.clone(), self.job.clone(), sandbox.clone());
         blocking(move || {
-            let (source, tools) = (join_optional(&sandbox.app, order.dir.as_deref()), toolchains::versions(&order.plan));
-            let lay_out = |cache: &Cache| {
-                let place = builds.caches.path_for(&order.key, cache, &source, &tools)?;
+            let (source, tools) = (join_optional(&sandbox.app, build_job.dir.as_deref()), toolchains::versions(&build_job.plan));
+            let restore_slot = |cache: &Cache| {
+                let storage_dir = builds.caches.path_for(&build_job.key, cache, &source, &tools)?;
                 let at = caches::path_in_build(cache, &sandbox.home, &source);
-                if caches::is_behind_a_link(&sandbox.dir, &at) {
+                if caches::path_contains_symlink(&sandbox.dir, &at) {
                     return Err(ExecuteError::failed(format!("the path of cache {} goes through a symlink", cache.name)));
                 }
-                let found = builds.caches.restore(&place, &at, sandbox.owner)?;
-                Ok(CacheSlot { cache: cache.clone(), cache_dir: place, at, found })
+                let found = builds.caches.restore(&storage_dir, &at, sandbox.owner)?;
+                Ok(CacheSlot { cache: cache.clone(), cache_dir: storage_dir, build_path: at, was_restored: found })
             };
-            order.plan.caches.iter().map(lay_out).collect()
+            build_job.plan.caches.iter().map(restore_slot).collect()
         })
         .await
     }
 
-    async fn save_cache(&self, sandbox: &Arc<BuildSandbox>, kept: &CacheSlot) -> Result<(), ExecuteError> {
-        let (builds, owner, cache_dir, at) = (self.builds.clone(), sandbox.owner, kept.cache_dir.clone(), kept.at.clone());
-        let name = kept.cache.name.clone();
+    async fn save_cache(&self, sandbox: &Arc<BuildSandbox>, slot: &CacheSlot) -> Result<(), ExecuteError> {
+        let (builds, owner, cache_dir, at) = (self.builds.clone(), sandbox.owner, slot.cache_dir.clone(), slot.build_path.clone());
+        let name = slot.cache.name.clone();
         blocking(move || {
             // The build succeeds without its cache.
             if let Err(error) = builds.caches.save(&cache_dir, &at, owner) {
@@ -244,39 +244,39 @@ impl BuildExecutor<'_> {
     }
 
     /// Saves the unkeyed caches, which each build finds as the previous one left them.
-    async fn save_unkeyed_caches(&self, sandbox: &Arc<BuildSandbox>, all: &[CacheSlot]) -> Result<(), ExecuteError> {
-        for kept in all.iter().filter(|kept| kept.cache.key.is_empty()) {
-            self.save_cache(sandbox, kept).await?;
+    async fn save_unkeyed_caches(&self, sandbox: &Arc<BuildSandbox>, slots: &[CacheSlot]) -> Result<(), ExecuteError> {
+        for slot in slots.iter().filter(|slot| slot.cache.key.is_empty()) {
+            self.save_cache(sandbox, slot).await?;
         }
         Ok(())
     }
 
-    async fn pack(&self, room: Arc<BuildSandbox>) -> Result<BuildProduct, ExecuteError> {
-        let (file, dir) = (room.dir.join(sandbox::ARTIFACT), self.order.dir.clone());
-        let (to, leave_out) = (file.clone(), self.order.plan.leave_out.clone());
+    async fn pack(&self, build_sandbox: Arc<BuildSandbox>) -> Result<BuildProduct, ExecuteError> {
+        let (file, dir) = (build_sandbox.dir.join(sandbox::ARTIFACT), self.job.dir.clone());
+        let (to, leave_out) = (file.clone(), self.job.plan.leave_out.clone());
         let packed = blocking(move || {
             // A process that outlived its step could modify files while they are packed.
-            if let Some(group) = &room.group {
+            if let Some(group) = &build_sandbox.group {
                 group.kill_all();
             }
-            shebang::relocate(&room.app, &room.app_seen)?;
-            let below = |path: String| dir.as_ref().map_or_else(|| path.clone(), |dir| format!("{dir}/{path}"));
-            let options = PackOptions::built(leave_out.into_iter().map(below).collect(), room.owner.0);
+            shebang::relocate(&build_sandbox.app, &build_sandbox.app_in_sandbox)?;
+            let prefix_with_dir = |path: String| dir.as_ref().map_or_else(|| path.clone(), |dir| format!("{dir}/{path}"));
+            let options = PackOptions::built(leave_out.into_iter().map(prefix_with_dir).collect(), build_sandbox.owner.0);
             let mut out = File::options().read(true).write(true).create(true).truncate(true).open(&to)?;
-            pack(&room.app, &mut out, &options).map_err(|error| match error {
+            pack(&build_sandbox.app, &mut out, &options).map_err(|error| match error {
                 PackError::Write(error) => ExecuteError::NodeFault(error.to_string()),
                 error => ExecuteError::failed(format!("failed to pack the build output: {}", ErrorChain(&error))),
             })
         });
         let packed = packed.await?;
-        upload_artifact(self.builds, self.order, &packed, &file).await?;
+        upload_artifact(self.builds, self.job, &packed, &file).await?;
         Ok(BuildProduct { artifact: packed.digest, image: None })
     }
 }
 
 /// Uploads the artifact to the servers and deletes the file.
-pub(super) async fn upload_artifact(builds: &Builds, order: &BuildJob, packed: &PackedBundle, file: &Path) -> Result<(), ExecuteError> {
-    let offer = ArtifactOffer { build: order.id, digest: packed.digest, size: packed.size };
+pub(super) async fn upload_artifact(builds: &Builds, build_job: &BuildJob, packed: &PackedBundle, file: &Path) -> Result<(), ExecuteError> {
+    let offer = ArtifactOffer { build: build_job.id, digest: packed.digest, size: packed.size };
     let offered = builds.config.artifacts.upload(&offer, file).await;
     if let Err(error) = fs::remove_file(file) {
         tracing::warn!(file = %file.display(), %error, "failed to delete a packed artifact");
@@ -288,8 +288,8 @@ pub(super) async fn upload_artifact(builds: &Builds, order: &BuildJob, packed: &
 struct CacheSlot {
     cache: Cache,
     cache_dir: PathBuf,
-    at: PathBuf,
-    found: bool,
+    build_path: PathBuf,
+    was_restored: bool,
 }
 
 /// Starts a step. Blocking.
@@ -329,7 +329,7 @@ pub(super) async fn blocking<T: Send + 'static>(
     match tokio::task::spawn_blocking(work).await {
         Ok(done) => done,
         // The runtime is shutting down with the agent, so there is nobody to report to.
-        Err(cut_off) if cut_off.is_cancelled() => std::future::pending().await,
+        Err(join_error) if join_error.is_cancelled() => std::future::pending().await,
         Err(panicked) => Err(ExecuteError::NodeFault(panicked.to_string())),
     }
 }

@@ -45,15 +45,15 @@ impl From<BuildError> for ExecuteError {
 /// Builds the image and uploads it. `file` is the path of the Dockerfile.
 pub(super) async fn build(
     builds: &Arc<Builds>,
-    order: &BuildJob,
+    job: &BuildJob,
     file: &str,
     updates: &watch::Sender<BuildUpdate>,
     log: &BuildLogWriter,
 ) -> Result<BuildProduct, ExecuteError> {
-    let (dir, plan) = (builds.dir_of(order.id), &order.plan);
+    let (dir, plan) = (builds.dir_of(job.id), &job.plan);
     make_dir(&dir)?;
     sandbox::clear(&dir);
-    let source = builds.config.artifacts.file(order.source).await.map_err(|error| ExecuteError::NodeFault(error.to_string()))?;
+    let source = builds.config.artifacts.file(job.source).await.map_err(|error| ExecuteError::NodeFault(error.to_string()))?;
     let context = dir.join(sandbox::CONTEXT);
     let (this, to, path) = (builds.clone(), context.clone(), file.trim_start_matches("./").to_owned());
     let bases = blocking(move || {
@@ -69,36 +69,36 @@ pub(super) async fn build(
     });
     let bases = bases.await?;
 
-    let ImageEngine { engine, egress: way, dir: _kept } = Box::pin(engine::start(builds, order, log)).await?;
+    let ImageEngine { engine, egress: egress_sockets, dir: _engine_dir } = Box::pin(engine::start(builds, job, log)).await?;
     updates.send_replace(BuildUpdate::Step(1));
-    log.remark(ATTEMPT - 1, &format!("$ docker build -f {file}"));
+    log.log_message(ATTEMPT - 1, &format!("$ docker build -f {file}"));
     // The steps join this container's network even if they get no egress. It starts out empty.
     let (holder, pid) = Box::pin(start_network_holder(&engine, &RESOLVER.to_string(), hosts())).await?;
     let steps_egress = match plan.network {
         BuildNetwork::None => None,
         BuildNetwork::Internet => Some(blocking(move || Ok(NetworkNamespace::egress_for_pid(pid)?)).await?),
     };
-    let servers = order.servers.clone();
+    let servers = job.servers.clone();
     let servers = blocking(move || Ok(sandbox::addresses(&servers))).await?;
     let (remark_dir, env) = (dir.clone(), log.env.clone());
-    let remark = move |text: String| BuildLogWriter { dir: remark_dir.clone(), env: env.clone() }.remark(u32::MAX - 1, &text);
-    let run_proxy = |way: Option<EgressSockets>| {
+    let remark = move |text: String| BuildLogWriter { dir: remark_dir.clone(), env: env.clone() }.log_message(u32::MAX - 1, &text);
+    let run_proxy = |egress_sockets: Option<EgressSockets>| {
         let (servers, remark) = (servers.clone(), remark.clone());
         async move {
-            match way {
-                Some(way) => egress_proxy::serve(way, servers, remark).await.map_err(ExecuteError::from),
+            match egress_sockets {
+                Some(egress_sockets) => egress_proxy::serve(egress_sockets, servers, remark).await.map_err(ExecuteError::from),
                 None => std::future::pending().await,
             }
         }
     };
 
-    let image = format!("{PLACEHOLDER_IMAGE}:{}", order.id);
-    let printed = AtomicU64::new(0);
+    let image = format!("{PLACEHOLDER_IMAGE}:{}", job.id);
+    let logged_bytes = AtomicU64::new(0);
     let write_log = |text: &str| {
-        let before = printed.fetch_add(text.len() as u64, Ordering::Relaxed);
+        let before = logged_bytes.fetch_add(text.len() as u64, Ordering::Relaxed);
         match before {
-            ..OUTPUT_MAX => log.remark(ATTEMPT, text.trim_end_matches('\n')),
-            _ if before - OUTPUT_MAX < text.len() as u64 => log.remark(ATTEMPT, "output limit reached; further output is discarded"),
+            ..OUTPUT_MAX => log.log_message(ATTEMPT, text.trim_end_matches('\n')),
+            _ if before - OUTPUT_MAX < text.len() as u64 => log.log_message(ATTEMPT, "output limit reached; further output is discarded"),
             _ => {}
         }
     };
@@ -112,8 +112,8 @@ pub(super) async fn build(
     };
     let built = tokio::select! {
         built = tokio::time::timeout(plan.timeout.as_duration(), building) => built,
-        Err(broken) = run_proxy(way) => return Err(broken),
-        Err(broken) = run_proxy(steps_egress) => return Err(broken),
+        Err(proxy_error) = run_proxy(egress_sockets) => return Err(proxy_error),
+        Err(proxy_error) = run_proxy(steps_egress) => return Err(proxy_error),
         full = disk_is_full(log) => return Err(ExecuteError::NodeFault(full)),
     };
     let failed = |why: String| {
@@ -130,7 +130,7 @@ pub(super) async fn build(
     updates.send_replace(BuildUpdate::Step(2));
     let (tar, file) = (dir.join(sandbox::IMAGE), dir.join(sandbox::ARTIFACT));
     save_image(&engine, &image, &tar, IMAGE_MAX).await?;
-    let (this, id, to) = (builds.clone(), order.id, file.clone());
+    let (this, id, to) = (builds.clone(), job.id, file.clone());
     let packed = blocking(move || {
         this.kill_build(id); // the next image build need not wait for this upload
         let content = Bytes(fs::metadata(&tar)?.len());
@@ -147,7 +147,7 @@ pub(super) async fn build(
         Ok(PackedBundle { digest, size, files: 1, content })
     });
     let packed = packed.await?;
-    upload_artifact(builds, order, &packed, &file).await?;
+    upload_artifact(builds, job, &packed, &file).await?;
     Ok(BuildProduct { artifact: packed.digest, image: Some(image) })
 }
 

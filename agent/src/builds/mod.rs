@@ -97,12 +97,12 @@ impl Builds {
         // Kill the image engine first, because it could start more steps.
         for name in [engine::group_name(id), sandbox::group_name(id)] {
             let Some(group) = root.open_group(&name) else { continue };
-            let end = || {
+            let kill_and_delete = || {
                 group.kill_all();
                 group.delete()
             };
             // Retry once: a process that was just starting may have joined after the others were killed.
-            if let Err(error) = end().or_else(|_| end()) {
+            if let Err(error) = kill_and_delete().or_else(|_| kill_and_delete()) {
                 tracing::warn!(build = %id, %error, "failed to remove a build's cgroup");
             }
             remove_cgroup_dirs(group.path());
@@ -123,28 +123,33 @@ impl Builds {
     /// Starts a build or finds it by its ID, and returns its updates. Returns `None` for a stop request.
     pub fn handle_request(self: &Arc<Self>, request: BuildRequest, runtime: &Runtime) -> Option<watch::Receiver<BuildUpdate>> {
         let mut tracked = self.tracked.lock().unwrap_or_else(PoisonError::into_inner);
-        let order = match request {
-            BuildRequest::Make(order) => *order,
+        let job = match request {
+            BuildRequest::Make(job) => *job,
             BuildRequest::Stop(id) => {
-                if let Some(work) = tracked.get(&id) {
-                    work.cancel.cancel();
+                if let Some(tracked_build) = tracked.get(&id) {
+                    tracked_build.cancel.cancel();
                 }
                 return None;
             }
         };
         // A build that failed through a node fault is run again: the scheduler has chosen to retry it here.
-        if let Some(known) = tracked.get(&order.id).filter(|work| !matches!(*work.updates.borrow(), BuildUpdate::Broken(_))) {
-            return Some(known.updates.clone());
+        if let Some(existing) =
+            tracked.get(&job.id).filter(|tracked_build| !matches!(*tracked_build.updates.borrow(), BuildUpdate::Broken(_)))
+        {
+            return Some(existing.updates.clone());
         }
         while tracked.len() >= RESULTS_KEPT {
             // IDs are roughly ordered by creation time.
-            let over = tracked.iter().find(|(_, work)| !matches!(*work.updates.borrow(), BuildUpdate::Step(_))).map(|(id, _)| *id);
-            let Some(over) = over else { break };
-            tracked.remove(&over);
+            let finished_id = tracked
+                .iter()
+                .find(|(_, tracked_build)| !matches!(*tracked_build.updates.borrow(), BuildUpdate::Step(_)))
+                .map(|(id, _)| *id);
+            let Some(finished_id) = finished_id else { break };
+            tracked.remove(&finished_id);
         }
-        let (updates_tx, told) = watch::channel(BuildUpdate::Step(0));
-        let end = CancellationToken::new();
-        tracked.insert(order.id, TrackedBuild { updates: told.clone(), cancel: end.clone() });
+        let (updates_tx, updates_rx) = watch::channel(BuildUpdate::Step(0));
+        let cancel_token = CancellationToken::new();
+        tracked.insert(job.id, TrackedBuild { updates: updates_rx.clone(), cancel: cancel_token.clone() });
         drop(tracked);
         let (this, detach, leave, env) = (self.clone(), runtime.detach.clone(), runtime.leave.clone(), runtime.env.clone());
         runtime.spawn("build", async move {
@@ -156,17 +161,17 @@ impl Builds {
                     unwatched = if updates_tx.receiver_count() > 1 { Duration::ZERO } else { unwatched + POLL_INTERVAL };
                 }
             };
-            let last = tokio::select! {
-                last = execute::run_build(&this, &order, &updates_tx, &env) => last,
-                () = end.cancelled() => BuildUpdate::Broken("the build was cancelled".into()),
+            let final_update = tokio::select! {
+                final_update = execute::run_build(&this, &job, &updates_tx, &env) => final_update,
+                () = cancel_token.cancelled() => BuildUpdate::Broken("the build was cancelled".into()),
                 () = abandoned => BuildUpdate::Broken("no server is following the build any more".into()),
                 () = detach.cancelled() => BuildUpdate::Broken("the agent stopped".into()),
                 () = leave.cancelled() => BuildUpdate::Broken("the agent stopped".into()),
             };
-            this.clean_up(order.id).await;
-            updates_tx.send_replace(last);
+            this.clean_up(job.id).await;
+            updates_tx.send_replace(final_update);
         });
-        Some(told)
+        Some(updates_rx)
     }
 
     /// Removes a build's processes, cgroups and directories, however it ended.
@@ -208,7 +213,7 @@ impl Builds {
         if !dir.is_dir() {
             return Err(LogError::NoSuchBuild(build));
         }
-        let updates = self.tracked.lock().unwrap_or_else(PoisonError::into_inner).get(&build).map(|work| work.updates.clone());
+        let updates = self.tracked.lock().unwrap_or_else(PoisonError::into_inner).get(&build).map(|entry| entry.updates.clone());
         let Some(mut updates) = updates.filter(|updates| follow && matches!(*updates.borrow(), BuildUpdate::Step(_))) else {
             return logs::stream(dir, None, tail, None, false, clock, out).await.map_err(LogError::Read);
         };

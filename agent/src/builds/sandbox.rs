@@ -48,21 +48,21 @@ pub const ENGINE: &str = "engine";
 #[derive(Debug)]
 pub struct BuildUid {
     number: u32,
-    held: Arc<Mutex<BTreeSet<u32>>>,
+    in_use: Arc<Mutex<BTreeSet<u32>>>,
 }
 
 impl BuildUid {
-    fn take(held: &Arc<Mutex<BTreeSet<u32>>>) -> Option<BuildUid> {
-        let mut all = held.lock().unwrap_or_else(PoisonError::into_inner);
+    fn take(uids_in_use: &Arc<Mutex<BTreeSet<u32>>>) -> Option<BuildUid> {
+        let mut all = uids_in_use.lock().unwrap_or_else(PoisonError::into_inner);
         let number = USERS.into_iter().find(|number| !all.contains(number))?;
         all.insert(number);
-        Some(BuildUid { number, held: held.clone() })
+        Some(BuildUid { number, in_use: uids_in_use.clone() })
     }
 }
 
 impl Drop for BuildUid {
     fn drop(&mut self) {
-        self.held.lock().unwrap_or_else(PoisonError::into_inner).remove(&self.number);
+        self.in_use.lock().unwrap_or_else(PoisonError::into_inner).remove(&self.number);
     }
 }
 
@@ -70,16 +70,16 @@ impl Drop for BuildUid {
 pub struct BuildSandbox {
     /// `builds/ID`
     pub dir: PathBuf,
-    /// Path of the source on the host. `app_seen` is its path inside the sandbox.
+    /// Path of the source on the host. `app_in_sandbox` is its path inside the sandbox.
     pub app: PathBuf,
-    pub app_seen: PathBuf,
+    pub app_in_sandbox: PathBuf,
     pub home: PathBuf,
     /// Owner of all files in the sandbox.
     pub owner: Owner,
     pub network: Option<Arc<NetworkNamespace>>,
     pub group: Option<Arc<ControlGroup>>,
     /// Warnings about isolation that is missing, where that is allowed.
-    pub remarks: Vec<String>,
+    pub warnings: Vec<String>,
     template: StartFile,
     _user: Option<BuildUid>,
 }
@@ -115,41 +115,42 @@ pub fn clear(dir: &Path) {
 
 impl BuildSandbox {
     /// Creates the sandbox and copies the source into it. The error says what this node cannot do. Blocking.
-    pub fn make(builds: &Builds, order: &BuildJob, source: &Path) -> Result<(BuildSandbox, Option<EgressSockets>), String> {
-        let failed = |what: &'static str| move |error: io::Error| format!("failed to {what}: {error}");
+    pub fn make(builds: &Builds, job: &BuildJob, source: &Path) -> Result<(BuildSandbox, Option<EgressSockets>), String> {
+        let failed = |action: &'static str| move |error: io::Error| format!("failed to {action}: {error}");
         let root = users::current().uid == 0;
-        let mut remarks = Vec::new();
+        let mut isolation_warnings = Vec::new();
         if !root {
             if !builds.config.allow_unenforced {
                 return Err("only an agent that runs as root can build".into());
             }
-            remarks.push("the agent is not running as root: this build runs as the agent's user, on the host network".to_owned());
+            isolation_warnings
+                .push("the agent is not running as root: this build runs as the agent's user, on the host network".to_owned());
         }
         let user = if root { Some(BuildUid::take(&builds.users).ok_or("too many concurrent builds")?) } else { None };
         let current = users::current();
         let owner = user.as_ref().map_or((current.uid, current.gid), |user| (user.number, user.number));
 
-        let dir = builds.dir_of(order.id);
+        let dir = builds.dir_of(job.id);
         make_dir(&dir).map_err(failed("create the build directory"))?;
         clear(&dir);
         copy_tree(source, &dir.join("app"), Some(owner)).map_err(failed("copy the source"))?;
-        for part in ["home", "tmp", "shm"] {
-            fs::DirBuilder::new().mode(0o700).create(dir.join(part)).map_err(failed("create the build directories"))?;
-            chown(dir.join(part), Some(owner.0), Some(owner.1)).map_err(failed("create the build directories"))?;
+        for subdir in ["home", "tmp", "shm"] {
+            fs::DirBuilder::new().mode(0o700).create(dir.join(subdir)).map_err(failed("create the build directories"))?;
+            chown(dir.join(subdir), Some(owner.0), Some(owner.1)).map_err(failed("create the build directories"))?;
         }
         if let Some(home) = &builds.config.settings.home {
             fs::remove_dir(dir.join("home")).map_err(failed("create the build's home directory"))?;
             copy_tree(home, &dir.join("home"), Some(owner)).map_err(|error| format!("failed to copy {}: {error}", home.display()))?;
         }
 
-        let (binds, home_seen, app_seen) = match root {
-            true => prepare_mounts(&dir, owner, order.plan.network).map_err(failed("prepare the build's mounts"))?,
+        let (binds, home_in_sandbox, sandbox_app) = match root {
+            true => prepare_mounts(&dir, owner, job.plan.network).map_err(failed("prepare the build's mounts"))?,
             false => (vec![], dir.join("home"), dir.join("app")),
         };
-        let tmp_seen = if root { PathBuf::from("/tmp") } else { dir.join("tmp") };
-        let usual = if root { format!("{DEFAULT_PATH}:{OWN_BIN}") } else { default_path().to_owned() };
+        let tmp_in_sandbox = if root { PathBuf::from("/tmp") } else { dir.join("tmp") };
+        let base_path = if root { format!("{DEFAULT_PATH}:{OWN_BIN}") } else { default_path().to_owned() };
         let writable = binds.iter().map(|(_, to)| to.clone()).filter(|to| !to.starts_with("/etc") && !to.is_file());
-        let fence = match root {
+        let policy = match root {
             // Without Landlock the build may write wherever its user may, which outside its own files is nothing
             // persistent.
             true => {
@@ -159,40 +160,54 @@ impl BuildSandbox {
         };
         let (network, egress) = match root {
             true => {
-                let (network, egress) = network(order)?;
+                let (network, egress) = network(job)?;
                 (Some(Arc::new(network)), egress)
             }
             false => (None, None),
         };
-        let group = group(builds, order)?;
+        let group = group(builds, job)?;
         if group.is_none() {
-            remarks.push("cgroups are not available on this node: the build runs without resource limits".to_owned());
+            isolation_warnings.push("cgroups are not available on this node: the build runs without resource limits".to_owned());
         }
         let limits = group.as_deref();
         let template = StartFile {
-            alloc: order.id.to_string(),
-            env: environment(builds, order, &app_seen, &home_seen, &tmp_seen, &usual).into_iter().collect(),
-            cwd: join_optional(&app_seen, order.dir.as_deref()).display().to_string(),
+            alloc: job.id.to_string(),
+            env: environment(builds, job, &sandbox_app, &home_in_sandbox, &tmp_in_sandbox, &base_path).into_iter().collect(),
+            cwd: join_optional(&sandbox_app, job.dir.as_deref()).display().to_string(),
             user: user.as_ref().map(|_| User { uid: owner.0, gid: owner.1, groups: vec![owner.1] }),
             cgroup_procs: limits.map_or_else(Vec::new, ControlGroup::procs_files),
             cgroup_kill: limits.and_then(ControlGroup::kill_file),
             cgroup_freezer: limits.and_then(ControlGroup::freezer_file),
             oom_file: limits.and_then(ControlGroup::oom_file),
             peak_file: limits.and_then(ControlGroup::peak_file),
-            memory_limit: limits.map(|_| order.plan.memory.0),
+            memory_limit: limits.map(|_| job.plan.memory.0),
             log_segment: LOG_SEGMENT,
             log_segments: LOG_SEGMENTS,
             nofile: open_files::raise_limit(),
             umask: UMASK,
             binds,
-            seccomp: fence.seccomp,
-            restrict_writes: fence.writable.is_some(),
-            writable: fence.writable.unwrap_or_default(),
-            capabilities: fence.capabilities,
+            seccomp: policy.seccomp,
+            restrict_writes: policy.writable.is_some(),
+            writable: policy.writable.unwrap_or_default(),
+            capabilities: policy.capabilities,
             ..StartFile::default()
         };
         let (app, home) = (dir.join("app"), dir.join("home"));
-        Ok((BuildSandbox { dir, app, app_seen, home, owner, network, group, remarks, template, _user: user }, egress))
+        Ok((
+            BuildSandbox {
+                dir,
+                app,
+                app_in_sandbox: sandbox_app,
+                home,
+                owner,
+                network,
+                group,
+                warnings: isolation_warnings,
+                template,
+                _user: user,
+            },
+            egress,
+        ))
     }
 
     /// Returns the runner's start file for one command.
@@ -202,18 +217,18 @@ impl BuildSandbox {
 }
 
 /// Creates a build's network namespace, and its egress if the plan allows any.
-pub fn network(order: &BuildJob) -> Result<(NetworkNamespace, Option<EgressSockets>), String> {
-    NetworkNamespace::new(order.plan.network == BuildNetwork::Internet)
+pub fn network(job: &BuildJob) -> Result<(NetworkNamespace, Option<EgressSockets>), String> {
+    NetworkNamespace::new(job.plan.network == BuildNetwork::Internet)
         .map_err(|error| format!("failed to create a network namespace for the build (requires Linux 5.9 or later): {error}"))
 }
 
 /// Creates the cgroup that limits a build. Returns `None` if the host has no cgroups and may run without them.
-pub fn group(builds: &Builds, order: &BuildJob) -> Result<Option<Arc<ControlGroup>>, String> {
+pub fn group(builds: &Builds, job: &BuildJob) -> Result<Option<Arc<ControlGroup>>, String> {
     let limits =
-        Limits { cpu_millicores: Some(order.plan.cpu.0), memory_limit: Some(order.plan.memory.0), memory_request: None, pids: Some(PIDS) };
+        Limits { cpu_millicores: Some(job.plan.cpu.0), memory_limit: Some(job.plan.memory.0), memory_request: None, pids: Some(PIDS) };
     match &builds.cgroups {
         Some(root) => {
-            let group = root.create(&group_name(order.id), &limits);
+            let group = root.create(&group_name(job.id), &limits);
             group.map(|group| Some(Arc::new(group))).map_err(|error| crate::ledger::error_chain(&error))
         }
         None if builds.config.allow_unenforced => Ok(None),
@@ -232,16 +247,16 @@ fn prepare_mounts(dir: &Path, owner: Owner, network: BuildNetwork) -> io::Result
     make_dir(&etc)?;
     // Programs look up their user and home directory.
     let (user, group) = owner;
-    let known = |file: &str| fs::read_to_string(format!("/etc/{file}")).unwrap_or_default();
-    fs::write(etc.join("passwd"), format!("build:x:{user}:{group}::{}:/bin/sh\n{}", home.display(), known("passwd")))?;
-    fs::write(etc.join("group"), format!("build:x:{group}:\n{}", known("group")))?;
+    let read_host_file = |file: &str| fs::read_to_string(format!("/etc/{file}")).unwrap_or_default();
+    fs::write(etc.join("passwd"), format!("build:x:{user}:{group}::{}:/bin/sh\n{}", home.display(), read_host_file("passwd")))?;
+    fs::write(etc.join("group"), format!("build:x:{group}:\n{}", read_host_file("group")))?;
     let resolver = match network {
         BuildNetwork::Internet => format!("nameserver {RESOLVER}\n"),
         BuildNetwork::None => String::new(),
     };
-    let kept = known("resolv.conf");
-    let kept = kept.lines().filter(|line| line.starts_with("search") || line.starts_with("options"));
-    fs::write(etc.join("resolv.conf"), kept.fold(resolver, |text, line| text + line + "\n"))?;
+    let host_options = read_host_file("resolv.conf");
+    let host_options = host_options.lines().filter(|line| line.starts_with("search") || line.starts_with("options"));
+    fs::write(etc.join("resolv.conf"), host_options.fold(resolver, |text, line| text + line + "\n"))?;
 
     let mut binds = vec![(dir.join("app"), app.clone()), (dir.join("home"), home.clone())];
     for file in ["passwd", "group", "resolv.conf"] {
@@ -249,11 +264,11 @@ fn prepare_mounts(dir: &Path, owner: Owner, network: BuildNetwork) -> io::Result
             binds.push((etc.join(file), target));
         }
     }
-    if let Some(own) = uninstalled_executable().filter(|own| own.is_file()) {
+    if let Some(executable) = uninstalled_executable().filter(|executable| executable.is_file()) {
         let target = Path::new(OWN_BIN).join("optimus");
         fs::create_dir_all(OWN_BIN)?;
         fs::OpenOptions::new().create(true).append(true).open(&target)?;
-        binds.push((own.to_owned(), target));
+        binds.push((executable.to_owned(), target));
     }
     // Mount /tmp last: it may contain the agent's directory, which is hidden from then on.
     for (part, target) in [("shm", "/dev/shm"), ("tmp", "/var/tmp"), ("tmp", "/tmp")] {
@@ -265,13 +280,13 @@ fn prepare_mounts(dir: &Path, owner: Owner, network: BuildNetwork) -> io::Result
 }
 
 /// Builds the steps' environment. The plan overrides the operator's settings, which override the defaults.
-fn environment(builds: &Builds, order: &BuildJob, app: &Path, home: &Path, tmp: &Path, usual_path: &str) -> BTreeMap<String, String> {
-    let source = join_optional(app, order.dir.as_deref());
-    let own = [("HOME", home), ("TMPDIR", tmp)].map(|(key, path)| (key.to_owned(), path.display().to_string()));
-    let usual = [("USER", "build"), ("LOGNAME", "build"), ("LANG", "C.UTF-8")].map(|(key, value)| (key.to_owned(), value.to_owned()));
-    let given = builds.config.settings.env.clone().into_iter().chain(order.plan.env.clone());
-    let path = ("PATH".to_owned(), toolchains::path(&order.plan, &source, usual_path));
-    usual.into_iter().chain([path]).chain(given).chain(own).collect()
+fn environment(builds: &Builds, job: &BuildJob, app: &Path, home: &Path, tmp: &Path, base_path: &str) -> BTreeMap<String, String> {
+    let source = join_optional(app, job.dir.as_deref());
+    let fixed = [("HOME", home), ("TMPDIR", tmp)].map(|(key, path)| (key.to_owned(), path.display().to_string()));
+    let defaults = [("USER", "build"), ("LOGNAME", "build"), ("LANG", "C.UTF-8")].map(|(key, value)| (key.to_owned(), value.to_owned()));
+    let configured = builds.config.settings.env.clone().into_iter().chain(job.plan.env.clone());
+    let path = ("PATH".to_owned(), toolchains::path(&job.plan, &source, base_path));
+    defaults.into_iter().chain([path]).chain(configured).chain(fixed).collect()
 }
 
 /// Resolves the addresses of the control plane's servers. Blocking, because of DNS lookups.

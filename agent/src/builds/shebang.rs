@@ -12,15 +12,15 @@ use std::path::{Path, PathBuf};
 /// Size of the largest script that is examined. Launchers have a few hundred bytes.
 const SCRIPT_MAX: u64 = 256 << 10;
 
-/// Rewrites all scripts below `dir`, which the steps saw at `seen`, and returns their number. Blocking. Nothing else
-/// may still write there.
-pub fn relocate(dir: &Path, seen: &Path) -> io::Result<usize> {
+/// Rewrites all scripts below `dir`, which the steps saw at `sandbox_path`, and returns their number. Blocking. Nothing
+/// else may still write there.
+pub fn relocate(dir: &Path, sandbox_path: &Path) -> io::Result<usize> {
     let mut changed = 0;
     for entry in fs::read_dir(dir)? {
         let entry = entry?;
         let (meta, path) = (entry.metadata()?, entry.path());
         if meta.is_dir() {
-            changed += relocate(&path, &seen.join(entry.file_name()))?;
+            changed += relocate(&path, &sandbox_path.join(entry.file_name()))?;
             continue;
         }
         if !meta.is_file() || meta.mode() & 0o100 == 0 || meta.len() > SCRIPT_MAX {
@@ -29,7 +29,7 @@ pub fn relocate(dir: &Path, seen: &Path) -> io::Result<usize> {
         let mut begin = [0; 2];
         let is_script = fs::File::open(&path)?.read(&mut begin)? == 2 && &begin == b"#!";
         let Some(text) = is_script.then(|| fs::read_to_string(&path).ok()).flatten() else { continue };
-        if let Some(text) = relocated(&text, seen) {
+        if let Some(text) = relocated(&text, sandbox_path) {
             fs::write(&path, text)?; // preserves owner and mode
             changed += 1;
         }
@@ -40,22 +40,22 @@ pub fn relocate(dir: &Path, seen: &Path) -> io::Result<usize> {
 /// Returns a Python script in `dir` with a relative interpreter path, or `None` if it needs no change.
 fn relocated(text: &str, dir: &Path) -> Option<String> {
     let (first, rest) = text.split_once('\n')?;
-    let named = first.strip_prefix("#!")?.trim();
-    let (interpreter, rest) = match rest.strip_prefix("'''exec' ").filter(|_| named == "/bin/sh") {
+    let shebang = first.strip_prefix("#!")?.trim();
+    let (interpreter, rest) = match rest.strip_prefix("'''exec' ").filter(|_| shebang == "/bin/sh") {
         // Already in the long form: `'''exec' "/long/path/python" "$0" "$@"`, followed by a line `' '''`.
         Some(line) => {
             let line = line.trim_start_matches(['"', '\'']);
             let end = line.find(['"', '\'', ' ', '\n'])?;
             (&line[..end], rest.splitn(3, '\n').nth(2)?)
         }
-        None => (named.split(' ').next()?, rest),
+        None => (shebang.split(' ').next()?, rest),
     };
     let interpreter = Path::new(interpreter);
     if !interpreter.file_name()?.to_str()?.starts_with("python") {
         return None;
     }
-    let from_here = relative(dir, interpreter)?;
-    Some(format!("#!/bin/sh\n'''exec' \"$(dirname -- \"$(realpath -- \"$0\")\")\"/'{from_here}' \"$0\" \"$@\"\n' '''\n{rest}"))
+    let relative_interpreter = relative(dir, interpreter)?;
+    Some(format!("#!/bin/sh\n'''exec' \"$(dirname -- \"$(realpath -- \"$0\")\")\"/'{relative_interpreter}' \"$0\" \"$@\"\n' '''\n{rest}"))
 }
 
 /// Returns the relative path from `dir` to the file `to`. `None` if they share too little of their path to move

@@ -23,7 +23,7 @@ const UID_COUNT: u32 = 1 << 27;
 /// The following range of the same size, to which the users of image build containers are mapped on the host.
 pub const IMAGE_BUILD_UIDS: (u32, u32) = (FIRST_UID + UID_COUNT, UID_COUNT);
 /// Maximum number of uids tried in search of a free one.
-const TRIES: u32 = 1000;
+const MAX_ATTEMPTS: u32 = 1000;
 
 /// The user for workloads that do not specify one.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -87,13 +87,13 @@ fn is_mapped(uid_map: &str) -> bool {
 
 fn claim(dir: &Path, owner_key: &str) -> io::Result<u32> {
     static ONE: Mutex<()> = Mutex::new(()); // one agent uses the directory
-    let _one = ONE.lock().unwrap_or_else(PoisonError::into_inner);
+    let _guard = ONE.lock().unwrap_or_else(PoisonError::into_inner);
     let preferred = crc32fast::hash(owner_key.as_bytes());
-    for n in 0..TRIES {
+    for n in 0..MAX_ATTEMPTS {
         let number = FIRST_UID + preferred.wrapping_add(n) % UID_COUNT;
         let path = dir.join(number.to_string());
         match fs::read(&path) {
-            Ok(held) if held == owner_key.as_bytes() => return Ok(number),
+            Ok(recorded_owner) if recorded_owner == owner_key.as_bytes() => return Ok(number),
             Ok(_) => {}
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 make_dir(dir)?;
@@ -105,7 +105,7 @@ fn claim(dir: &Path, owner_key: &str) -> io::Result<u32> {
             Err(error) => return Err(error),
         }
     }
-    Err(io::Error::other(format!("no free user ID found after {TRIES} attempts in {}", dir.display())))
+    Err(io::Error::other(format!("no free user ID found after {MAX_ATTEMPTS} attempts in {}", dir.display())))
 }
 
 /// Writes copies of the host's `passwd` and `group` files that include `user`, because many programs look up their own
@@ -125,9 +125,9 @@ pub fn write_user_databases(dir: &Path, user: &User) -> io::Result<Vec<(PathBuf,
         }
         text.extend(line.as_bytes());
         make_dir(dir)?;
-        let own = dir.join(list);
-        fs::write(&own, text)?;
-        binds.push((own, host));
+        let patched_file = dir.join(list);
+        fs::write(&patched_file, text)?;
+        binds.push((patched_file, host));
     }
     Ok(binds)
 }
@@ -140,32 +140,32 @@ mod tests {
 
     #[test]
     fn uid_is_same_on_every_node_and_shared_only_for_volumes() {
-        let (here, there) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let (node_a, node_b) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         let plain = spec(&["true"]);
         let mut with_volume = plain.clone();
         with_volume.placement.volumes = vec!["data".parse().unwrap()];
         let (one, mut other) = (desired(1, &plain), desired(2, &plain));
         other.key.workload = "worker".parse().unwrap();
-        let of = |dir: &tempfile::TempDir, alloc: &DesiredAlloc, spec: &WorkloadSpec| {
+        let user_for = |dir: &tempfile::TempDir, alloc: &DesiredAlloc, spec: &WorkloadSpec| {
             for_alloc(dir.path(), alloc, spec, Path::new("/h")).unwrap()
         };
-        let web = of(&here, &one, &plain);
+        let web = user_for(&node_a, &one, &plain);
         assert_eq!((web.name.as_str(), web.home.as_str(), web.uid), ("optimus-web", "/h", web.gid));
-        assert_eq!(web, of(&there, &one, &plain));
-        assert_eq!(web, of(&here, &desired(9, &plain), &plain), "another copy");
-        assert_ne!(web.uid, of(&here, &other, &plain).uid);
-        assert_eq!(of(&here, &one, &with_volume), of(&here, &other, &with_volume));
-        assert_ne!(of(&here, &one, &with_volume).uid, web.uid);
+        assert_eq!(web, user_for(&node_b, &one, &plain));
+        assert_eq!(web, user_for(&node_a, &desired(9, &plain), &plain), "replicas of one workload must share a user");
+        assert_ne!(web.uid, user_for(&node_a, &other, &plain).uid);
+        assert_eq!(user_for(&node_a, &one, &with_volume), user_for(&node_a, &other, &with_volume));
+        assert_ne!(user_for(&node_a, &one, &with_volume).uid, web.uid);
         // An assigned uid stays with its holder.
-        fs::write(there.path().join(web.uid.to_string()), "somebody/else").unwrap();
-        assert_eq!(of(&there, &one, &plain).uid, web.uid + 1);
+        fs::write(node_b.path().join(web.uid.to_string()), "somebody/else").unwrap();
+        assert_eq!(user_for(&node_b, &one, &plain).uid, web.uid + 1);
     }
 
     #[test]
     fn small_uid_map_is_detected() {
         assert!(is_mapped("         0          0 4294967295\n"));
         assert!(!is_mapped("0 100000 65536\n") && !is_mapped("") && !is_mapped("x y z"));
-        assert!(range_available_in(Err(io::ErrorKind::NotFound.into())), "its kernel knows no others");
+        assert!(range_available_in(Err(io::ErrorKind::NotFound.into())), "a kernel without user namespaces has the whole range");
         assert!(!range_available_in(Err(io::ErrorKind::PermissionDenied.into())));
     }
 

@@ -27,8 +27,8 @@ pub fn default_path() -> &'static str {
 /// Returns the path of this executable if it is `optimus` and is outside [`DEFAULT_PATH`].
 pub fn uninstalled_executable() -> Option<&'static Path> {
     static OWN: LazyLock<Option<PathBuf>> = LazyLock::new(|| {
-        let own = std::env::current_exe().ok().filter(|own| own.ends_with("optimus"));
-        own.filter(|own| !DEFAULT_PATH.split(':').any(|known| own.parent() == Some(Path::new(known))))
+        let executable = std::env::current_exe().ok().filter(|executable| executable.ends_with("optimus"));
+        executable.filter(|executable| !DEFAULT_PATH.split(':').any(|known| executable.parent() == Some(Path::new(known))))
     });
     OWN.as_deref()
 }

@@ -128,7 +128,7 @@ impl Driver for MockDriver {
             if script.fail {
                 return Err(StartError { elsewhere: true, ..StartError::step("play the script", "it says so") });
             }
-            let lasts = script.crash_after(request.attempt.saturating_sub(1));
+            let lifetime = script.crash_after(request.attempt.saturating_sub(1));
             let mut state = this.lock();
             state.starts += 1;
             assert!(!std::mem::take(&mut state.panic_next), "a test wants a panic");
@@ -150,8 +150,8 @@ impl Driver for MockDriver {
             let before = state.runs.insert(request.alloc.id, Arc::clone(&run));
             assert!(before.is_none_or(|b| b.ended.borrow().is_some()), "two live runs of {}", request.alloc.id);
             drop(state);
-            if let Some(lasts) = lasts {
-                run.end_after(lasts, Some(script.code), None);
+            if let Some(lifetime) = lifetime {
+                run.end_after(lifetime, Some(script.code), None);
             }
             Ok(run as Arc<dyn Run>)
         })
@@ -242,11 +242,11 @@ impl Run for MockRun {
         Box::pin(async move {
             let Some(commands) = &self.exec_log else { return Err("it is played, and has no inside".to_owned()) };
             let Command { argv, mut input, .. } = command;
-            let mut given = Vec::new();
+            let mut stdin = Vec::new();
             while let Some(Input::Bytes(bytes)) = input.recv().await {
-                given.extend(bytes);
+                stdin.extend(bytes);
             }
-            commands.lock().unwrap_or_else(PoisonError::into_inner).push((argv, given));
+            commands.lock().unwrap_or_else(PoisonError::into_inner).push((argv, stdin));
             Ok(CommandExit::Code(0))
         })
     }
@@ -276,13 +276,13 @@ mod tests {
         assert_eq!(run.wait().await.exit().unwrap().code, Some(3));
         let run = mock.start(request("crash=20ms code=3 crashes=1 stop=20ms", 2)).await.unwrap();
         run.stop(libc::SIGTERM, Span::secs(10)).await.unwrap();
-        assert_eq!(run.wait().await.exit().unwrap().signal, Some(libc::SIGTERM), "the second does not crash");
+        assert_eq!(run.wait().await.exit().unwrap().signal, Some(libc::SIGTERM), "the second attempt must not crash");
         let run = mock.start(request("stop=never", 3)).await.unwrap();
         run.stop(libc::SIGTERM, Span(20)).await.unwrap();
-        assert_eq!(run.wait().await.exit().unwrap().signal, Some(libc::SIGKILL), "killed after its grace");
-        let Err(refused) = mock.start(request("fail", 4)).await else { panic!("it started") };
+        assert_eq!(run.wait().await.exit().unwrap().signal, Some(libc::SIGKILL), "the run must be killed after its grace period");
+        let Err(refused) = mock.start(request("fail", 4)).await else { panic!("the start must fail") };
         assert!(refused.elsewhere);
-        let Err(refused) = mock.start(request("dance", 4)).await else { panic!("it started") };
+        let Err(refused) = mock.start(request("dance", 4)).await else { panic!("the start must fail") };
         assert!(refused.reason.to_string().contains("invalid mock script directive `dance`"), "{}", refused.reason);
         assert_eq!(mock.alive(), 0);
     }

@@ -205,7 +205,7 @@ const OUTPUT_MAX: usize = 4 << 10;
 
 /// Executes a command inside a run with a timeout, and captures the start of its output. The error is a user-facing
 /// message.
-pub async fn exec_captured(run: &dyn Run, argv: Vec<String>, longest: Duration) -> Result<ExecOutput, String> {
+pub async fn exec_captured(run: &dyn Run, argv: Vec<String>, time_limit: Duration) -> Result<ExecOutput, String> {
     let (input_tx, input) = mpsc::channel(1);
     let _ = input_tx.try_send(Input::End); // the channel has capacity for one message
     let (output_tx, mut output_rx) = mpsc::channel::<Output>(1);
@@ -218,10 +218,10 @@ pub async fn exec_captured(run: &dyn Run, argv: Vec<String>, longest: Duration) 
         }
         output
     };
-    match tokio::time::timeout(longest, async { tokio::join!(command, collect) }).await {
+    match tokio::time::timeout(time_limit, async { tokio::join!(command, collect) }).await {
         Ok((Ok(CommandExit::Code(code)), output)) => Ok(ExecOutput { code, output }),
         Ok((Ok(CommandExit::Signal(signal)), _)) => Err(format!("killed by signal {signal}")),
         Ok((Err(why), _)) => Err(why),
-        Err(_) => Err(format!("timed out after {}", Span::from(longest))),
+        Err(_) => Err(format!("timed out after {}", Span::from(time_limit))),
     }
 }

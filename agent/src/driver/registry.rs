@@ -28,6 +28,6 @@ impl RunRegistry {
     }
     /// Returns the live runs of a workload.
     pub fn for_workload(&self, key: &WorkloadKey) -> Vec<Arc<dyn Run>> {
-        self.lock().values().filter(|(of, _)| of == key).map(|(_, run)| Arc::clone(run)).collect()
+        self.lock().values().filter(|(workload, _)| workload == key).map(|(_, run)| Arc::clone(run)).collect()
     }
 }

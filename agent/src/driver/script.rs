@@ -61,18 +61,18 @@ impl Script {
     pub fn parse(text: &str) -> Result<Self, ScriptError> {
         let mut script = Script::default();
         for word in text.split_whitespace() {
-            let wrong = || ScriptError { word: word.to_owned() };
-            let span = |value: &str| value.parse::<Span>().map(Span::as_duration).map_err(|_| wrong());
+            let invalid = || ScriptError { word: word.to_owned() };
+            let span = |value: &str| value.parse::<Span>().map(Span::as_duration).map_err(|_| invalid());
             let or_never = |value: &str| if value == "never" { Ok(None) } else { span(value).map(Some) };
             match word.split_once('=') {
                 Some(("start", value)) => script.start = span(value)?,
                 Some(("ready", value)) => script.ready = or_never(value)?,
                 Some(("crash", value)) => script.crash = Some(span(value)?),
-                Some(("code", value)) => script.code = value.parse().map_err(|_| wrong())?,
-                Some(("crashes", value)) => script.crashes = Some(value.parse().map_err(|_| wrong())?),
+                Some(("code", value)) => script.code = value.parse().map_err(|_| invalid())?,
+                Some(("crashes", value)) => script.crashes = Some(value.parse().map_err(|_| invalid())?),
                 Some(("stop", value)) => script.stop = or_never(value)?,
                 None if word == "fail" => script.fail = true,
-                _ => return Err(wrong()),
+                _ => return Err(invalid()),
             }
         }
         Ok(script)

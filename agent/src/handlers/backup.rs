@@ -27,8 +27,8 @@ impl BackupHandler for BackupRequests {
     fn backup(&self, request: BackupRequest, out: mpsc::Sender<BackupEvent>) -> BoxFuture<'_, ()> {
         Box::pin(self.serve(request, out))
     }
-    fn serve_repository(&self, at: RepositoryServe, reader: FrameReader, writer: FrameWriter) -> BoxFuture<'_, ()> {
-        Box::pin(self.ctx.backups.serve_repository(at, reader, writer))
+    fn serve_repository(&self, request: RepositoryServe, reader: FrameReader, writer: FrameWriter) -> BoxFuture<'_, ()> {
+        Box::pin(self.ctx.backups.serve_repository(request, reader, writer))
     }
 }
 
@@ -38,21 +38,21 @@ impl BackupRequests {
         if let BackupOperation::Fetch { snapshot, path } = &request.task {
             return backups.fetch(&request, snapshot, path, out).await;
         }
-        if let BackupOperation::Log { volumes, places } = &request.task {
-            return backups.maintain_wal(&request, volumes, places, &self.ctx.runtime, out).await;
+        if let BackupOperation::Log { volumes, places: destinations } = &request.task {
+            return backups.maintain_wal(&request, volumes, destinations, &self.ctx.runtime, out).await;
         }
-        let of_workload = self.manager.allocs_of(&request.workload);
+        let workload_allocs = self.manager.allocs_of(&request.workload);
         // An allocation that is still being recovered or started would not be frozen and would write during the backup.
         // The requester retries.
         let is_starting = |alloc: &Arc<DesiredAlloc>| {
             let status = self.ctx.reports.status(alloc.id);
             alloc.run && status.is_none_or(|status| status.phase == Phase::Starting)
         };
-        if matches!(request.task, BackupOperation::Backup { .. }) && of_workload.iter().any(is_starting) {
+        if matches!(request.task, BackupOperation::Backup { .. }) && workload_allocs.iter().any(is_starting) {
             return;
         }
-        let runs = of_workload.iter().filter_map(|alloc| self.ctx.run_registry.get(alloc.id)).collect();
-        let drill_target = of_workload.last().and_then(|alloc| {
+        let runs = workload_allocs.iter().filter_map(|alloc| self.ctx.run_registry.get(alloc.id)).collect();
+        let drill_target = workload_allocs.last().and_then(|alloc| {
             let driver = self.manager.driver_for(&alloc.spec().ok()?)?;
             Some(DrillTarget { alloc: Arc::clone(alloc), driver: Arc::clone(driver) })
         });

@@ -26,9 +26,9 @@ impl NodeFacts {
     /// Updates the node's facts.
     pub fn set(&self, facts: NodeFingerprint) {
         self.files.set_node(&facts);
-        self.facts.send_if_modified(|now| {
-            let changed = *now != facts;
-            *now = facts;
+        self.facts.send_if_modified(|current| {
+            let changed = *current != facts;
+            *current = facts;
             changed
         });
     }
@@ -45,7 +45,7 @@ impl FactsHandler for NodeFacts {
         let latest = || self.reported_facts.lock().unwrap_or_else(PoisonError::into_inner).clone();
         Box::pin(async move {
             // Cannot fail: `self` owns the sender.
-            let _ = facts.wait_for(|now| latest().is_none_or(|latest| latest != *now)).await;
+            let _ = facts.wait_for(|current| latest().is_none_or(|latest| latest != *current)).await;
         })
     }
 }

@@ -57,7 +57,7 @@ pub async fn run_network_check(probe: &Probe, port: u16) -> Result<String, Strin
         }
     };
     match tokio::time::timeout(probe.timeout.as_duration(), attempt).await {
-        Ok(answer) => answer,
+        Ok(result) => result,
         Err(_) => Err(format!("timed out after {}", probe.timeout)),
     }
 }
@@ -113,7 +113,7 @@ async fn http_get(stream: impl AsyncRead + AsyncWrite + Unpin, port: u16, path: 
     loop {
         tokio::select! {
             biased;
-            answer = &mut exchange => return answer,
+            result = &mut exchange => return result,
             _ = &mut connection, if !connection_done => connection_done = true,
         }
     }
@@ -166,7 +166,7 @@ mod tests {
     }
 
     /// Answers every connection with these bytes; keeps it open if `hold`.
-    async fn server(answer: &'static [u8], hold: bool) -> u16 {
+    async fn server(reply: &'static [u8], hold: bool) -> u16 {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
         tokio::spawn(async move {
@@ -174,7 +174,7 @@ mod tests {
                 tokio::spawn(async move {
                     let mut request = [0; 1024];
                     let _ = stream.read(&mut request).await;
-                    let _ = stream.write_all(answer).await;
+                    let _ = stream.write_all(reply).await;
                     if hold {
                         std::future::pending::<()>().await;
                     }
@@ -212,8 +212,8 @@ mod tests {
                 let mut request = [0; 1024];
                 let length = stream.read(&mut request).await.unwrap();
                 let good = named && String::from_utf8_lossy(&request[..length]).contains("host: shop.example\r\n");
-                let answer = if good { "HTTP/1.1 204 No Content\r\n\r\n" } else { "HTTP/1.1 400 Bad Request\r\ncontent-length: 0\r\n\r\n" };
-                stream.write_all(answer.as_bytes()).await.unwrap();
+                let reply = if good { "HTTP/1.1 204 No Content\r\n\r\n" } else { "HTTP/1.1 400 Bad Request\r\ncontent-length: 0\r\n\r\n" };
+                stream.write_all(reply.as_bytes()).await.unwrap();
             }
         });
         let mut probe = probe_for(Check::Https { path: "/".into() });

@@ -27,30 +27,30 @@ pub async fn check_health(stream: TcpStream, port: u16, service: &str) -> Result
             .body(Full::new(Bytes::from(encode_request(service))))
             .map_err(|e| e.to_string())?;
         let mut response = sender.send_request(request).await.map_err(|e| format!("the response is not valid gRPC: {e}"))?;
-        let refused = |headers: &http::HeaderMap| {
+        let status_error = |headers: &http::HeaderMap| {
             let status = headers.get("grpc-status").and_then(|status| status.to_str().ok()).filter(|status| *status != "0")?;
             let message = headers.get("grpc-message").and_then(|message| message.to_str().ok()).unwrap_or_default();
             Some(format!("gRPC status {status} {}{message}", describe_status_code(status)).trim_end().to_owned())
         };
-        if let Some(why) = refused(response.headers()) {
+        if let Some(why) = status_error(response.headers()) {
             return Err(why);
         }
         if !response.status().is_success() {
             return Err(format!("HTTP {}", response.status().as_u16()));
         }
-        let mut answer = Vec::new();
+        let mut payload = Vec::new();
         while let Some(frame) = response.body_mut().frame().await {
             match frame.map_err(|e| e.to_string())?.into_data() {
-                Ok(data) if answer.len() + data.len() > RESPONSE_MAX => return Err("the health check response is too large".to_owned()),
-                Ok(data) => answer.extend_from_slice(&data),
+                Ok(data) if payload.len() + data.len() > RESPONSE_MAX => return Err("the health check response is too large".to_owned()),
+                Ok(data) => payload.extend_from_slice(&data),
                 Err(trailers) => {
-                    if let Some(why) = trailers.trailers_ref().and_then(refused) {
+                    if let Some(why) = trailers.trailers_ref().and_then(status_error) {
                         return Err(why);
                     }
                 }
             }
         }
-        match decode_status(&answer) {
+        match decode_status(&payload) {
             Some(1) => Ok("SERVING".to_owned()),
             Some(2) => Err("NOT_SERVING".to_owned()),
             Some(3) => Err("SERVICE_UNKNOWN".to_owned()),
@@ -60,7 +60,7 @@ pub async fn check_health(stream: TcpStream, port: u16, service: &str) -> Result
     };
     // Drive the connection alongside the request and drop both together.
     tokio::select! {
-        answer = exchange => answer,
+        payload = exchange => payload,
         ended = connection => Err(ended.map_or_else(|e| e.to_string(), |()| "connection closed without a response".to_owned())),
     }
 }
@@ -85,9 +85,9 @@ fn encode_request(service: &str) -> Vec<u8> {
 }
 
 /// Decodes the `status` of a `HealthCheckResponse`. An omitted field is 0.
-fn decode_status(answer: &[u8]) -> Option<u64> {
-    let length = u32::from_be_bytes(answer.get(1..PREFIX_LEN)?.try_into().ok()?) as usize;
-    let message = answer.get(PREFIX_LEN..PREFIX_LEN + length).filter(|_| answer[0] == 0)?;
+fn decode_status(payload: &[u8]) -> Option<u64> {
+    let length = u32::from_be_bytes(payload.get(1..PREFIX_LEN)?.try_into().ok()?) as usize;
+    let message = payload.get(PREFIX_LEN..PREFIX_LEN + length).filter(|_| payload[0] == 0)?;
     match message {
         [] => Some(0),
         [0x08, value, ..] if *value < 0x80 => Some(u64::from(*value)),
@@ -124,7 +124,7 @@ mod tests {
     }
 
     /// Starts a server that answers one request with this body and gRPC status.
-    async fn server(answer: &'static [u8], status: &'static str) -> u16 {
+    async fn server(payload: &'static [u8], status: &'static str) -> u16 {
         use http_body_util::StreamBody;
         use hyper::body::Frame;
         let listener = tokio::net::TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
@@ -135,7 +135,7 @@ mod tests {
                 assert_eq!(request.uri().path(), "/grpc.health.v1.Health/Check");
                 let mut trailers = http::HeaderMap::new();
                 trailers.insert("grpc-status", status.parse().unwrap());
-                let frames = [Frame::data(Bytes::from_static(answer)), Frame::trailers(trailers)].map(Ok::<_, std::convert::Infallible>);
+                let frames = [Frame::data(Bytes::from_static(payload)), Frame::trailers(trailers)].map(Ok::<_, std::convert::Infallible>);
                 let response = http::Response::builder().header("content-type", "application/grpc");
                 Ok::<_, std::convert::Infallible>(response.body(StreamBody::new(futures_util::stream::iter(frames))).unwrap())
             });

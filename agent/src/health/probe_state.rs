@@ -29,10 +29,10 @@ pub struct ProbeState {
     unhealthy_after: u32,
     /// Check at short intervals until the run is first healthy.
     eager: bool,
-    pause: Duration,
+    eager_delay: Duration,
     verdict: Verdict,
-    good_in_a_row: u32,
-    bad_in_a_row: u32,
+    consecutive_successes: u32,
+    consecutive_failures: u32,
 }
 
 impl ProbeState {
@@ -45,10 +45,10 @@ impl ProbeState {
             healthy_after: probe.healthy_after.max(1),
             unhealthy_after: probe.unhealthy_after.max(1),
             eager,
-            pause: INITIAL_INTERVAL,
+            eager_delay: INITIAL_INTERVAL,
             verdict: Verdict::Unknown,
-            good_in_a_row: 0,
-            bad_in_a_row: 0,
+            consecutive_successes: 0,
+            consecutive_failures: 0,
         }
     }
 
@@ -62,21 +62,21 @@ impl ProbeState {
     }
 
     /// Records one result, obtained at uptime `up`, and returns the verdict.
-    pub fn record(&mut self, good: bool, up: Duration) -> Verdict {
-        if good {
-            self.good_in_a_row = self.good_in_a_row.saturating_add(1);
-            self.bad_in_a_row = 0;
-            if self.good_in_a_row >= self.healthy_after {
+    pub fn record(&mut self, passed: bool, up: Duration) -> Verdict {
+        if passed {
+            self.consecutive_successes = self.consecutive_successes.saturating_add(1);
+            self.consecutive_failures = 0;
+            if self.consecutive_successes >= self.healthy_after {
                 self.verdict = Verdict::Good;
                 self.eager = false;
             }
         } else {
-            self.good_in_a_row = 0;
+            self.consecutive_successes = 0;
             // Failures in the grace period are expected and not counted, unless the run has already been healthy.
             if up >= self.grace || self.verdict == Verdict::Good {
-                self.bad_in_a_row = self.bad_in_a_row.saturating_add(1);
+                self.consecutive_failures = self.consecutive_failures.saturating_add(1);
             }
-            if self.bad_in_a_row >= self.unhealthy_after {
+            if self.consecutive_failures >= self.unhealthy_after {
                 self.verdict = Verdict::Bad;
             }
         }
@@ -88,9 +88,9 @@ impl ProbeState {
         if !self.eager {
             return self.interval;
         }
-        let pause = self.pause.min(self.interval);
-        self.pause = self.pause.mul_f64(GROWTH).min(self.interval);
-        pause
+        let delay = self.eager_delay.min(self.interval);
+        self.eager_delay = self.eager_delay.mul_f64(GROWTH).min(self.interval);
+        delay
     }
 }
 
@@ -137,12 +137,12 @@ mod tests {
     fn check_interval_starts_short_and_grows_to_probe_interval() {
         let mut s = ProbeState::new(&probe(), true);
         let mut total = Duration::ZERO;
-        let mut asked = 0;
+        let mut checks = 0;
         while total < Duration::from_millis(500) {
             total += s.next_delay();
-            asked += 1;
+            checks += 1;
         }
-        assert!((5..15).contains(&asked), "{asked}");
+        assert!((5..15).contains(&checks), "{checks}");
         for _ in 0..100 {
             assert!(s.next_delay() <= Duration::from_secs(5));
         }

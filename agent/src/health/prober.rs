@@ -60,25 +60,25 @@ pub struct ResultSink {
     pub alloc: AllocId,
     /// `readiness` or `liveness`.
     pub check: &'static str,
-    pub to: Arc<CheckHistory>,
+    pub history: Arc<CheckHistory>,
 }
 
 /// Repeats the check and sends changes to `out`, until `out` closes or the task is dropped.
 pub async fn run(config: ProberConfig, clock: Arc<dyn Clock>, out: mpsc::Sender<ProbeOutcome>) {
-    let ProberConfig { probe, port, inner_port: inside, run, started, eager, resumed_good, sink: tell } = config;
-    let ResultSink { alloc, check: name, to: results } = tell;
+    let ProberConfig { probe, port, inner_port: container_port, run, started, eager, resumed_good, sink: result_sink } = config;
+    let ResultSink { alloc, check: name, history: results } = result_sink;
     let mut state = if resumed_good { ProbeState::resumed_good(&probe) } else { ProbeState::new(&probe, eager) };
     let mut last_sent: Option<ProbeOutcome> = resumed_good.then_some(ProbeOutcome::Good);
     loop {
         clock.sleep(state.next_delay()).await;
-        let (at, began) = (clock.now(), clock.monotonic());
-        let answer = match &probe.check {
+        let (at, check_start) = (clock.now(), clock.monotonic());
+        let result = match &probe.check {
             Check::Command { argv } => check::run_command_check(&*run, argv, probe.timeout.as_duration()).await,
             _ => check::run_network_check(&probe, port).await,
         };
-        let answer = match inside {
-            Some(inside) if answer.is_ok() => check::check_listening(run.pid(), inside).await.and(answer),
-            _ => answer,
+        let result = match container_port {
+            Some(container_port) if result.is_ok() => check::check_listening(run.pid(), container_port).await.and(result),
+            _ => result,
         };
         let up = clock.monotonic().saturating_sub(started);
         results.add(
@@ -87,20 +87,20 @@ pub async fn run(config: ProberConfig, clock: Arc<dyn Clock>, out: mpsc::Sender<
                 at,
                 check: name.to_owned(),
                 asked: check::describe(&probe, port),
-                good: answer.is_ok(),
-                answer: match &answer {
+                good: result.is_ok(),
+                answer: match &result {
                     Ok(text) | Err(text) => text.clone(),
                 },
-                took: clock.monotonic().saturating_sub(began).into(),
+                took: clock.monotonic().saturating_sub(check_start).into(),
             },
         );
         // Ignore failures while the run is frozen for a backup.
-        if answer.is_err() && cgroup_of(run.pid()).is_some_and(|group| group.is_frozen()) {
+        if result.is_err() && cgroup_of(run.pid()).is_some_and(|group| group.is_frozen()) {
             continue;
         }
         let before = state.verdict();
-        let verdict = state.record(answer.is_ok(), up);
-        let outcome = match (verdict, answer) {
+        let verdict = state.record(result.is_ok(), up);
+        let outcome = match (verdict, result) {
             (Verdict::Good, _) => ProbeOutcome::Good, // isolated failures of a healthy run are not reported
             (Verdict::Bad, Err(last)) => ProbeOutcome::Bad { probe: check::describe(&probe, port), last },
             (Verdict::Unknown, Err(last)) if up >= QUIET_PERIOD => ProbeOutcome::Failing { probe: check::describe(&probe, port), last },

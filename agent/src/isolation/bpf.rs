@@ -47,21 +47,21 @@ struct ProgLoadAttr {
     flags: u32,
     name: [u8; 16],
     interface: u32,
-    attached_as: u32,
+    expected_attach_type: u32,
 }
 
 const PROG_LOAD: libc::c_int = 5;
 
 pub fn bpf<T>(command: libc::c_int, attributes: &T) -> io::Result<i32> {
     // SAFETY: `attributes` outlives the call and its size is passed. The caller is responsible for any pointers in it.
-    let answer = unsafe { libc::syscall(libc::SYS_bpf, command, std::ptr::from_ref(attributes), size_of::<T>()) };
-    if answer < 0 { Err(io::Error::last_os_error()) } else { Ok(answer as i32) }
+    let result = unsafe { libc::syscall(libc::SYS_bpf, command, std::ptr::from_ref(attributes), size_of::<T>()) };
+    if result < 0 { Err(io::Error::last_os_error()) } else { Ok(result as i32) }
 }
 
 /// [`bpf`] for commands that return a file descriptor.
 pub fn bpf_fd<T>(command: libc::c_int, attributes: &T) -> io::Result<OwnedFd> {
     // SAFETY: the kernel has just created this descriptor, and nothing else owns it.
-    bpf(command, attributes).map(|made| unsafe { OwnedFd::from_raw_fd(made) })
+    bpf(command, attributes).map(|fd| unsafe { OwnedFd::from_raw_fd(fd) })
 }
 
 /// Loads a program into the kernel, which verifies it. `attached_as` is the expected attach type, or 0 if the program
@@ -69,7 +69,7 @@ pub fn bpf_fd<T>(command: libc::c_int, attributes: &T) -> io::Result<OwnedFd> {
 pub fn load(program_type: u32, attached_as: u32, program: &[Instruction]) -> io::Result<OwnedFd> {
     let load = ProgLoadAttr {
         program_type,
-        attached_as,
+        expected_attach_type: attached_as,
         count: program.len() as u32,
         instructions: program.as_ptr() as u64,
         license: c"Apache-2.0".as_ptr() as u64,

@@ -55,15 +55,15 @@ pub fn detect() -> Detected {
         let Some(mount) = hierarchy.mounts.remove("") else { return Detected::None { why: "no cgroup2 mount".into() } };
         let own = fs::read_to_string("/proc/self/cgroup").ok().and_then(|t| own_v2_path(&t)).unwrap_or_default();
         hierarchy.delegated = candidate_units(&own).find(|unit| is_delegated(&mount.join(unit))).map(Path::to_owned);
-        let at = hierarchy.delegated.as_ref().map_or_else(|| mount.clone(), |unit| mount.join(unit));
-        let offered = fs::read_to_string(at.join("cgroup.controllers")).unwrap_or_default();
+        let cgroup_dir = hierarchy.delegated.as_ref().map_or_else(|| mount.clone(), |unit| mount.join(unit));
+        let offered = fs::read_to_string(cgroup_dir.join("cgroup.controllers")).unwrap_or_default();
         hierarchy.mounts = offered.split_ascii_whitespace().map(|c| (c.to_owned(), mount.clone())).collect();
         if hierarchy.mounts.is_empty() {
-            return Detected::None { why: format!("{} offers no controllers", at.display()) };
+            return Detected::None { why: format!("{} offers no controllers", cgroup_dir.display()) };
         }
-        if !writable(&at) {
+        if !writable(&cgroup_dir) {
             return Detected::None {
-                why: format!("{} is not writable: run as root, or under a systemd unit with Delegate=yes", at.display()),
+                why: format!("{} is not writable: run as root, or under a systemd unit with Delegate=yes", cgroup_dir.display()),
             };
         }
         return Detected::Usable(hierarchy);
@@ -137,8 +137,8 @@ fn own_v2_path(text: &str) -> Option<PathBuf> {
 /// Returns the cgroups that may be the delegated unit: this process's own, preceded by its parent if an earlier call
 /// moved the process into the leaf.
 fn candidate_units(own: &Path) -> impl Iterator<Item = &Path> {
-    let above = own.parent().filter(|_| own.ends_with(LEAF));
-    above.into_iter().chain([own]).filter(|unit| !unit.as_os_str().is_empty())
+    let parent_unit = own.parent().filter(|_| own.ends_with(LEAF));
+    parent_unit.into_iter().chain([own]).filter(|unit| !unit.as_os_str().is_empty())
 }
 
 /// Whether systemd has delegated a unit, which it marks with an extended attribute.

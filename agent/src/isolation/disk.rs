@@ -25,12 +25,12 @@ impl Disk {
         let device = fs::metadata(path).map_err(|error| format!("{}: {error}", path.display()))?.dev();
         // Some file systems (btrfs) report an anonymous device number instead of their disk's.
         let device = if major(device) == 0 { mount_source_device(&format!("0:{}", minor(device)))? } else { device };
-        let known = PathBuf::from(format!("/sys/dev/block/{}:{}", major(device), minor(device)));
-        let mut own = fs::canonicalize(&known).map_err(|error| format!("{}: {error}", known.display()))?;
-        if own.join("partition").exists() {
-            own.pop();
+        let sysfs_link = PathBuf::from(format!("/sys/dev/block/{}:{}", major(device), minor(device)));
+        let mut device_dir = fs::canonicalize(&sysfs_link).map_err(|error| format!("{}: {error}", sysfs_link.display()))?;
+        if device_dir.join("partition").exists() {
+            device_dir.pop();
         }
-        let numbers = fs::read_to_string(own.join("dev")).map_err(|error| format!("{}: {error}", own.display()))?;
+        let numbers = fs::read_to_string(device_dir.join("dev")).map_err(|error| format!("{}: {error}", device_dir.display()))?;
         Ok(Disk(numbers.trim().to_owned()))
     }
 }

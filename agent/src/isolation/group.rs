@@ -26,8 +26,8 @@ const MEMORY_HIGH_MARGIN_DIVISOR: u64 = 64;
 /// v1 reports "no limit" as the largest whole number of pages, which exceeds this value for any page size.
 const V1_UNLIMITED: u64 = 1 << 62;
 /// Retries and delay while a killed cgroup empties. An uninterruptible process may outlast them.
-const TRIES: u32 = 400;
-const PAUSE: Duration = Duration::from_millis(5);
+const MAX_RETRIES: u32 = 400;
+const RETRY_DELAY: Duration = Duration::from_millis(5);
 /// Retries and delay while a v1 cgroup freezes. One with a process in uninterruptible sleep never does.
 const FREEZE_TRIES: u32 = 50;
 const FREEZE_PAUSE: Duration = Duration::from_micros(200);
@@ -56,11 +56,11 @@ impl ControlGroup {
 
     pub(super) fn create(hierarchy: &Hierarchy, path: &Path) -> Result<ControlGroup, SetLimitError> {
         let group = ControlGroup::load(hierarchy, path);
-        let made = hierarchy.mounts.values().collect::<BTreeSet<_>>().into_iter().try_for_each(|mount| group.create_below(mount));
-        if made.is_err() {
+        let created = hierarchy.mounts.values().collect::<BTreeSet<_>>().into_iter().try_for_each(|mount| group.create_below(mount));
+        if created.is_err() {
             let _ = group.delete(); // on v1, some of its directories may exist
         }
-        made.map(|()| group)
+        created.map(|()| group)
     }
 
     /// Creates the cgroup and its missing ancestors below one mount point.
@@ -251,11 +251,11 @@ impl ControlGroup {
             return Ok(());
         }
         let high = self.required_file("memory", "", "memory.high")?;
-        let squeezed = write(&high, &wanted.to_string());
-        let left = used();
+        let reclaimed = write(&high, &wanted.to_string());
+        let excess_usage = used();
         write(&high, "max")?;
-        squeezed?;
-        match left {
+        reclaimed?;
+        match excess_usage {
             Some(used) => Err(SetLimitError::InUse { path: max.to_owned(), wanted, used }),
             None => Ok(()),
         }
@@ -341,8 +341,8 @@ impl ControlGroup {
         dirs.dedup();
         let mut next = 0;
         while next < dirs.len() && dirs.len() < TREE_MAX {
-            let below = fs::read_dir(&dirs[next]).into_iter().flatten().flatten();
-            dirs.extend(below.filter(|e| e.file_type().is_ok_and(|t| t.is_dir())).map(|e| e.path()));
+            let children = fs::read_dir(&dirs[next]).into_iter().flatten().flatten();
+            dirs.extend(children.filter(|e| e.file_type().is_ok_and(|t| t.is_dir())).map(|e| e.path()));
             next += 1;
         }
         dirs
@@ -350,7 +350,7 @@ impl ControlGroup {
 
     /// Kills every process and waits until the cgroup is empty. Returns false if some survive.
     pub fn kill_all(&self) -> bool {
-        for _ in 0..TRIES {
+        for _ in 0..MAX_RETRIES {
             let pids = self.pids();
             if pids.is_empty() {
                 return true;
@@ -371,7 +371,7 @@ impl ControlGroup {
             if !killed {
                 self.freeze(false);
             }
-            std::thread::sleep(PAUSE);
+            std::thread::sleep(RETRY_DELAY);
         }
         self.pids().is_empty()
     }
@@ -440,10 +440,10 @@ impl ControlGroup {
                 match fs::remove_dir(dir) {
                     Ok(()) => break,
                     Err(e) if e.kind() == io::ErrorKind::NotFound => break,
-                    Err(e) if tries >= TRIES || e.raw_os_error() != Some(libc::EBUSY) => return Err(e),
+                    Err(e) if tries >= MAX_RETRIES || e.raw_os_error() != Some(libc::EBUSY) => return Err(e),
                     Err(_) => {
                         tries += 1;
-                        std::thread::sleep(PAUSE);
+                        std::thread::sleep(RETRY_DELAY);
                     }
                 }
             }

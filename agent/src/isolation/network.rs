@@ -41,7 +41,7 @@ impl NetworkNamespace {
     /// Creates a namespace and, with `with_egress`, its egress sockets. Blocking.
     pub fn new(with_egress: bool) -> io::Result<(NetworkNamespace, Option<EgressSockets>)> {
         // Use a separate thread, so that the caller stays in its own namespace.
-        let made = std::thread::Builder::new().name("network".into()).spawn(move || {
+        let handle = std::thread::Builder::new().name("network".into()).spawn(move || {
             // SAFETY: this affects only the current thread, which exits at the end of this closure.
             if unsafe { libc::unshare(libc::CLONE_NEWNET) } != 0 {
                 return Err(io::Error::last_os_error());
@@ -51,18 +51,18 @@ impl NetworkNamespace {
             let egress = with_egress.then(|| set_up_egress(&namespace)).transpose()?;
             Ok((NetworkNamespace { namespace }, egress))
         })?;
-        made.join().map_err(|_| io::Error::other("the thread that creates the network namespace panicked"))?
+        handle.join().map_err(|_| io::Error::other("the thread that creates the network namespace panicked"))?
     }
 
     /// Sets up egress in the network namespace of a container, given one of its processes. The namespace must be
     /// otherwise empty. Blocking.
     pub fn egress_for_pid(pid: u32) -> io::Result<EgressSockets> {
-        let made = std::thread::Builder::new().name("network".into()).spawn(move || {
+        let handle = std::thread::Builder::new().name("network".into()).spawn(move || {
             let network = NetworkNamespace { namespace: File::open(format!("/proc/{pid}/ns/net"))? };
             network.enter()?;
             set_up_egress(&network.namespace)
         })?;
-        made.join().map_err(|_| io::Error::other("the thread that sets up network egress panicked"))?
+        handle.join().map_err(|_| io::Error::other("the thread that sets up network egress panicked"))?
     }
 
     /// Moves the calling thread, and any process it starts afterwards, into the namespace.
@@ -111,11 +111,11 @@ fn set_up_egress(namespace: &File) -> io::Result<EgressSockets> {
     route_all_to_loopback()?;
     // Any port works, because nothing connects to this address directly.
     let connections = TcpListener::bind((Ipv4Addr::UNSPECIFIED, 0))?;
-    let questions = UdpSocket::bind((RESOLVER, DNS_PORT))?;
+    let dns_socket = UdpSocket::bind((RESOLVER, DNS_PORT))?;
     let steering = steer(namespace, &connections)?;
     connections.set_nonblocking(true)?;
-    questions.set_nonblocking(true)?;
-    Ok(EgressSockets { connections, dns: questions, steering })
+    dns_socket.set_nonblocking(true)?;
+    Ok(EgressSockets { connections, dns: dns_socket, steering })
 }
 
 /// Performs `ip route add local default dev lo` over netlink.
@@ -164,17 +164,17 @@ fn route_all_to_loopback() -> io::Result<()> {
         }
         OwnedFd::from_raw_fd(socket)
     };
-    let mut answer = [0u8; 256];
+    let mut reply = [0u8; 256];
     // SAFETY: both buffers live through the calls, with their sizes.
-    let got = unsafe {
+    let received = unsafe {
         if libc::send(socket.as_raw_fd(), (&raw const request).cast(), size_of::<Request>(), 0) < 0 {
             return Err(io::Error::last_os_error());
         }
-        libc::recv(socket.as_raw_fd(), answer.as_mut_ptr().cast(), answer.len(), 0)
+        libc::recv(socket.as_raw_fd(), reply.as_mut_ptr().cast(), reply.len(), 0)
     };
     // The reply header is followed by 0 or a negated errno.
-    let code = answer.get(16..20).and_then(|bytes| bytes.try_into().ok()).map(i32::from_ne_bytes);
-    match code.filter(|_| got >= 20) {
+    let code = reply.get(16..20).and_then(|bytes| bytes.try_into().ok()).map(i32::from_ne_bytes);
+    match code.filter(|_| received >= 20) {
         Some(0) => Ok(()),
         Some(code) => Err(io::Error::from_raw_os_error(-code)),
         None => Err(io::Error::last_os_error()),

@@ -22,25 +22,25 @@ impl CgroupRoot {
         self.reserve_memory(reserved.memory, memory)?;
         let dir = self.cpuset_dir();
         let all = fs::read_to_string(self.all_cores_file()).map(|text| parse_cpu_list(&text)).unwrap_or_default();
-        let left = without_first(&all, reserved.cpu.0 / 1000);
-        if left.len() == all.len() && !dir.join("cpuset.cpus").exists() {
+        let workload_cores = without_first(&all, reserved.cpu.0 / 1000);
+        if workload_cores.len() == all.len() && !dir.join("cpuset.cpus").exists() {
             return Ok(vec![]); // no cores are or were reserved
         }
         let created = fs::create_dir_all(&dir).map_err(|source| SetLimitError::Create { path: dir.clone(), source });
         created?;
         match self.version() {
             Version::V2 => {
-                if let Some(above) = dir.parent() {
-                    write(&above.join("cgroup.subtree_control"), "+cpuset")?;
+                if let Some(parent_dir) = dir.parent() {
+                    write(&parent_dir.join("cgroup.subtree_control"), "+cpuset")?;
                 }
-                write(&dir.join("cpuset.cpus"), &format_cpu_list(&left))?;
+                write(&dir.join("cpuset.cpus"), &format_cpu_list(&workload_cores))?;
                 Ok(vec![])
             }
             Version::V1 => {
                 // A new v1 cpuset has no memory nodes and accepts no process until it gets some.
-                let above = dir.parent().unwrap_or(Path::new("/"));
-                write(&dir.join("cpuset.mems"), fs::read_to_string(above.join("cpuset.mems")).unwrap_or_default().trim())?;
-                write(&dir.join("cpuset.cpus"), &format_cpu_list(&left))?;
+                let parent_dir = dir.parent().unwrap_or(Path::new("/"));
+                write(&dir.join("cpuset.mems"), fs::read_to_string(parent_dir.join("cpuset.mems")).unwrap_or_default().trim())?;
+                write(&dir.join("cpuset.cpus"), &format_cpu_list(&workload_cores))?;
                 Ok(vec![dir.join("cgroup.procs")])
             }
         }
@@ -52,13 +52,13 @@ impl CgroupRoot {
             Version::V2 => ("memory.max", "max"),
         };
         let Some(path) = self.memory_dir().map(|dir| dir.join(file)) else { return Ok(()) };
-        let left = (reserved.0 > 0).then(|| (memory.0.saturating_sub(reserved.0) & !4095).to_string());
-        write(&path, left.as_deref().unwrap_or(none))
+        let workload_limit = (reserved.0 > 0).then(|| (memory.0.saturating_sub(reserved.0) & !4095).to_string());
+        write(&path, workload_limit.as_deref().unwrap_or(none))
     }
 
     fn all_cores_file(&self) -> PathBuf {
-        let above = self.cpuset_dir().parent().map(Path::to_owned).unwrap_or_default();
-        above.join(if self.version() == Version::V1 { "cpuset.cpus" } else { "cpuset.cpus.effective" })
+        let parent_dir = self.cpuset_dir().parent().map(Path::to_owned).unwrap_or_default();
+        parent_dir.join(if self.version() == Version::V1 { "cpuset.cpus" } else { "cpuset.cpus.effective" })
     }
 }
 

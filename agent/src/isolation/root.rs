@@ -59,21 +59,22 @@ impl CgroupRoot {
                 fs::create_dir_all(&leaf)?;
                 fs::write(leaf.join("cgroup.procs"), "0")?;
             }
-            let mut at = mount.join(self.hierarchy.delegated.clone().unwrap_or_default());
-            let below = self.owner.strip_prefix(self.hierarchy.delegated.clone().unwrap_or_default()).unwrap_or(&self.owner).to_owned();
-            self.enable_controllers(&at)?;
-            for part in &below {
-                at.push(part);
-                self.enable_controllers(&at)?;
+            let mut cgroup_dir = mount.join(self.hierarchy.delegated.clone().unwrap_or_default());
+            let relative_owner =
+                self.owner.strip_prefix(self.hierarchy.delegated.clone().unwrap_or_default()).unwrap_or(&self.owner).to_owned();
+            self.enable_controllers(&cgroup_dir)?;
+            for part in &relative_owner {
+                cgroup_dir.push(part);
+                self.enable_controllers(&cgroup_dir)?;
             }
         }
         Ok(())
     }
 
-    fn enable_controllers(&self, at: &Path) -> io::Result<()> {
+    fn enable_controllers(&self, cgroup_dir: &Path) -> io::Result<()> {
         for controller in ["cpu", "memory", "pids", IO] {
             if self.hierarchy.mounts.contains_key(controller) {
-                fs::write(at.join("cgroup.subtree_control"), format!("+{controller}"))?;
+                fs::write(cgroup_dir.join("cgroup.subtree_control"), format!("+{controller}"))?;
             }
         }
         Ok(())

@@ -19,7 +19,7 @@ use serde::{Serialize, de::DeserializeOwned};
 use zeroize::Zeroizing;
 
 const VERSION: u16 = 1;
-const NONCE: usize = 24;
+const NONCE_LEN: usize = 24;
 const KEY: usize = 32;
 
 /// Failure to decrypt or decode a sealed value.
@@ -62,13 +62,13 @@ impl Sealer {
     }
 
     pub fn seal<T: Serialize>(&self, kind: u16, alloc: AllocId, value: &T) -> Vec<u8> {
-        let mut nonce = [0u8; NONCE];
+        let mut nonce = [0u8; NONCE_LEN];
         self.entropy.fill(&mut nonce);
         let plain = Zeroizing::new(codec::to_msgpack(value));
-        let bound = associated_data(kind, alloc);
+        let aad_bytes = associated_data(kind, alloc);
         let sealed = self
             .cipher
-            .encrypt(&XNonce::from(nonce), Payload { msg: plain.as_ref(), aad: &bound })
+            .encrypt(&XNonce::from(nonce), Payload { msg: plain.as_ref(), aad: &aad_bytes })
             .expect("a value is far shorter than the cipher's limit of 256 GiB");
         let mut payload = nonce.to_vec();
         payload.extend_from_slice(&sealed);
@@ -80,9 +80,9 @@ impl Sealer {
         if (found, version) != (kind, VERSION) {
             return Err(SealError::Kind { found, version, wanted: kind });
         }
-        let Some((nonce, sealed)) = payload.split_first_chunk::<NONCE>() else { return Err(SealError::Tag) };
-        let bound = associated_data(kind, alloc);
-        let plain = self.cipher.decrypt(&XNonce::from(*nonce), Payload { msg: sealed, aad: &bound }).map_err(|_| SealError::Tag)?;
+        let Some((nonce, sealed)) = payload.split_first_chunk::<NONCE_LEN>() else { return Err(SealError::Tag) };
+        let aad_bytes = associated_data(kind, alloc);
+        let plain = self.cipher.decrypt(&XNonce::from(*nonce), Payload { msg: sealed, aad: &aad_bytes }).map_err(|_| SealError::Tag)?;
         Ok(codec::from_msgpack(&Zeroizing::new(plain))?)
     }
 }

@@ -74,8 +74,8 @@ impl LedgerWriter {
 
     fn spawn(write: impl FnMut(&Queue) -> Result<(), LedgerError> + Send + 'static) -> Self {
         let shared = Arc::new(Shared { queue: Mutex::new(Queue::default()), wake: Condvar::new() });
-        let theirs = Arc::clone(&shared);
-        let thread = std::thread::Builder::new().name("ledger".into()).spawn(move || run(&theirs, write));
+        let thread_shared = Arc::clone(&shared);
+        let thread = std::thread::Builder::new().name("ledger".into()).spawn(move || run(&thread_shared, write));
         let thread = thread.map_err(|error| tracing::error!(%error, "failed to start the ledger thread; no state will be persisted")).ok();
         LedgerWriter { shared, thread }
     }
@@ -224,8 +224,8 @@ mod tests {
         assert!(writer.write_desired(2, vec![], vec![other]).await);
         drop(writer);
         let writes: Vec<_> = receiver.iter().collect();
-        let taken: BTreeSet<AllocId> = writes.iter().skip(1).flat_map(|(_, ids)| ids.clone()).collect();
-        assert_eq!((taken, writes.last().map(|(generation, _)| *generation)), (BTreeSet::from([one, other]), Some(Some(2))));
+        let retried: BTreeSet<AllocId> = writes.iter().skip(1).flat_map(|(_, ids)| ids.clone()).collect();
+        assert_eq!((retried, writes.last().map(|(generation, _)| *generation)), (BTreeSet::from([one, other]), Some(Some(2))));
     }
 
     #[test]
@@ -246,7 +246,7 @@ mod tests {
         let mut writes = 0;
         let writer = LedgerWriter::spawn(move |_| {
             writes += 1;
-            assert!(writes > 1, "on purpose");
+            assert!(writes > 1, "simulated storage panic");
             Ok(())
         });
         assert!(!writer.write_desired(1, vec![], vec![]).await);

@@ -41,12 +41,12 @@ pub(super) async fn serve(handlers: Arc<Handlers>, send: quinn::SendStream, rece
         Ok(Ok(Some(Message::BuildLogRequest(request)))) => {
             logs::stream_response(|out| handlers.builds.build_log(request, out), &mut writer).await
         }
-        Ok(Ok(Some(Message::BuildRequestFrame(BuildRequestFrame { ask })))) => match ask.decode() {
-            Ok(ask) => build(&handlers, ask, &mut writer).await,
+        Ok(Ok(Some(Message::BuildRequestFrame(BuildRequestFrame { ask: build_request })))) => match build_request.decode() {
+            Ok(build_request) => build(&handlers, build_request, &mut writer).await,
             Err(error) => refuse(&mut writer, code::BAD_REQUEST.code, error.to_string()).await,
         },
-        Ok(Ok(Some(Message::BackupRequestFrame(BackupRequestFrame { order })))) => match order.decode() {
-            Ok(order) => backup(&handlers, order, &mut writer).await,
+        Ok(Ok(Some(Message::BackupRequestFrame(BackupRequestFrame { order: backup_request })))) => match backup_request.decode() {
+            Ok(backup_request) => backup(&handlers, backup_request, &mut writer).await,
             Err(error) => refuse(&mut writer, code::BAD_REQUEST.code, error.to_string()).await,
         },
         Ok(Ok(Some(Message::PrefetchRequestFrame(PrefetchRequestFrame { spec })))) => match spec.decode() {
@@ -82,7 +82,7 @@ pub(super) async fn refuse(writer: &mut FrameWriter, code: &str, message: String
 
 /// Serves an attach session: relays input and output, and finally sends the exit status.
 async fn attach(handlers: &Handlers, request: Attach, mut reader: FrameReader, mut writer: FrameWriter) {
-    let Attach { alloc, ask } = request;
+    let Attach { alloc, ask: attach_request } = request;
     let (input_tx, from_client) = mpsc::channel(CHUNK_QUEUE_MAX);
     let (to_client, mut output_rx) = mpsc::channel(CHUNK_QUEUE_MAX);
     reader.set_limit(STREAM_CHUNK_MAX + CHUNK_OVERHEAD);
@@ -101,8 +101,8 @@ async fn attach(handlers: &Handlers, request: Attach, mut reader: FrameReader, m
         Ok::<_, FrameError>(writer)
     };
     let work = async move {
-        match ask.decode::<AttachRequest>() {
-            Ok(ask) => handlers.attach.attach(alloc, ask, AttachChannels { from_client, to_client }).await,
+        match attach_request.decode::<AttachRequest>() {
+            Ok(attach_request) => handlers.attach.attach(alloc, attach_request, AttachChannels { from_client, to_client }).await,
             Err(_) => AttachExit::Error("this agent does not support the request; it is older than the server".to_owned()),
         }
     };
@@ -123,12 +123,12 @@ async fn attach(handlers: &Handlers, request: Attach, mut reader: FrameReader, m
     }
 }
 
-async fn backup(handlers: &Handlers, order: BackupRequest, writer: &mut FrameWriter) -> Result<(), FrameError> {
+async fn backup(handlers: &Handlers, backup_request: BackupRequest, writer: &mut FrameWriter) -> Result<(), FrameError> {
     let (updates_tx, mut updates_rx) = mpsc::channel(1);
-    let producing = handlers.backups.backup(order, updates_tx);
+    let producing = handlers.backups.backup(backup_request, updates_tx);
     let sending = async {
-        while let Some(line) = updates_rx.recv().await {
-            writer.send(BackupEventFrame { line: Blob::encode(&line) }).await?;
+        while let Some(event) = updates_rx.recv().await {
+            writer.send(BackupEventFrame { line: Blob::encode(&event) }).await?;
         }
         writer.finish()
     };
@@ -137,17 +137,17 @@ async fn backup(handlers: &Handlers, order: BackupRequest, writer: &mut FrameWri
 }
 
 /// Streams build updates. Returns as soon as the requester disconnects, so that an abandoned build can be detected.
-async fn build(handlers: &Handlers, ask: BuildRequest, writer: &mut FrameWriter) -> Result<(), FrameError> {
+async fn build(handlers: &Handlers, request: BuildRequest, writer: &mut FrameWriter) -> Result<(), FrameError> {
     let (updates_tx, mut updates_rx) = mpsc::channel(1);
-    let producing = handlers.builds.build(ask, updates_tx);
+    let producing = handlers.builds.build(request, updates_tx);
     let sending = async {
         loop {
-            let word = tokio::select! {
-                word = updates_rx.recv() => word,
+            let update = tokio::select! {
+                update = updates_rx.recv() => update,
                 () = writer.stopped() => return Ok(()),
             };
-            match word {
-                Some(word) => writer.send(BuildUpdateFrame { word: Blob::encode(&word) }).await?,
+            match update {
+                Some(update) => writer.send(BuildUpdateFrame { word: Blob::encode(&update) }).await?,
                 None => return writer.finish(),
             }
         }
@@ -160,11 +160,11 @@ async fn build(handlers: &Handlers, ask: BuildRequest, writer: &mut FrameWriter)
 
 async fn history(handlers: &Handlers, request: HistoryRequest, writer: &mut FrameWriter) -> Result<(), FrameError> {
     let HistoryRequest { alloc, metrics, from, to, step } = request;
-    let known: Vec<Metric> = metrics.iter().filter_map(|id| Metric::from_id(*id)).collect();
-    if known.len() != metrics.len() {
+    let supported: Vec<Metric> = metrics.iter().filter_map(|id| Metric::from_id(*id)).collect();
+    if supported.len() != metrics.len() {
         return refuse(writer, code::BAD_REQUEST.code, "this agent does not support all of the requested metrics".into()).await;
     }
-    let query = Query { subject: alloc.map_or(Subject::Host, Subject::Alloc), metrics: known, from, to, step };
+    let query = Query { subject: alloc.map_or(Subject::Host, Subject::Alloc), metrics: supported, from, to, step };
     match handlers.metrics.history(query).await {
         Ok(Ok(series)) => {
             writer.send(HistoryResponse { series }).await?;

@@ -115,7 +115,7 @@ impl AgentIdentity {
             codec::from_envelope(KIND, VERSION, &bytes).map_err(|source| IdentityError::Damaged { path, source })?;
         let key = Arc::new(Key::from_pkcs8(&stored.key)?);
         let (servers, certificate, ca) = (stored.servers.clone(), stored.certificate.clone(), stored.ca.clone());
-        let identity = Self::checked(dir, stored.cluster, stored.node, servers, certificate, ca, key)?;
+        let identity = Self::new_verified(dir, stored.cluster, stored.node, servers, certificate, ca, key)?;
         let roots = if stored.roots.is_empty() { identity.roots.clone() } else { stored.roots.clone() };
         Ok(Some(AgentIdentity {
             learned: stored.learned.clone(),
@@ -127,10 +127,10 @@ impl AgentIdentity {
     }
 
     /// Creates and stores the identity from a join response.
-    pub(super) fn create(data_dir: &Path, token: &JoinToken, answer: JoinResponse, key: Key) -> Result<Self, IdentityError> {
-        let JoinResponse { cluster, node, certificate, ca } = answer;
+    pub(super) fn create(data_dir: &Path, token: &JoinToken, response: JoinResponse, key: Key) -> Result<Self, IdentityError> {
+        let JoinResponse { cluster, node, certificate, ca } = response;
         let dir = data_dir.join(DIR);
-        let mut identity = Self::checked(dir, cluster, node, token.servers.clone(), certificate, ca, Arc::new(key))?;
+        let mut identity = Self::new_verified(dir, cluster, node, token.servers.clone(), certificate, ca, Arc::new(key))?;
         identity.pins = vec![token.ca_sha256];
         identity.store()?;
         let pending = identity.dir.join(PENDING);
@@ -140,7 +140,7 @@ impl AgentIdentity {
         }
     }
 
-    fn checked(
+    fn new_verified(
         dir: PathBuf,
         cluster: ClusterId,
         node: NodeId,
@@ -188,9 +188,9 @@ impl AgentIdentity {
             roots.push(ca.clone()); // trusted because it came from an authenticated server
         }
         let (not_before, not_after) = (peer.not_before, peer.not_after);
-        let fresh = AgentIdentity { certificate, ca, roots, not_before, not_after, ..self.clone() };
-        fresh.store()?;
-        *self = fresh;
+        let renewed = AgentIdentity { certificate, ca, roots, not_before, not_after, ..self.clone() };
+        renewed.store()?;
+        *self = renewed;
         Ok(())
     }
 
@@ -223,7 +223,7 @@ impl AgentIdentity {
 
     /// Whether the cluster's signing CA differs from the one that signed the certificate.
     pub(super) fn superseded(&self) -> bool {
-        self.roots.first().is_some_and(|signs| *signs != self.ca)
+        self.roots.first().is_some_and(|signing_ca| *signing_ca != self.ca)
     }
 
     /// Whether a join token that pins this CA belongs to this node's cluster.

@@ -17,8 +17,8 @@ use super::CONNECT_TIMEOUT_MAX;
 use super::identity::{self, AgentIdentity, IdentityError};
 
 /// Timeout for the join response. The server commits the node before it responds.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(15);
-const ANSWER_MAX: usize = 64 << 10;
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
+const RESPONSE_BYTES_MAX: usize = 64 << 10;
 /// How long a new node retries while no server answers or there is no leader. The same as for a new server.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(30);
 const RETRY_DELAY: Duration = Duration::from_millis(500);
@@ -64,7 +64,7 @@ pub async fn join_or_open(token: Option<&str>, name: &str, data_dir: &Path, env:
             loop {
                 match Box::pin(join(text, name, data_dir, env)).await {
                     Err(JoinError::Unreachable { .. }) if env.clock.monotonic() < deadline => env.clock.sleep(RETRY_DELAY).await,
-                    done => return done,
+                    result => return result,
                 }
             }
         }
@@ -91,8 +91,8 @@ pub async fn join(token: &str, name: &str, data_dir: &Path, env: &Env) -> Result
     if let Err(error) = &result {
         tracing::warn!(token = %token.id, error = %ErrorChain(error), "failed to join");
     }
-    let (server, answer) = result?;
-    let identity = store_identity(data_dir, &token, &server, answer, key)?;
+    let (server, response) = result?;
+    let identity = store_identity(data_dir, &token, &server, response, key)?;
     tracing::info!(cluster = %identity.cluster, node = %identity.node, server, "joined the cluster");
     Ok(identity)
 }
@@ -104,12 +104,12 @@ async fn try_servers(
     request: &JoinRequest,
 ) -> Result<(String, JoinResponse), JoinError> {
     let mut tried = Vec::new();
-    let mut wrong = None;
+    let mut wrong_cluster_server = None;
     for server in &token.servers {
         let connection = match dial(endpoint, config.clone(), server, CONNECT_TIMEOUT_MAX).await {
             Ok(connection) => connection,
             Err(DialError::NotTrusted(reason)) if reason.contains(PIN_MISMATCH) => {
-                wrong = Some(server.clone());
+                wrong_cluster_server = Some(server.clone());
                 continue;
             }
             Err(error) => {
@@ -117,10 +117,10 @@ async fn try_servers(
                 continue;
             }
         };
-        let answer = tokio::time::timeout(ANSWER_TIMEOUT, send_join_request(&connection, request)).await;
+        let response = tokio::time::timeout(RESPONSE_TIMEOUT, send_join_request(&connection, request)).await;
         connection.close(close::DONE.into(), b"");
-        match answer {
-            Ok(Ok(Message::JoinResponse(answer))) => return Ok((server.clone(), answer)),
+        match response {
+            Ok(Ok(Message::JoinResponse(response))) => return Ok((server.clone(), response)),
             // Another server may know a leader.
             Ok(Ok(Message::PeerRejection(PeerRejection { code, message }))) if code == code::NO_LEADER.code => {
                 tried.push(format!("{server}: {message}"))
@@ -131,13 +131,13 @@ async fn try_servers(
                 return Err(JoinError::Answer { server: server.clone(), what: ErrorChain(&error).to_string() });
             }
             Ok(Err(error)) => {
-                let why = error.connection().map_or_else(|| ErrorChain(&error).to_string(), transport::describe_connection_error);
-                tried.push(format!("{server}: {why}"));
+                let cause = error.connection().map_or_else(|| ErrorChain(&error).to_string(), transport::describe_connection_error);
+                tried.push(format!("{server}: {cause}"));
             }
-            Err(_) => tried.push(format!("{server}: timed out after {}s", ANSWER_TIMEOUT.as_secs())),
+            Err(_) => tried.push(format!("{server}: timed out after {}s", RESPONSE_TIMEOUT.as_secs())),
         }
     }
-    match wrong {
+    match wrong_cluster_server {
         // A wrong cluster (an impostor or a reused address) is more informative than other servers being unreachable.
         Some(server) => Err(JoinError::WrongCluster { server }),
         None => Err(JoinError::Unreachable { tried }),
@@ -149,15 +149,15 @@ async fn send_join_request(connection: &Connection, request: &JoinRequest) -> Re
     let mut writer = FrameWriter::new(send);
     writer.send(request.clone()).await?;
     writer.finish()?;
-    FrameReader::new(receive, ANSWER_MAX).next().await?.ok_or(FrameError::CutOff)
+    FrameReader::new(receive, RESPONSE_BYTES_MAX).next().await?.ok_or(FrameError::CutOff)
 }
 
 /// Validates and stores the join response. The pinned handshake authenticates the server, but a bad response must still
 /// not be stored.
-fn store_identity(data_dir: &Path, token: &JoinToken, server: &str, answer: JoinResponse, key: Key) -> Result<AgentIdentity, JoinError> {
+fn store_identity(data_dir: &Path, token: &JoinToken, server: &str, response: JoinResponse, key: Key) -> Result<AgentIdentity, JoinError> {
     // The CA may differ from the pinned one: during a rotation it is the next CA, for which the pinned one vouches.
-    if !tls::issued_by(&answer.certificate, &answer.ca) {
+    if !tls::issued_by(&response.certificate, &response.ca) {
         return Err(JoinError::Answer { server: server.to_owned(), what: "the certificate is not signed by the server's CA".into() });
     }
-    Ok(AgentIdentity::create(data_dir, token, answer, key)?)
+    Ok(AgentIdentity::create(data_dir, token, response, key)?)
 }

@@ -32,7 +32,7 @@ pub(super) async fn stream_response<'w>(
     let (chunk_tx, mut chunk_rx) = mpsc::channel(CHUNK_QUEUE_MAX);
     let mut reading = read(chunk_tx);
     let mut outcome: Option<Result<(), LogError>> = None;
-    let mut begun = false;
+    let mut sent_first_chunk = false;
     let first_chunk_timer = tokio::time::sleep(FIRST_CHUNK_TIMEOUT);
     tokio::pin!(first_chunk_timer);
     loop {
@@ -44,14 +44,14 @@ pub(super) async fn stream_response<'w>(
                 Some(chunk) => {
                     for part in split(chunk) {
                         writer.send(part).await?;
-                        begun = true;
+                        sent_first_chunk = true;
                     }
                 }
                 None => break,
             },
-            () = &mut first_chunk_timer, if !begun => {
+            () = &mut first_chunk_timer, if !sent_first_chunk => {
                 writer.send(LogChunk { lines: vec![] }).await?;
-                begun = true;
+                sent_first_chunk = true;
             }
         }
     }
@@ -61,7 +61,7 @@ pub(super) async fn stream_response<'w>(
         None => reading.await,
     };
     match outcome {
-        Ok(()) if begun => writer.finish(),
+        Ok(()) if sent_first_chunk => writer.finish(),
         Ok(()) => {
             writer.send(LogChunk { lines: vec![] }).await?;
             writer.finish()
@@ -99,14 +99,14 @@ fn split_line(line: LogLine) -> Vec<LogLine> {
     if line.text.len() <= CHUNK_TEXT_MAX {
         return vec![line];
     }
-    let mut pieces = Vec::new();
+    let mut lines = Vec::new();
     let mut rest = line.text.as_str();
     while !rest.is_empty() {
-        let (piece, after) = rest.split_at(rest.floor_char_boundary(CHUNK_TEXT_MAX));
-        pieces.push(LogLine { at: line.at, stderr: line.stderr, text: piece.to_owned() });
-        rest = after;
+        let (head, tail) = rest.split_at(rest.floor_char_boundary(CHUNK_TEXT_MAX));
+        lines.push(LogLine { at: line.at, stderr: line.stderr, text: head.to_owned() });
+        rest = tail;
     }
-    pieces
+    lines
 }
 
 #[cfg(test)]

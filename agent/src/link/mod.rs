@@ -132,20 +132,20 @@ impl Link {
         while !shutdown.is_cancelled() {
             let order = self.identity().server_order();
             let address = rotation.next(&order);
-            let patience = connect_timeout(failures, order.len());
+            let timeout_per_server = connect_timeout(failures, order.len());
             let end = match endpoint.take().map_or_else(&self.endpoints, Ok) {
-                Ok(open) => {
+                Ok(socket) => {
                     let end = tokio::select! {
                         () = shutdown.cancelled() => None,
-                        end = Box::pin(session::run(self, &open, &address, patience)) => Some(end),
+                        end = Box::pin(session::run(self, &socket, &address, timeout_per_server)) => Some(end),
                     };
                     let Some(end) = end else {
-                        open.close(transport::close::DONE.into(), b"the agent is stopping");
+                        socket.close(transport::close::DONE.into(), b"the agent is stopping");
                         // Let the close frame go out, so that the server need not wait for a timeout.
-                        let _ = tokio::time::timeout(Duration::from_millis(200), open.wait_idle()).await;
+                        let _ = tokio::time::timeout(Duration::from_millis(200), socket.wait_idle()).await;
                         break;
                     };
-                    endpoint = Some(open);
+                    endpoint = Some(socket);
                     end
                 }
                 Err(error) => SessionEnd::Failed { reason: ErrorChain(&error).to_string() },
@@ -162,7 +162,7 @@ impl Link {
             if let SessionEnd::Refused { code, .. } = &end {
                 self.renewal.on_refused(code);
             }
-            log.end(&address, &end);
+            log.log_end(&address, &end);
             let is_duplicate_node = matches!(&end, SessionEnd::Refused { code, .. } if code == code::DUPLICATE_NODE.code);
             self.status.send_replace(match end {
                 SessionEnd::Refused { code, message } if !is_transient(&code) => LinkStatus::Refused { code, message },
@@ -177,10 +177,10 @@ impl Link {
                 shutdown.cancelled().await;
                 break;
             }
-            let pause = backoff_delay(failures, self.env.random_fraction());
+            let delay = backoff_delay(failures, self.env.random_fraction());
             tokio::select! {
                 () = shutdown.cancelled() => break,
-                () = self.env.clock.sleep(pause) => {}
+                () = self.env.clock.sleep(delay) => {}
             }
         }
     }
@@ -201,7 +201,7 @@ fn connect_timeout(failures: u32, servers: usize) -> Duration {
 #[derive(Debug, Default)]
 struct ServerRotation {
     last: Option<String>,
-    again: bool,
+    repeat_last: bool,
 }
 
 impl ServerRotation {
@@ -209,7 +209,7 @@ impl ServerRotation {
     fn next(&mut self, order: &[String]) -> String {
         let after = self.last.as_ref().and_then(|last| order.iter().position(|a| a == last));
         let next = match after {
-            Some(at) if std::mem::take(&mut self.again) => at,
+            Some(at) if std::mem::take(&mut self.repeat_last) => at,
             Some(at) => (at + 1) % order.len(),
             None => 0,
         };
@@ -220,7 +220,7 @@ impl ServerRotation {
 
     fn repeat(&mut self, address: String) {
         self.last = Some(address);
-        self.again = true;
+        self.repeat_last = true;
     }
 }
 
@@ -242,7 +242,7 @@ struct SessionEndLogger {
 }
 
 impl SessionEndLogger {
-    fn end(&mut self, server: &str, end: &SessionEnd) {
+    fn log_end(&mut self, server: &str, end: &SessionEnd) {
         let (kind, text) = match end {
             SessionEnd::Renewed => return,
             SessionEnd::Refused { code, message } => (code.as_str(), message),
@@ -280,7 +280,11 @@ mod tests {
         assert_eq!([rotation.next(&three), rotation.next(&three), rotation.next(&two)], ["a", "b", "d"]);
         assert_eq!([rotation.next(&two), rotation.next(&three), rotation.next(&three)], ["b", "c", "a"]);
         rotation.repeat("a".into());
-        assert_eq!([rotation.next(&three), rotation.next(&three)], ["a", "b"], "once more, then on");
+        assert_eq!(
+            [rotation.next(&three), rotation.next(&three)],
+            ["a", "b"],
+            "the last server must be repeated once before the rotation continues"
+        );
         assert_eq!([rotation.next(&list(&["d"])), rotation.next(&list(&["d"]))], ["d", "d"]);
     }
 

@@ -76,8 +76,8 @@ impl Renewal {
 
 /// Stores a new trust bundle and acknowledges it. Returns false if the session is ending.
 pub async fn apply_trust_bundle(link: &Link, trust: TrustBundle, out: &mpsc::Sender<Message>) -> bool {
-    let taken = link.identity().set_trust_bundle(trust.progress, trust.roots);
-    match taken {
+    let changed = link.identity().set_trust_bundle(trust.progress, trust.roots);
+    match changed {
         Ok(true) => tracing::info!(trusted = link.identity().roots.len(), "updated the trusted CAs"),
         Ok(false) => {}
         Err(error) => {
@@ -102,19 +102,19 @@ pub async fn run(link: &Link, out: &mpsc::Sender<Message>) -> SessionEnd {
     let clock = &link.env.clock;
     // A clock that is far ahead makes every certificate look old. So the age of one received in this session is
     // measured on the monotonic clock.
-    let mut held = (link.identity().not_after, None);
+    let mut current_cert = (link.identity().not_after, None);
     loop {
         let due = {
             let identity = link.identity();
-            if held.0 != identity.not_after {
-                held = (identity.not_after, Some(clock.monotonic()));
+            if current_cert.0 != identity.not_after {
+                current_cert = (identity.not_after, Some(clock.monotonic()));
             }
             let half_life = Duration::from_millis(identity.not_after.since(identity.not_before).0 / 2);
-            let old = match held.1 {
-                Some(came) => clock.monotonic().saturating_sub(came) >= half_life,
+            let past_half_life = match current_cert.1 {
+                Some(received_at) => clock.monotonic().saturating_sub(received_at) >= half_life,
                 None => clock.now() >= identity.renew_at(),
             };
-            (old || identity.superseded()).then(|| identity.key.clone())
+            (past_half_life || identity.superseded()).then(|| identity.key.clone())
         };
         if let Some(key) = due {
             match key.signing_request() {

@@ -37,9 +37,9 @@ const MESSAGE_SILENCE_MAX: Duration = Duration::from_secs(4);
 /// Queue size for control messages other than reports: pongs, renewals and acknowledgements.
 const OUTGOING_QUEUE_MAX: usize = 16;
 /// A report is sent in frames of about this many bytes.
-const REPORT_FRAME: usize = 1 << 20;
+const REPORT_FRAME_BYTES: usize = 1 << 20;
 /// Maximum size of the response to a hello or a renewal request.
-const ANSWER_MAX: usize = 64 << 10;
+const RESPONSE_BYTES_MAX: usize = 64 << 10;
 
 /// Outcome of a session or of a connection attempt.
 #[derive(Debug)]
@@ -151,16 +151,16 @@ async fn connect(link: &Link, endpoint: &Endpoint, address: &str, connect_timeou
         }
         .into()
     };
-    let greeting = async {
+    let handshake = async {
         let (send, receive) = connection.open_bi().await.map_err(quinn::ReadError::ConnectionLost)?;
-        let (mut reader, mut writer) = (FrameReader::new(receive, ANSWER_MAX), FrameWriter::new(send));
+        let (mut reader, mut writer) = (FrameReader::new(receive, RESPONSE_BYTES_MAX), FrameWriter::new(send));
         writer.send(first).await?;
-        let answer = reader.next().await?;
-        Ok::<_, FrameError>((reader, writer, answer))
+        let response = reader.next().await?;
+        Ok::<_, FrameError>((reader, writer, response))
     };
     // The server commits between hello and welcome, so allow extra time.
-    let greeted = tokio::time::timeout(2 * HANDSHAKE_TIMEOUT, greeting).await;
-    match greeted {
+    let handshake_result = tokio::time::timeout(2 * HANDSHAKE_TIMEOUT, handshake).await;
+    match handshake_result {
         Ok(Ok((mut reader, writer, Some(Message::Welcome(Welcome { version, cluster, heartbeat: _ }))))) if !expired => {
             if !(PROTOCOL.0..=PROTOCOL.1).contains(&version) || cluster != identity.cluster {
                 connection.close(close::PROTOCOL.into(), b"not the version or cluster greeted");
@@ -172,9 +172,9 @@ async fn connect(link: &Link, endpoint: &Endpoint, address: &str, connect_timeou
             link.renewal.on_welcomed(version);
             Ok(EstablishedSession { connection, reader, writer, version })
         }
-        Ok(Ok((_, _, Some(Message::RenewResponse(answer))))) if expired => {
+        Ok(Ok((_, _, Some(Message::RenewResponse(response))))) if expired => {
             connection.close(close::DONE.into(), b"");
-            link.identity().renew(answer.certificate, answer.ca).map_err(|e| SessionEnd::failed(ErrorChain(&e).to_string()))?;
+            link.identity().renew(response.certificate, response.ca).map_err(|e| SessionEnd::failed(ErrorChain(&e).to_string()))?;
             link.renewal.on_renewed();
             tracing::info!(expires_at = %link.identity().not_after, "the expired certificate was renewed");
             Err(SessionEnd::Renewed)
@@ -195,17 +195,17 @@ async fn connect(link: &Link, endpoint: &Endpoint, address: &str, connect_timeou
 /// Runs all loops of an established session. The first to finish ends the session.
 async fn serve(link: &Link, connection: &Connection, reader: FrameReader, writer: FrameWriter, version: u16) -> SessionEnd {
     let (out, outgoing) = mpsc::channel(OUTGOING_QUEUE_MAX);
-    let (newest, desired) = watch::channel(None);
-    let (granted, grants) = watch::channel(None);
-    let (every, pace) = watch::channel(USAGE_INTERVAL);
+    let (desired_tx, desired) = watch::channel(None);
+    let (grants_tx, grants) = watch::channel(None);
+    let (usage_interval_tx, usage_interval) = watch::channel(USAGE_INTERVAL);
     let last_message_at = Mutex::new(link.env.clock.monotonic());
     tokio::select! {
-        end = read_loop(link, reader, &last_message_at, &out, &newest, &every, &granted) => end,
+        end = read_loop(link, reader, &last_message_at, &out, &desired_tx, &usage_interval_tx, &grants_tx) => end,
         end = write_loop(link, writer, outgoing) => end,
         end = apply_desired_sets(link, desired, grants, &out) => end,
         end = renewal::run(link, &out) => end,
         end = serve_streams(link, connection) => end,
-        end = usage::send(link, connection, version, pace) => end,
+        end = usage::send(link, connection, version, usage_interval) => end,
         end = detect_silence(link, connection, &last_message_at, &out) => end,
         end = request_leases(link, &out) => end,
         end = send_fact_changes(link, &out) => end,
@@ -228,9 +228,9 @@ async fn read_loop(
     mut reader: FrameReader,
     last_message_at: &Mutex<Duration>,
     out: &mpsc::Sender<Message>,
-    newest: &watch::Sender<Option<DesiredSetFrame>>,
-    every: &watch::Sender<Span>,
-    granted: &watch::Sender<Option<LeaseGrant>>,
+    desired_tx: &watch::Sender<Option<DesiredSetFrame>>,
+    usage_interval_tx: &watch::Sender<Span>,
+    grants_tx: &watch::Sender<Option<LeaseGrant>>,
 ) -> SessionEnd {
     loop {
         let message = match reader.next().await {
@@ -248,20 +248,20 @@ async fn read_loop(
             // Only the newest set matters. One that arrives while another is being stored replaces any that are
             // waiting.
             Message::DesiredSetFrame(desired) => {
-                newest.send_replace(Some(desired));
+                desired_tx.send_replace(Some(desired));
             }
             Message::DesiredSetDelta(change) => {
-                let is_held = newest.send_if_modified(|set| {
+                let applied = desired_tx.send_if_modified(|set| {
                     let Some(set) = set else { return false };
                     set.apply_delta(change);
                     true
                 });
-                if !is_held {
+                if !applied {
                     return SessionEnd::lost("the server sent a delta for a desired set that it had not sent");
                 }
             }
-            Message::RenewResponse(answer) => {
-                let renewed = link.identity().renew(answer.certificate, answer.ca);
+            Message::RenewResponse(response) => {
+                let renewed = link.identity().renew(response.certificate, response.ca);
                 match renewed {
                     Ok(()) => tracing::info!(expires_at = %link.identity().not_after, "certificate renewed"),
                     Err(error) => tracing::error!(error = %ErrorChain(&error), "failed to apply a renewed certificate; requesting another"),
@@ -286,11 +286,11 @@ async fn read_loop(
                 }
             }
             Message::ServiceList(services) => link.handlers.services.update_services(services),
-            Message::UsageInterval(asked) => {
-                every.send_replace(asked.every.clamp(USAGE_INTERVAL_WATCHED, USAGE_INTERVAL));
+            Message::UsageInterval(requested) => {
+                usage_interval_tx.send_replace(requested.every.clamp(USAGE_INTERVAL_WATCHED, USAGE_INTERVAL));
             }
             Message::LeaseGrant(grant) => {
-                granted.send_replace(Some(grant));
+                grants_tx.send_replace(Some(grant));
             }
             Message::PeerRejection(PeerRejection { code, message }) => return SessionEnd::Refused { code, message },
             _ => return SessionEnd::lost("the server sent an unexpected message type"),
@@ -341,8 +341,8 @@ async fn apply_desired_sets(
         match link.handlers.allocs.accept(set).await {
             Ok(()) => {
                 tracing::debug!(generation, allocs, "accepted a desired set");
-                let done = Report { generation: link.handlers.allocs.generation(), statuses: vec![], gone: vec![] };
-                if out.send(done.into()).await.is_err() {
+                let ack = Report { generation: link.handlers.allocs.generation(), statuses: vec![], gone: vec![] };
+                if out.send(ack.into()).await.is_err() {
                     return SessionEnd::lost("the session is ending");
                 }
             }
@@ -390,7 +390,7 @@ fn split(report: Report) -> Vec<Report> {
             tracing::error!(bytes = status.0.len(), "an allocation's status is too large to report");
             continue;
         }
-        if size > 0 && size + status.0.len() > REPORT_FRAME {
+        if size > 0 && size + status.0.len() > REPORT_FRAME_BYTES {
             parts.push(Report { generation, statuses: vec![], gone: vec![] });
             size = 0;
         }
@@ -408,16 +408,16 @@ fn split(report: Report) -> Vec<Report> {
 
 /// Serves the streams that the server opens. The transport limits their number.
 async fn serve_streams(link: &Link, connection: &Connection) -> SessionEnd {
-    let mut open = JoinSet::new(); // aborts all of them when the session ends
+    let mut tasks = JoinSet::new(); // aborts all of them when the session ends
     loop {
         tokio::select! {
             stream = connection.accept_bi() => match stream {
                 Ok((send, receive)) => {
-                    open.spawn(calls::serve(link.handlers.clone(), send, receive));
+                    tasks.spawn(calls::serve(link.handlers.clone(), send, receive));
                 }
                 Err(error) => return SessionEnd::from_connection_error(&error, SessionEnd::lost),
             },
-            Some(ended) = open.join_next() => {
+            Some(ended) = tasks.join_next() => {
                 if ended.is_err_and(|e| e.is_panic()) {
                     tracing::error!("a request handler panicked");
                 }
@@ -439,18 +439,18 @@ async fn detect_silence(
     loop {
         clock.sleep(SILENCE_CHECK_INTERVAL).await;
         let now = clock.monotonic();
-        let passed = now.saturating_sub(checked_at);
+        let elapsed = now.saturating_sub(checked_at);
         checked_at = now;
-        let silent = packets.observe(connection.stats().udp_rx.datagrams, passed);
-        let mute = message.observe(*last_message_at.lock().unwrap_or_else(|e| e.into_inner()), passed);
-        if silent > SILENCE_MAX {
+        let packet_silence = packets.observe(connection.stats().udp_rx.datagrams, elapsed);
+        let message_silence = message.observe(*last_message_at.lock().unwrap_or_else(|e| e.into_inner()), elapsed);
+        if packet_silence > SILENCE_MAX {
             return SessionEnd::lost(format!("no data received from the server for {}ms", SILENCE_MAX.as_millis()));
         }
-        if mute > MESSAGE_SILENCE_MAX {
+        if message_silence > MESSAGE_SILENCE_MAX {
             return SessionEnd::lost(format!("no message received from the server for {}s", MESSAGE_SILENCE_MAX.as_secs()));
         }
-        probed &= !silent.is_zero();
-        if !probed && silent > PROBE_AFTER {
+        probed &= !packet_silence.is_zero();
+        if !probed && packet_silence > PROBE_AFTER {
             // Any message works, and servers of all versions accept an unsolicited pong. A full queue is already
             // traffic.
             probed = out.try_send(Pong { n: 0 }.into()).is_ok();
@@ -481,16 +481,16 @@ mod tests {
     #[test]
     fn agent_pause_does_not_count_as_server_silence() {
         let mut packets = IdleTimer::<u64>::default();
-        assert_eq!(packets.observe(7, SILENCE_CHECK_INTERVAL), Duration::ZERO, "one has come");
+        assert_eq!(packets.observe(7, SILENCE_CHECK_INTERVAL), Duration::ZERO, "a new packet must reset the idle time");
         // Until just before the next ping.
         for n in 1..=10 {
             assert_eq!(packets.observe(7, SILENCE_CHECK_INTERVAL), n * SILENCE_CHECK_INTERVAL);
         }
-        assert!(packets.observe(7, Duration::from_secs(60)) < SILENCE_MAX, "it may have sent a lot meanwhile");
+        assert!(packets.observe(7, Duration::from_secs(60)) < SILENCE_MAX, "a long agent pause must not count as server silence");
         for _ in 0..5 {
             packets.observe(7, SILENCE_CHECK_INTERVAL);
         }
-        assert!(packets.observe(7, SILENCE_CHECK_INTERVAL) > SILENCE_MAX, "now it is gone");
+        assert!(packets.observe(7, SILENCE_CHECK_INTERVAL) > SILENCE_MAX, "continued silence must exceed the limit");
         assert_eq!(packets.observe(8, SILENCE_CHECK_INTERVAL), Duration::ZERO);
     }
 
@@ -503,7 +503,7 @@ mod tests {
         let parts = split(Report { generation: 7, statuses: with_too_long, gone: gone.clone() });
         assert!(parts.len() >= 4);
         for part in &parts {
-            assert!(part.statuses.iter().map(|s| s.0.len()).sum::<usize>() <= REPORT_FRAME);
+            assert!(part.statuses.iter().map(|s| s.0.len()).sum::<usize>() <= REPORT_FRAME_BYTES);
             assert_eq!(part.generation, 7);
         }
         assert_eq!(parts.iter().flat_map(|p| p.statuses.clone()).collect::<Vec<_>>(), statuses);

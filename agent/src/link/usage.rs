@@ -15,7 +15,7 @@ use crate::metrics::history::Subject;
 use crate::metrics::rates::Reading;
 
 /// Sends usage for the duration of the session. Sends nothing to a server that is too old to support it.
-pub(super) async fn send(link: &Link, connection: &Connection, version: u16, mut every: watch::Receiver<Span>) -> SessionEnd {
+pub(super) async fn send(link: &Link, connection: &Connection, version: u16, mut interval: watch::Receiver<Span>) -> SessionEnd {
     if version < VERSION_USAGE {
         return std::future::pending().await;
     }
@@ -31,10 +31,10 @@ pub(super) async fn send(link: &Link, connection: &Connection, version: u16, mut
         {
             return SessionEnd::from_frame_error(&error, SessionEnd::lost);
         }
-        let pause = *every.borrow_and_update();
+        let delay = *interval.borrow_and_update();
         tokio::select! {
-            () = link.env.clock.sleep(pause.as_duration()) => {}
-            changed = every.changed() => if changed.is_err() {
+            () = link.env.clock.sleep(delay.as_duration()) => {}
+            changed = interval.changed() => if changed.is_err() {
                 return SessionEnd::lost("the session is ending");
             },
         }
@@ -54,7 +54,7 @@ impl UsageEncoder {
     fn next(&mut self, readings: Vec<(Subject, Reading)>) -> Option<UsageReport> {
         let at = readings.iter().map(|(_, reading)| reading.at).max().filter(|at| *at != self.at)?;
         let mut usage = UsageReport { at, host: vec![], allocs: vec![], gone: vec![] };
-        let mut seen = BTreeMap::new();
+        let mut current = BTreeMap::new();
         for (subject, reading) in readings {
             match subject {
                 Subject::Host => {
@@ -62,13 +62,13 @@ impl UsageEncoder {
                     self.host = reading.stats;
                 }
                 Subject::Alloc(alloc) => {
-                    let before = self.allocs.remove(&alloc).unwrap_or_default();
-                    usage.allocs.push(AllocUsage { alloc, changes: reading.stats.since(&before) });
-                    seen.insert(alloc, reading.stats);
+                    let previous = self.allocs.remove(&alloc).unwrap_or_default();
+                    usage.allocs.push(AllocUsage { alloc, changes: reading.stats.since(&previous) });
+                    current.insert(alloc, reading.stats);
                 }
             }
         }
-        usage.gone = std::mem::replace(&mut self.allocs, seen).into_keys().collect();
+        usage.gone = std::mem::replace(&mut self.allocs, current).into_keys().collect();
         self.at = at;
         Some(usage)
     }
@@ -83,19 +83,19 @@ mod tests {
     use super::*;
 
     fn reading(second: u64, cpu: u64) -> Reading {
-        let figures = ResourceStats { cpu_usec: Some(cpu), pids: Some(3), ..ResourceStats::default() };
-        Reading { at: Timestamp(second * 1000), stats: figures, ..Reading::default() }
+        let resource_stats = ResourceStats { cpu_usec: Some(cpu), pids: Some(3), ..ResourceStats::default() };
+        Reading { at: Timestamp(second * 1000), stats: resource_stats, ..Reading::default() }
     }
 
     #[test]
     fn only_changes_are_sent() {
         let (a, b) = (AllocId(Uuid::from_u128(1)), AllocId(Uuid::from_u128(2)));
         let mut encoder = UsageEncoder::default();
-        assert_eq!(encoder.next(vec![]), None, "nothing is measured");
+        assert_eq!(encoder.next(vec![]), None, "no readings must produce no report");
         let first = vec![(Subject::Host, reading(1, 5)), (Subject::Alloc(a), reading(1, 7)), (Subject::Alloc(b), reading(1, 8))];
         let usage = encoder.next(first.clone()).unwrap();
         assert_eq!((usage.host.len(), usage.allocs.len(), usage.allocs[0].changes.len()), (2, 2, 2));
-        assert_eq!(encoder.next(first), None, "nothing new was measured");
+        assert_eq!(encoder.next(first), None, "unchanged readings must produce no report");
         let usage = encoder.next(vec![(Subject::Host, reading(2, 5)), (Subject::Alloc(a), reading(2, 9))]).unwrap();
         assert_eq!(usage.host, []);
         assert_eq!(usage.allocs, [AllocUsage { alloc: a, changes: vec![StatChange { figure: 1, value: Some(9) }] }]);

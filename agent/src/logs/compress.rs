@@ -20,15 +20,15 @@ const LEVEL: i32 = 3;
 pub fn compact(run_dir: &Path, budget: Bytes, age: Option<Duration>) -> io::Result<()> {
     let mut closed = segments::list_run_dir(run_dir)?;
     closed.pop(); // the newest segment is still being written, or holds the final lines
-    let oldest = age.and_then(|age| SystemTime::now().checked_sub(age));
+    let cutoff = age.and_then(|age| SystemTime::now().checked_sub(age));
     let mut used = 0;
     for (number, path) in closed.into_iter().rev() {
-        let Some(written) = ignore_not_found(fs::metadata(&path))? else { continue }; // the runner rotated it away
-        let too_old = oldest.is_some_and(|oldest| written.modified().is_ok_and(|at| at < oldest));
+        let Some(file_meta) = ignore_not_found(fs::metadata(&path))? else { continue }; // the runner rotated it away
+        let too_old = cutoff.is_some_and(|cutoff| file_meta.modified().is_ok_and(|at| at < cutoff));
         if too_old || used > budget.0 {
             ignore_not_found(fs::remove_file(&path))?;
         } else if segments::is_compressed(&path) {
-            used += written.len();
+            used += file_meta.len();
         } else {
             used += compress_segment(run_dir, number, &path)?;
         }
@@ -39,16 +39,16 @@ pub fn compact(run_dir: &Path, budget: Bytes, age: Option<Duration>) -> io::Resu
 /// Compresses a segment and returns its new size. A reader always finds a complete segment under one of the two names,
 /// even after a power loss.
 fn compress_segment(run_dir: &Path, number: u64, plain: &Path) -> io::Result<u64> {
-    let Some(mut from) = ignore_not_found(File::open(plain))? else { return Ok(0) };
-    let (temp_path, packed) = (run_dir.join(".packing"), run_dir.join(segments::compressed_name(number)));
+    let Some(mut source) = ignore_not_found(File::open(plain))? else { return Ok(0) };
+    let (temp_path, compressed_path) = (run_dir.join(".packing"), run_dir.join(segments::compressed_name(number)));
     // Same permissions as the uncompressed segments.
-    let mut to = File::options().write(true).create(true).truncate(true).mode(0o640).open(&temp_path)?;
-    zstd::stream::copy_encode(&mut from, &mut to, LEVEL)?;
-    to.set_modified(from.metadata()?.modified()?)?; // age is measured from the last line written
-    to.sync_all()?;
-    fs::rename(&temp_path, packed)?;
+    let mut dest = File::options().write(true).create(true).truncate(true).mode(0o640).open(&temp_path)?;
+    zstd::stream::copy_encode(&mut source, &mut dest, LEVEL)?;
+    dest.set_modified(source.metadata()?.modified()?)?; // age is measured from the last line written
+    dest.sync_all()?;
+    fs::rename(&temp_path, compressed_path)?;
     ignore_not_found(fs::remove_file(plain))?;
-    Ok(to.metadata()?.len())
+    Ok(dest.metadata()?.len())
 }
 
 fn ignore_not_found<T>(result: io::Result<T>) -> io::Result<Option<T>> {

@@ -99,7 +99,7 @@ mod tests {
         trim_attempts(dir.path(), 6, Bytes(10)).unwrap();
         assert_eq!(segments::attempts(dir.path()).unwrap(), [5]);
         trim_attempts(dir.path(), 5, Bytes(10)).unwrap();
-        assert_eq!(segments::attempts(dir.path()).unwrap(), [5], "the one to be started is not touched");
+        assert_eq!(segments::attempts(dir.path()).unwrap(), [5], "the attempt about to start must not be deleted");
     }
 
     #[test]
@@ -113,8 +113,8 @@ mod tests {
         }
         fs::create_dir(dir.path().join("not an id")).unwrap();
         sweep_ended(dir.path(), &BTreeSet::from([ids[0]])).unwrap();
-        let left: Vec<bool> = ids.iter().map(|id| dir.path().join(id.to_string()).exists()).collect();
-        assert_eq!(left.iter().filter(|l| **l).count(), 11);
-        assert!(left[0] && !left[1] && !left[3] && left[4] && dir.path().join("not an id").exists());
+        let survived: Vec<bool> = ids.iter().map(|id| dir.path().join(id.to_string()).exists()).collect();
+        assert_eq!(survived.iter().filter(|l| **l).count(), 11);
+        assert!(survived[0] && !survived[1] && !survived[3] && survived[4] && dir.path().join("not an id").exists());
     }
 }

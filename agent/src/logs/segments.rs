@@ -116,8 +116,8 @@ pub fn list_run_dir(dir: &Path) -> io::Result<Vec<(u64, PathBuf)>> {
     let mut found = BTreeMap::new();
     for (number, compressed) in names {
         // Both forms exist briefly during compression; prefer the plain one.
-        let only_packed = found.entry(number).or_insert(true);
-        *only_packed &= compressed;
+        let only_compressed = found.entry(number).or_insert(true);
+        *only_compressed &= compressed;
     }
     let path = |number, compressed| dir.join(if compressed { compressed_name(number) } else { plain_name(number) });
     Ok(found.into_iter().map(|(number, compressed)| (number, path(number, compressed))).collect())

@@ -81,9 +81,9 @@ impl Manager {
         ctx: Arc<AllocContext>,
         drivers: BTreeMap<&'static str, Arc<dyn Driver>>,
         sealer: Sealer,
-        held: LedgerContents,
+        contents: LedgerContents,
     ) -> Arc<Self> {
-        let LedgerContents { generation, epoch: _, desired, records, rebuilt } = held;
+        let LedgerContents { generation, epoch: _, desired, records, rebuilt } = contents;
         let allocs = desired.into_iter().map(|(id, alloc)| (id, Arc::new(alloc))).collect();
         let inner = Inner { desired: DesiredSet { generation, allocs }, records, ..Inner::default() };
         ctx.reports.set_generation(generation);
@@ -249,16 +249,16 @@ impl Manager {
         let DesiredSetFrame { generation, allocs } = set;
         let (put, remove, allocs) = {
             let inner = self.lock();
-            let held = inner.desired.generation;
-            if generation < held {
-                return Err(OlderGeneration { offered: generation, held });
+            let current = inner.desired.generation;
+            if generation < current {
+                return Err(OlderGeneration { offered: generation, held: current });
             }
             let mut next = BTreeMap::new();
             let mut put = Vec::new();
             for alloc in allocs {
-                let before = inner.desired.allocs.get(&alloc.id);
-                if before.is_none_or(|b| **b != alloc) {
-                    if before.is_some_and(|b| b.ports != alloc.ports) {
+                let previous = inner.desired.allocs.get(&alloc.id);
+                if previous.is_none_or(|b| **b != alloc) {
+                    if previous.is_some_and(|b| b.ports != alloc.ports) {
                         tracing::error!(alloc = %alloc.id, workload = %alloc.key, "the ports changed for the same allocation ID; the replica keeps running with its original ports");
                     }
                     put.push(alloc.clone());
@@ -276,9 +276,9 @@ impl Manager {
             let mut orphans = std::mem::take(&mut inner.orphans);
             orphans.retain(|id, _| !allocs.contains_key(id));
             for (id, wanted) in &allocs {
-                if let Some(held) = inner.held.get_mut(id).filter(|h| h.alloc.spec != wanted.spec || h.alloc.release != wanted.release) {
-                    held.alloc = Arc::clone(wanted);
-                    held.update.send_replace(Arc::clone(wanted));
+                if let Some(current) = inner.held.get_mut(id).filter(|h| h.alloc.spec != wanted.spec || h.alloc.release != wanted.release) {
+                    current.alloc = Arc::clone(wanted);
+                    current.update.send_replace(Arc::clone(wanted));
                     self.write_alloc_file(wanted, true);
                 }
             }
@@ -310,10 +310,10 @@ impl Manager {
     pub fn owner_of(&self, pid: u32) -> Option<Arc<DesiredAlloc>> {
         let held: Vec<_> = self.lock().held.values().map(|handle| Arc::clone(&handle.alloc)).collect();
         // Without cgroups, only ancestry identifies the owner.
-        let above = ancestors(pid);
+        let ancestor_pids = ancestors(pid);
         held.into_iter().find(|alloc| {
             let run = self.ctx.run_registry.get(alloc.id);
-            run.is_some_and(|run| above.contains(&run.pid()) || run.pids().contains(&pid))
+            run.is_some_and(|run| ancestor_pids.contains(&run.pid()) || run.pids().contains(&pid))
         })
     }
 }

@@ -29,13 +29,13 @@ pub enum Step {
 /// Returns the steps that bring `held` in line with `desired`, which says whether each allocation should run. An ended
 /// allocation stays ended; the control plane creates a new one to run again.
 pub fn diff(desired: &BTreeMap<AllocId, bool>, held: &BTreeMap<AllocId, HeldState>) -> Vec<Step> {
-    let release = held.iter().filter_map(|(&id, state)| match (desired.get(&id), state) {
+    let removals = held.iter().filter_map(|(&id, state)| match (desired.get(&id), state) {
         (None, HeldState { ended: true, .. }) => Some(Step::Forget(id)),
         (None | Some(false), HeldState { stopping: false, ended: false }) => Some(Step::Stop(id)),
         _ => None,
     });
-    let take = desired.iter().filter(|(id, _)| !held.contains_key(id)).map(|(&alloc, &run)| Step::Adopt { alloc, run });
-    release.chain(take).collect() // stops first: they free resources for new allocations
+    let adoptions = desired.iter().filter(|(id, _)| !held.contains_key(id)).map(|(&alloc, &run)| Step::Adopt { alloc, run });
+    removals.chain(adoptions).collect() // stops first: they free resources for new allocations
 }
 
 #[cfg(test)]
@@ -67,7 +67,7 @@ mod tests {
     proptest! {
         /// From any held state, applying the steps and letting stops finish converges on the desired set.
         #[test]
-        fn doing_the_steps_converges(
+        fn applying_the_steps_converges(
             desired in prop::collection::btree_map((0u8..12).prop_map(id), any::<bool>(), 0..12),
             held in prop::collection::btree_map((0u8..12).prop_map(id), any::<(bool, bool)>(), 0..12),
         ) {

@@ -52,10 +52,10 @@ impl TestNode {
         let env = self.env.clone();
         fs::create_dir_all(self.allocs_dir()).unwrap();
         let sealer = Sealer::from_file(&self.dir.path().join("ledger.key"), Arc::clone(&env.entropy)).unwrap();
-        let (writer, held) = ledger::open(self.dir.path(), &sealer, &env).unwrap();
+        let (writer, contents) = ledger::open(self.dir.path(), &sealer, &env).unwrap();
         let ctx = AllocContext {
             runtime: Runtime::new(env),
-            reports: Arc::new(Reports::new(held.epoch)),
+            reports: Arc::new(Reports::new(contents.epoch)),
             ledger: Arc::new(writer),
             allocs_dir: self.allocs_dir(),
             worker_ended: tokio::sync::Notify::new(),
@@ -70,7 +70,7 @@ impl TestNode {
         };
         let drivers = BTreeMap::from([("process", Arc::new(self.mock.clone()) as Arc<dyn Driver>)]);
         ctx.files.set_node(&NodeFingerprint::default());
-        self.manager = Some(Manager::start(Arc::new(ctx), drivers, sealer, held).await);
+        self.manager = Some(Manager::start(Arc::new(ctx), drivers, sealer, contents).await);
     }
     /// Stops the agent and leaves its runs alive.
     async fn detach(&mut self) {
@@ -78,7 +78,7 @@ impl TestNode {
         manager.ctx.runtime.detach.cancel();
         manager.ctx.runtime.tasks.close();
         tokio::time::timeout(DEADLINE, manager.ctx.runtime.tasks.wait()).await.unwrap();
-        assert_eq!(Arc::strong_count(&manager.ctx), 1, "a task still holds the agent");
+        assert_eq!(Arc::strong_count(&manager.ctx), 1, "a task still holds a reference to the agent context");
     }
     async fn restart(&mut self) {
         self.detach().await;
@@ -99,24 +99,24 @@ impl TestNode {
     fn status(&self, id: AllocId) -> Option<AllocStatus> {
         self.manager().ctx.reports.status(id)
     }
-    async fn until(&self, id: AllocId, what: &str, good: impl Fn(&AllocStatus) -> bool) -> AllocStatus {
+    async fn until(&self, id: AllocId, description: &str, condition: impl Fn(&AllocStatus) -> bool) -> AllocStatus {
         let waited = tokio::time::timeout(DEADLINE, async {
             loop {
-                if let Some(status) = self.status(id).filter(&good) {
+                if let Some(status) = self.status(id).filter(&condition) {
                     return status;
                 }
                 tokio::time::sleep(Duration::from_millis(2)).await;
             }
         });
-        waited.await.unwrap_or_else(|_| panic!("not {what}: {:?}", self.status(id)))
+        waited.await.unwrap_or_else(|_| panic!("not {description}: {:?}", self.status(id)))
     }
-    async fn until_mock(&self, what: &str, good: impl Fn(&MockDriver) -> bool) {
-        let seen = async {
-            while !good(&self.mock) {
+    async fn until_mock(&self, description: &str, condition: impl Fn(&MockDriver) -> bool) {
+        let wait = async {
+            while !condition(&self.mock) {
                 tokio::time::sleep(Duration::from_millis(2)).await;
             }
         };
-        tokio::time::timeout(DEADLINE, seen).await.unwrap_or_else(|_| panic!("never: {what}"));
+        tokio::time::timeout(DEADLINE, wait).await.unwrap_or_else(|_| panic!("never: {description}"));
     }
     async fn running(&self, id: AllocId) -> AllocStatus {
         self.until(id, "running", |s| s.phase == Phase::Running).await
@@ -124,11 +124,11 @@ impl TestNode {
 }
 
 #[tokio::test]
-async fn a_set_is_started_changed_and_dropped() {
+async fn desired_set_starts_stops_and_forgets_allocations() {
     let node = TestNode::new().await;
     let (a, b) = (desired(1, &spec(&["a"])), desired(2, &spec(&["b"])));
     node.accept(1, vec![a.clone(), b.clone()]).await;
-    assert!(node.running(a.id).await.ready, "no readiness check: ready while running");
+    assert!(node.running(a.id).await.ready, "a running allocation without a readiness check must be ready");
     node.running(b.id).await;
     node.accept(2, vec![a.clone(), DesiredAlloc { run: false, ..b.clone() }]).await;
     let stopped = node.until(b.id, "stopped", |s| s.phase == Phase::Stopped).await;
@@ -136,7 +136,7 @@ async fn a_set_is_started_changed_and_dropped() {
     node.accept(3, vec![a.clone()]).await;
     let deadline = tokio::time::Instant::now() + DEADLINE;
     while node.status(b.id).is_some() {
-        assert!(tokio::time::Instant::now() < deadline, "not forgotten");
+        assert!(tokio::time::Instant::now() < deadline, "the removed allocation must be forgotten");
         tokio::time::sleep(Duration::from_millis(2)).await;
     }
     let full = node.manager().full_report();
@@ -154,13 +154,13 @@ async fn restarted_agent_restarts_nothing_and_reports_missed_exits() {
     let before = node.running(a.id).await;
     node.running(b.id).await;
     node.detach().await;
-    assert_eq!(node.mock.alive(), 2, "a detached agent leaves its runs");
+    assert_eq!(node.mock.alive(), 2, "a detached agent must leave its runs alive");
     node.mock.exit(b.id, 42);
     node.start().await;
-    assert_eq!(node.manager().generation(), 7, "no server was needed");
+    assert_eq!(node.manager().generation(), 7, "the generation must be restored from the ledger");
     let after = node.until(a.id, "found", |s| s.phase == Phase::Running).await;
     assert_eq!((after.pid, after.restarts, after.ready), (before.pid, 0, true));
-    assert!(after.seq > before.seq, "an older number would be ignored by the server");
+    assert!(after.seq > before.seq, "the sequence number must increase, or the server ignores the status");
     let missed = node.until(b.id, "running again", |s| s.phase == Phase::Running && s.restarts == 1).await;
     assert_eq!(missed.last_exit.unwrap().code, Some(42));
     assert_eq!(node.mock.starts(), 3);
@@ -171,11 +171,11 @@ async fn restarted_agent_restarts_nothing_and_reports_missed_exits() {
 async fn panicked_worker_is_replaced() {
     let node = TestNode::new().await;
     node.mock.panic_on_next_start();
-    let copy = desired(1, &spec(&["a"]));
-    node.accept(1, vec![copy.clone()]).await;
-    node.running(copy.id).await;
-    node.accept(2, vec![DesiredAlloc { run: false, ..copy.clone() }]).await;
-    node.until(copy.id, "stopped", |s| s.phase == Phase::Stopped).await;
+    let alloc = desired(1, &spec(&["a"]));
+    node.accept(1, vec![alloc.clone()]).await;
+    node.running(alloc.id).await;
+    node.accept(2, vec![DesiredAlloc { run: false, ..alloc.clone() }]).await;
+    node.until(alloc.id, "stopped", |s| s.phase == Phase::Stopped).await;
     assert_eq!((node.mock.starts(), node.mock.alive()), (2, 0));
 }
 
@@ -198,24 +198,24 @@ impl Clock for VirtualClock {
 async fn agent_runs_for_a_day_without_a_server_and_reports_afterwards() {
     let clock = Arc::new(VirtualClock(tokio::time::Instant::now()));
     let mut node = TestNode::with_env(Env { clock, ..test_env() }).await;
-    let (stays, dies) = (desired(1, &spec(&["a"])), desired(2, &spec(&["b"])));
-    node.accept(7, vec![stays.clone(), dies.clone()]).await;
-    let before = node.running(stays.id).await;
-    node.running(dies.id).await;
+    let (stable, crashing) = (desired(1, &spec(&["a"])), desired(2, &spec(&["b"])));
+    node.accept(7, vec![stable.clone(), crashing.clone()]).await;
+    let before = node.running(stable.id).await;
+    node.running(crashing.id).await;
     for hour in 1..=24 {
         tokio::time::sleep(Duration::from_secs(3600)).await;
-        assert!(node.mock.exit(dies.id, hour));
-        node.until(dies.id, "running again", |s| s.phase == Phase::Running && s.restarts == hour as u32).await;
+        assert!(node.mock.exit(crashing.id, hour));
+        node.until(crashing.id, "running again", |s| s.phase == Phase::Running && s.restarts == hour as u32).await;
         if hour == 12 {
             node.restart().await; // also without a server
         }
     }
     // A server returns with the same desired set.
-    node.accept(8, vec![stays.clone(), dies.clone()]).await;
+    node.accept(8, vec![stable.clone(), crashing.clone()]).await;
     let report = node.manager().full_report();
-    let told = |id: AllocId| report.statuses.iter().map(|s| s.decode::<AllocStatus>().unwrap()).find(|s| s.id == id).unwrap();
-    assert_eq!((told(stays.id).pid, told(stays.id).restarts), (before.pid, 0));
-    assert_eq!((told(dies.id).restarts, told(dies.id).last_exit.unwrap().code), (24, Some(24)));
+    let reported = |id: AllocId| report.statuses.iter().map(|s| s.decode::<AllocStatus>().unwrap()).find(|s| s.id == id).unwrap();
+    assert_eq!((reported(stable.id).pid, reported(stable.id).restarts), (before.pid, 0));
+    assert_eq!((reported(crashing.id).restarts, reported(crashing.id).last_exit.unwrap().code), (24, Some(24)));
     assert_eq!(node.mock.starts(), 2 + 24);
 }
 
@@ -225,14 +225,14 @@ async fn lost_ledger_is_rebuilt_from_live_runs() {
     lost_ledger(|path| fs::remove_file(path)).await;
 }
 
-async fn lost_ledger(lose: fn(&std::path::Path) -> std::io::Result<()>) {
+async fn lost_ledger(damage_ledger: fn(&std::path::Path) -> std::io::Result<()>) {
     let mut node = TestNode::new().await;
     let (a, b) = (desired(1, &spec(&["a"])), desired(2, &spec(&["b"])));
     node.accept(7, vec![a.clone(), b.clone()]).await;
     let pid = node.running(a.id).await.pid;
     node.running(b.id).await;
     node.detach().await;
-    lose(&node.dir.path().join("ledger.redb")).unwrap();
+    damage_ledger(&node.dir.path().join("ledger.redb")).unwrap();
     // The second allocation also loses its fallback file.
     fs::remove_file(node.allocs_dir().join(b.id.to_string()).join(ALLOC_FILE)).unwrap();
     node.start().await;
@@ -242,7 +242,7 @@ async fn lost_ledger(lose: fn(&std::path::Path) -> std::io::Result<()>) {
     node.accept(8, vec![a.clone()]).await;
     let deadline = tokio::time::Instant::now() + DEADLINE;
     while node.mock.alive() != 1 {
-        assert!(tokio::time::Instant::now() < deadline, "the one nobody wants still runs");
+        assert!(tokio::time::Instant::now() < deadline, "the orphaned run must be killed");
         tokio::time::sleep(Duration::from_millis(2)).await;
     }
     assert_eq!((node.running(a.id).await.pid, node.mock.starts()), (pid, 2));
@@ -264,7 +264,7 @@ async fn pending_stop_is_completed_after_agent_restart() {
     node.start().await;
     let deadline = tokio::time::Instant::now() + DEADLINE;
     while node.mock.alive() != 0 || !node.manager().full_report().gone.contains(&a.id) {
-        assert!(tokio::time::Instant::now() < deadline, "still there");
+        assert!(tokio::time::Instant::now() < deadline, "the allocation must be stopped and reported as gone");
         tokio::time::sleep(Duration::from_millis(2)).await;
     }
 }
@@ -284,11 +284,11 @@ async fn crash_loop_and_failed_start_are_reported() {
     assert_eq!((status.phase, status.last_exit.unwrap().code), (Phase::Backoff, Some(3)));
 
     let b = desired(2, &spec(&["b"]));
-    let taken = Reason::PortTaken { port: 20_000, holder: None };
-    node.mock.fail_next(StartError { reason: taken.clone(), elsewhere: true });
+    let port_taken = Reason::PortTaken { port: 20_000, holder: None };
+    node.mock.fail_next(StartError { reason: port_taken.clone(), elsewhere: true });
     node.accept(2, vec![b.clone()]).await;
     let failed = node.until(b.id, "failed", |s| s.phase == Phase::Failed).await;
-    assert_eq!(failed.reason, Some(taken));
+    assert_eq!(failed.reason, Some(port_taken));
 }
 
 #[tokio::test]
@@ -311,7 +311,7 @@ async fn readiness_marks_ready_and_liveness_failure_restarts() {
 }
 
 #[tokio::test]
-async fn a_spec_this_node_cannot_run_fails_with_its_reason() {
+async fn unrunnable_spec_fails_with_a_reason() {
     let node = TestNode::new().await;
     let mut container = spec(&["a"]);
     container.driver = spec::Driver::Container(Box::new(spec::Container::from_image("x")));
@@ -347,18 +347,18 @@ async fn after_stop_runs_once_before_final_status_is_reported() {
     node.mock.exit(a.id, 1);
     node.until(a.id, "started again, and not cleaned up after", |s| s.phase == Phase::Running && s.restarts == 1).await;
     node.accept(2, vec![DesiredAlloc { run: false, ..a.clone() }]).await;
-    let cleans = |s: &AllocStatus| s.phase == Phase::Stopping && matches!(s.reason, Some(Reason::AfterStopRuns { .. }));
-    let told = node.until(a.id, "cleaning up", cleans).await;
-    assert_eq!((told.reason.as_ref().map(Reason::root_cause), told.started_at), (Some(&Reason::StopRequested), None));
-    let begun = |mock: &MockDriver| mock.starts() == 3 && mock.alive() == 1;
-    node.until_mock("it has begun", begun).await;
+    let runs_after_stop = |s: &AllocStatus| s.phase == Phase::Stopping && matches!(s.reason, Some(Reason::AfterStopRuns { .. }));
+    let reported = node.until(a.id, "cleaning up", runs_after_stop).await;
+    assert_eq!((reported.reason.as_ref().map(Reason::root_cause), reported.started_at), (Some(&Reason::StopRequested), None));
+    let hook_started = |mock: &MockDriver| mock.starts() == 3 && mock.alive() == 1;
+    node.until_mock("it has begun", hook_started).await;
     // The next agent recognizes the run as the hook.
     node.restart().await;
-    node.until(a.id, "cleaning up", cleans).await;
-    assert!(begun(&node.mock) && node.mock.exit(a.id, 9));
+    node.until(a.id, "cleaning up", runs_after_stop).await;
+    assert!(hook_started(&node.mock) && node.mock.exit(a.id, 9));
     let stopped = node.until(a.id, "stopped", |s| s.phase == Phase::Stopped).await;
     assert_eq!((stopped.reason, stopped.restarts), (Some(Reason::StopRequested), 1));
-    assert_eq!(stopped.last_exit.unwrap().signal, Some(libc::SIGTERM), "that of the copy");
+    assert_eq!(stopped.last_exit.unwrap().signal, Some(libc::SIGTERM), "the last exit must be that of the replica, not the hook");
     node.restart().await;
     node.until(a.id, "stopped", |s| s.phase == Phase::Stopped).await;
     assert_eq!(node.mock.starts(), 3, "once");
@@ -426,8 +426,8 @@ fn cancelled_request(task: BackupOperation) -> BackupRequest {
 async fn backup_does_not_start_while_an_allocation_is_starting() {
     let node = TestNode::new().await;
     let env = BTreeMap::from([("MOCK".to_owned(), "start=1h".to_owned())]);
-    let (runs, comes) = (desired(1, &spec(&["a"])), desired(2, &WorkloadSpec { env, ..spec(&["a"]) }));
-    let asked = async || {
+    let (running_alloc, starting_alloc) = (desired(1, &spec(&["a"])), desired(2, &WorkloadSpec { env, ..spec(&["a"]) }));
+    let request_backup = async || {
         let backup = BackupOperation::Backup {
             volumes: vec![],
             directories: vec![],
@@ -440,21 +440,21 @@ async fn backup_does_not_start_while_an_allocation_is_starting() {
             exclude: vec![],
         };
         let handler = node.backup_handler();
-        let (out, mut said) = mpsc::channel(1);
-        tokio::join!(handler.backup(cancelled_request(backup), out), said.recv()).1
+        let (out, mut events) = mpsc::channel(1);
+        tokio::join!(handler.backup(cancelled_request(backup), out), events.recv()).1
     };
-    node.accept(1, vec![runs.clone()]).await;
-    node.running(runs.id).await;
-    assert!(matches!(asked().await, Some(BackupEvent::Failed(_))), "it was called off");
-    node.accept(2, vec![runs, comes.clone()]).await;
-    node.until(comes.id, "starting", |s| s.phase == Phase::Starting).await;
-    assert_eq!(asked().await, None, "who wants it asks again");
+    node.accept(1, vec![running_alloc.clone()]).await;
+    node.running(running_alloc.id).await;
+    assert!(matches!(request_backup().await, Some(BackupEvent::Failed(_))), "the cancelled request must be answered with a failure");
+    node.accept(2, vec![running_alloc, starting_alloc.clone()]).await;
+    node.until(starting_alloc.id, "starting", |s| s.phase == Phase::Starting).await;
+    assert_eq!(request_backup().await, None, "the request must be dropped, so that the server retries it");
 }
 
 #[tokio::test]
 async fn restore_completed_by_previous_agent_is_not_cancelled() {
     let node = TestNode::new().await;
-    let order = cancelled_request(BackupOperation::Restore {
+    let request = cancelled_request(BackupOperation::Restore {
         snapshot: "1".into(),
         paths: vec![],
         volumes: vec![],
@@ -466,23 +466,23 @@ async fn restore_completed_by_previous_agent_is_not_cancelled() {
         into: None,
     });
     let volumes = node.dir.path().join("volumes");
-    fs::create_dir_all(volumes.join(format!("p/dev/.before-web.{}", order.id))).unwrap();
+    fs::create_dir_all(volumes.join(format!("p/dev/.before-web.{}", request.id))).unwrap();
     let backups = Backups::new(node.dir.path(), &volumes, "\0", BTreeMap::new()); // as above
-    let mut told = backups.begin(order, vec![], None, &node.manager().ctx.for_backups());
+    let mut events = backups.begin(request, vec![], None, &node.manager().ctx.for_backups());
     let last =
-        tokio::time::timeout(DEADLINE, told.wait_for(|line| !matches!(line, BackupEvent::Progress(_)))).await.unwrap().unwrap().clone();
+        tokio::time::timeout(DEADLINE, events.wait_for(|line| !matches!(line, BackupEvent::Progress(_)))).await.unwrap().unwrap().clone();
     assert!(matches!(&last, BackupEvent::Done(BackupTaskOutput::Restored(done)) if done.place.contains("in place")), "{last:?}");
     let log = node.dir.path().join("backups/p/dev/wal/web");
-    assert!(log.join("restored-1").exists(), "its database begins a new history, whoever has restored it");
+    assert!(log.join("restored-1").exists(), "a restore must start a new WAL timeline, whichever agent completed it");
 }
 
 #[tokio::test]
 async fn cancelling_interrupted_dump_load_restores_previous_data() {
     let node = TestNode::new().await;
-    let (inside, a) = (node.mock.enable_exec(), desired(1, &spec(&["a"])));
+    let (executed, a) = (node.mock.enable_exec(), desired(1, &spec(&["a"])));
     node.accept(1, vec![a.clone()]).await;
     node.running(a.id).await;
-    let order = cancelled_request(BackupOperation::Restore {
+    let request = cancelled_request(BackupOperation::Restore {
         snapshot: "1".into(),
         paths: vec![],
         volumes: vec![],
@@ -493,21 +493,31 @@ async fn cancelling_interrupted_dump_load_restores_previous_data() {
         load: Some(DumpCommands { dump: vec!["dump".into()], load: vec!["load".into()] }),
         into: None,
     });
-    let kept = node.dir.path().join("backups/p/dev/before/web");
-    fs::create_dir_all(&kept).unwrap();
-    fs::write(kept.join("dump"), "before").unwrap();
-    fs::write(kept.join("of"), order.id.to_string()).unwrap();
+    let pre_restore_dir = node.dir.path().join("backups/p/dev/before/web");
+    fs::create_dir_all(&pre_restore_dir).unwrap();
+    fs::write(pre_restore_dir.join("dump"), "before").unwrap();
+    fs::write(pre_restore_dir.join("of"), request.id.to_string()).unwrap();
     let ctx = &node.manager().ctx.for_backups();
-    let copy = || vec![ctx.run_registry.get(a.id).unwrap()];
-    let asked = [(vec![], "needs a running replica", true), (copy(), "the previous data was restored", true), (copy(), "cancelled", false)];
-    for (runs, said, says_where) in asked {
+    let replica_runs = || vec![ctx.run_registry.get(a.id).unwrap()];
+    let cases = [
+        (vec![], "needs a running replica", true),
+        (replica_runs(), "the previous data was restored", true),
+        (replica_runs(), "cancelled", false),
+    ];
+    for (runs, expected, mentions_dump_dir) in cases {
         let next = Backups::new(node.dir.path(), &node.dir.path().join("volumes"), "\0", BTreeMap::new()); // as above
-        let mut told = next.begin(order.clone(), runs, None, ctx);
-        let last =
-            tokio::time::timeout(DEADLINE, told.wait_for(|line| !matches!(line, BackupEvent::Progress(_)))).await.unwrap().unwrap().clone();
+        let mut events = next.begin(request.clone(), runs, None, ctx);
+        let last = tokio::time::timeout(DEADLINE, events.wait_for(|line| !matches!(line, BackupEvent::Progress(_))))
+            .await
+            .unwrap()
+            .unwrap()
+            .clone();
         let BackupEvent::Failed(failure) = last else { panic!("{last:?}") };
-        assert!(failure.message.contains(said) && failure.message.contains(&kept.display().to_string()) == says_where, "{failure}");
+        assert!(
+            failure.message.contains(expected) && failure.message.contains(&pre_restore_dir.display().to_string()) == mentions_dump_dir,
+            "{failure}"
+        );
         assert_eq!(failure.kind, FailureKind::Cancelled);
     }
-    assert_eq!(*inside.lock().unwrap(), [(vec!["load".to_owned()], b"before".to_vec())], "once: it runs on that now");
+    assert_eq!(*executed.lock().unwrap(), [(vec!["load".to_owned()], b"before".to_vec())], "the previous data must be loaded exactly once");
 }

@@ -10,17 +10,17 @@ use std::fmt;
 pub struct Code(pub u16);
 
 /// Values below this are encoded exactly, as the value plus one.
-const EXACT: u64 = 1000;
+const EXACT_LIMIT: u64 = 1000;
 /// Number of codes per power of ten: mantissas 100 to 999.
-const DECADE: u64 = 900;
+const CODES_PER_DECADE: u64 = 900;
 
 impl Code {
     pub const NONE: Code = Code(0);
     /// The largest code.
-    pub const MAX: Code = Code((1 + EXACT + 17 * DECADE) as u16);
+    pub const MAX: Code = Code((1 + EXACT_LIMIT + 17 * CODES_PER_DECADE) as u16);
 
     pub fn encode(value: u64) -> Code {
-        if value < EXACT {
+        if value < EXACT_LIMIT {
             return Code(1 + value as u16);
         }
         let mut exponent = value.ilog10() - 2;
@@ -29,14 +29,14 @@ impl Code {
         if mantissa == 1000 {
             (mantissa, exponent) = (100, exponent + 1);
         }
-        let code = 1 + EXACT + u64::from(exponent - 1) * DECADE + (mantissa - 100);
+        let code = 1 + EXACT_LIMIT + u64::from(exponent - 1) * CODES_PER_DECADE + (mantissa - 100);
         Code((code as u16).min(Code::MAX.0))
     }
 
     pub fn value(self) -> Option<u64> {
         let code = u64::from(self.0).checked_sub(1)?;
-        let Some(above) = code.checked_sub(EXACT) else { return Some(code) };
-        let (exponent, mantissa) = (above / DECADE + 1, above % DECADE + 100);
+        let Some(above) = code.checked_sub(EXACT_LIMIT) else { return Some(code) };
+        let (exponent, mantissa) = (above / CODES_PER_DECADE + 1, above % CODES_PER_DECADE + 100);
         Some(mantissa.saturating_mul(10u64.saturating_pow(exponent as u32)))
     }
 }
@@ -131,7 +131,8 @@ pub fn put_signed(out: &mut BitWriter, numbers: &[i32]) {
             out.put(ALL_ZERO, 4);
             continue;
         }
-        let cost = |k: u32| -> u32 { unsigned.iter().map(|n| if n >> k < UNARY_MAX { (n >> k) + 1 + k } else { UNARY_MAX + RAW }).sum() };
+        let cost =
+            |k: u32| -> u32 { unsigned.iter().map(|n| if n >> k < UNARY_MAX { (n >> k) + 1 + k } else { UNARY_MAX + RAW_BITS }).sum() };
         let k = (0..ALL_ZERO).min_by_key(|k| cost(*k)).unwrap_or(0);
         out.put(k, 4);
         for n in unsigned {
@@ -141,14 +142,14 @@ pub fn put_signed(out: &mut BitWriter, numbers: &[i32]) {
                 out.put(n, k);
             } else {
                 out.put((1 << UNARY_MAX) - 1, UNARY_MAX);
-                out.put(n, RAW);
+                out.put(n, RAW_BITS);
             }
         }
     }
 }
 
 /// Width in bits of a verbatim number.
-const RAW: u32 = 32;
+const RAW_BITS: u32 = 32;
 
 /// Reads `count` numbers written by [`put_signed`].
 pub fn take_signed(input: &mut BitReader<'_>, count: usize) -> Result<Vec<i32>, Malformed> {
@@ -165,7 +166,7 @@ pub fn take_signed(input: &mut BitReader<'_>, count: usize) -> Result<Vec<i32>, 
             while ones < UNARY_MAX && input.take(1)? == 1 {
                 ones += 1;
             }
-            let n = if ones == UNARY_MAX { input.take(RAW)? } else { (ones << k) | input.take(k)? };
+            let n = if ones == UNARY_MAX { input.take(RAW_BITS)? } else { (ones << k) | input.take(k)? };
             numbers.push(unzigzag(n));
         }
     }
@@ -181,8 +182,9 @@ mod tests {
 
     #[test]
     fn three_digits_are_kept() {
-        for (value, kept) in [(0, 0), (7, 7), (999, 999), (1000, 1000), (1234, 1230), (1235, 1240), (99_949, 99_900), (99_951, 100_000)] {
-            assert_eq!(Code::encode(value).value(), Some(kept), "{value}");
+        for (value, rounded) in [(0, 0), (7, 7), (999, 999), (1000, 1000), (1234, 1230), (1235, 1240), (99_949, 99_900), (99_951, 100_000)]
+        {
+            assert_eq!(Code::encode(value).value(), Some(rounded), "{value}");
         }
         assert_eq!(Code::NONE.value(), None);
         assert_eq!(Code::encode(u64::MAX).value(), Some(18_400_000_000_000_000_000));
@@ -190,12 +192,12 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_code_is_within_half_a_percent_and_keeps_the_order(a: u64, shift in 0u32..64, b: u64, other in 0u32..64) {
-            let (a, b) = (a >> shift, b >> other);
-            let kept = Code::encode(a).value().unwrap();
-            prop_assert!(kept.abs_diff(a) <= a / 200, "{a} became {kept}");
+        fn encoding_is_within_half_a_percent_and_preserves_order(a: u64, shift in 0u32..64, b: u64, shift_b in 0u32..64) {
+            let (a, b) = (a >> shift, b >> shift_b);
+            let rounded = Code::encode(a).value().unwrap();
+            prop_assert!(rounded.abs_diff(a) <= a / 200, "{a} became {rounded}");
             prop_assert!(a <= b || Code::encode(a) >= Code::encode(b));
-            prop_assert_eq!(Code::encode(kept), Code::encode(a));
+            prop_assert_eq!(Code::encode(rounded), Code::encode(a));
         }
 
         #[test]

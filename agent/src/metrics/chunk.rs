@@ -85,8 +85,8 @@ pub fn encode(rows: &[Row]) -> Vec<u8> {
         put_signed(&mut bits, &codes.windows(2).map(|w| w[1] - w[0]).collect::<Vec<_>>());
     }
     out.extend(bits.finish());
-    let sum = crc32fast::hash(&out);
-    out.extend(sum.to_le_bytes());
+    let checksum = crc32fast::hash(&out);
+    out.extend(checksum.to_le_bytes());
     out
 }
 
@@ -97,10 +97,10 @@ fn clamp(n: i64) -> i32 {
 
 /// Decodes the output of [`encode`]. Metrics that this build does not know are skipped.
 pub fn decode(bytes: &[u8]) -> Result<Vec<Row>, ChunkError> {
-    let Some((body, sum)) = bytes.split_last_chunk::<4>().filter(|(body, _)| body.len() >= HEADER_LEN) else {
+    let Some((body, checksum)) = bytes.split_last_chunk::<4>().filter(|(body, _)| body.len() >= HEADER_LEN) else {
         return Err(ChunkError::Short(bytes.len()));
     };
-    let (stored, computed) = (u32::from_le_bytes(*sum), crc32fast::hash(body));
+    let (stored, computed) = (u32::from_le_bytes(*checksum), crc32fast::hash(body));
     if stored != computed {
         return Err(ChunkError::Checksum { stored, computed });
     }
@@ -119,9 +119,9 @@ pub fn decode(bytes: &[u8]) -> Result<Vec<Row>, ChunkError> {
     let mut bits = BitReader::new(rest);
     let mut rows = Vec::with_capacity(count);
     let (mut at, mut step) = (0i64, 0i64);
-    for (n, second) in std::iter::once(0).chain(take_signed(&mut bits, count.saturating_sub(1))?).take(count).enumerate() {
+    for (n, second_difference) in std::iter::once(0).chain(take_signed(&mut bits, count.saturating_sub(1))?).take(count).enumerate() {
         if n > 0 {
-            step += i64::from(second);
+            step += i64::from(second_difference);
             at += step;
         }
         let ms = u64::try_from(at).map_err(|_| ChunkError::Malformed)?.saturating_mul(TICK_MS);
@@ -200,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn five_minutes_of_a_busy_process_cost_less_than_0_8_bytes_a_sample() {
+    fn busy_process_encodes_to_under_0_8_bytes_per_sample() {
         let rows = rows(ROWS_MAX, busy);
         let bytes = encode(&rows);
         let samples = rows.iter().flat_map(|r| &r.codes).filter(|c| **c != Code::NONE).count();
@@ -222,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn every_flipped_bit_is_noticed() {
+    fn every_bit_flip_is_detected() {
         let bytes = encode(&rows(20, busy));
         for bit in 0..bytes.len() * 8 {
             let mut bad = bytes.clone();
@@ -248,8 +248,8 @@ mod tests {
         #[test]
         fn arbitrary_bytes_with_valid_checksum_never_panic(mut bytes in prop::collection::vec(any::<u8>(), 12..300)) {
             bytes[0] = VERSION;
-            let sum = crc32fast::hash(&bytes);
-            bytes.extend(sum.to_le_bytes());
+            let checksum = crc32fast::hash(&bytes);
+            bytes.extend(checksum.to_le_bytes());
             let _ = decode(&bytes);
         }
     }

@@ -36,7 +36,7 @@ enum CollectorCommand {
     Watch(AllocId, Box<CgroupStatFiles>),
     Forget(AllocId),
     Query(Query, oneshot::Sender<QueryResult>),
-    End,
+    Stop,
 }
 
 /// The collector has stopped or is overloaded.
@@ -57,23 +57,23 @@ pub struct Collector {
 impl Collector {
     /// Starts sampling. The file system of the history directory's parent is reported as the host's disk.
     pub fn start(config: HistoryConfig, every: Duration, clock: Arc<dyn Clock>) -> io::Result<Collector> {
-        let (orders, inbox) = mpsc::sync_channel(COMMAND_QUEUE_MAX);
+        let (command_tx, inbox) = mpsc::sync_channel(COMMAND_QUEUE_MAX);
         let latest = Arc::new(Mutex::new(Latest::new()));
         let host = HostSampler::open(config.dir.parent().unwrap_or(&config.dir));
         let history = History::open(config, clock.now())?;
         let state = State {
-            every,
+            interval: every,
             clock,
             host,
             history,
             allocs: BTreeMap::new(),
-            before: None,
+            previous: None,
             latest: Arc::clone(&latest),
             buffer: Vec::new(),
             samples: 0,
         };
         let thread = thread::Builder::new().name("metrics".into()).spawn(move || state.run(&inbox))?;
-        Ok(Collector { commands: orders, latest, thread: Mutex::new(Some(thread)) })
+        Ok(Collector { commands: command_tx, latest, thread: Mutex::new(Some(thread)) })
     }
 
     /// Starts sampling an allocation, from the cgroup of its newest run.
@@ -92,11 +92,11 @@ impl Collector {
     }
 
     pub async fn query(&self, query: Query) -> Result<QueryResult, Unavailable> {
-        let (answer, asked) = oneshot::channel();
-        if !self.send_command(CollectorCommand::Query(query, answer)) {
+        let (reply_tx, reply_rx) = oneshot::channel();
+        if !self.send_command(CollectorCommand::Query(query, reply_tx)) {
             return Err(Unavailable);
         }
-        asked.await.map_err(|_| Unavailable)
+        reply_rx.await.map_err(|_| Unavailable)
     }
 
     fn send_command(&self, command: CollectorCommand) -> bool {
@@ -113,7 +113,7 @@ impl Collector {
 
 impl Drop for Collector {
     fn drop(&mut self) {
-        let _ = self.commands.send(CollectorCommand::End); // the thread may already have exited
+        let _ = self.commands.send(CollectorCommand::Stop); // the thread may already have exited
         let thread = self.thread.get_mut().unwrap_or_else(PoisonError::into_inner).take();
         if thread.is_some_and(|t| t.join().is_err()) {
             tracing::error!("the metrics collector panicked");
@@ -122,13 +122,13 @@ impl Drop for Collector {
 }
 
 struct State {
-    every: Duration,
+    interval: Duration,
     clock: Arc<dyn Clock>,
     host: HostSampler,
     history: History,
     allocs: BTreeMap<AllocId, SampledAlloc>,
     /// The host's previous reading.
-    before: Option<Reading>,
+    previous: Option<Reading>,
     latest: Arc<Mutex<Latest>>,
     buffer: Vec<u8>,
     samples: u64,
@@ -136,7 +136,7 @@ struct State {
 
 struct SampledAlloc {
     sampler: CgroupSampler,
-    before: Option<Reading>,
+    previous: Option<Reading>,
 }
 
 impl State {
@@ -146,18 +146,18 @@ impl State {
             let now = self.clock.monotonic();
             match inbox.recv_timeout(due.saturating_sub(now)) {
                 Ok(CollectorCommand::Watch(alloc, files)) => {
-                    self.allocs.insert(alloc, SampledAlloc { sampler: CgroupSampler::open(&files), before: None });
+                    self.allocs.insert(alloc, SampledAlloc { sampler: CgroupSampler::open(&files), previous: None });
                 }
                 Ok(CollectorCommand::Forget(alloc)) => self.forget(alloc),
-                Ok(CollectorCommand::Query(query, answer)) => {
-                    let _ = answer.send(self.history.query(&query)); // the requester may be gone
+                Ok(CollectorCommand::Query(query, reply_tx)) => {
+                    let _ = reply_tx.send(self.history.query(&query)); // the requester may be gone
                 }
                 Err(RecvTimeoutError::Timeout) => {
                     self.sample();
                     // Do not catch up on missed samples, for example after a suspend.
-                    due = (due + self.every).max(self.clock.monotonic());
+                    due = (due + self.interval).max(self.clock.monotonic());
                 }
-                Ok(CollectorCommand::End) | Err(RecvTimeoutError::Disconnected) => break,
+                Ok(CollectorCommand::Stop) | Err(RecvTimeoutError::Disconnected) => break,
             }
         }
         self.history.save(self.clock.now());
@@ -167,8 +167,8 @@ impl State {
         let (at, mono) = (self.clock.now(), self.clock.monotonic());
         let count_files = self.samples.is_multiple_of(FDS_EVERY);
         let reading = Reading { at, mono, stats: self.host.read(&mut self.buffer) };
-        self.history.append(Subject::Host, rates::row(self.before.as_ref(), &reading));
-        self.before = Some(reading);
+        self.history.append(Subject::Host, rates::row(self.previous.as_ref(), &reading));
+        self.previous = Some(reading);
         let mut newest = vec![(Subject::Host, reading)];
         let mut gone = Vec::new();
         for (id, sampled) in &mut self.allocs {
@@ -179,10 +179,10 @@ impl State {
                     continue;
                 }
             };
-            let fds = if count_files { sampled.sampler.fds(&mut self.buffer) } else { sampled.before.and_then(|b| b.stats.fds) };
+            let fds = if count_files { sampled.sampler.fds(&mut self.buffer) } else { sampled.previous.and_then(|b| b.stats.fds) };
             let reading = Reading { at, mono, stats: ResourceStats { fds, ..read } };
-            self.history.append(Subject::Alloc(*id), rates::row(sampled.before.as_ref(), &reading));
-            sampled.before = Some(reading);
+            self.history.append(Subject::Alloc(*id), rates::row(sampled.previous.as_ref(), &reading));
+            sampled.previous = Some(reading);
             newest.push((Subject::Alloc(*id), reading));
         }
         lock(&self.latest).extend(newest);
@@ -217,12 +217,12 @@ mod tests {
     use super::*;
 
     fn wait_for<T>(what: &str, mut check: impl FnMut() -> Option<T>) -> T {
-        let begun = std::time::Instant::now();
+        let started = std::time::Instant::now();
         loop {
             if let Some(found) = check() {
                 return found;
             }
-            assert!(begun.elapsed() < Duration::from_secs(30), "{what} did not come");
+            assert!(started.elapsed() < Duration::from_secs(30), "timed out waiting for {what}");
             thread::sleep(Duration::from_millis(20));
         }
     }
@@ -233,9 +233,9 @@ mod tests {
         let cpu = dir.path().join("cpuacct.usage");
         std::fs::write(&cpu, "1000000\n").unwrap();
         let config = HistoryConfig { dir: dir.path().join("metrics"), keep: Span::secs(3600), bytes_max: Bytes::mib(16) };
-        let (clock, every) = (crate::testing::test_env().clock, Duration::from_millis(60));
+        let (clock, interval) = (crate::testing::test_env().clock, Duration::from_millis(60));
         let from = clock.now();
-        let collector = Collector::start(config, every, clock).unwrap();
+        let collector = Collector::start(config, interval, clock).unwrap();
         let alloc = AllocId(uuid::Uuid::from_u128(9));
         collector.watch(alloc, CgroupStatFiles { cpuacct: Some(cpu.clone()), ..CgroupStatFiles::default() });
         let has = |subject| move |c: &Collector| c.latest().into_iter().find(|(s, _)| *s == subject).map(|(_, r)| r);
@@ -249,7 +249,7 @@ mod tests {
         wait_for("its end", || has(Subject::Alloc(alloc))(&collector).is_none().then_some(()));
         let query =
             Query { subject: Subject::Alloc(alloc), metrics: vec![Metric::Cpu], from, to: from + Span::secs(600), step: Span::secs(60) };
-        let answer = collector.query(query).await.unwrap().unwrap();
-        assert!(answer[0].iter().any(Option::is_some), "what it used is still known");
+        let series = collector.query(query).await.unwrap().unwrap();
+        assert!(series[0].iter().any(Option::is_some), "the history of a removed allocation must remain queryable");
     }
 }

@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn my_own_open_files_are_counted() {
+    fn open_files_of_current_process_are_counted() {
         let before = open_files(Path::new("/proc/self/fd")).unwrap();
         let _more: Vec<_> = (0..5).map(|_| std::fs::File::open("/dev/null").unwrap()).collect();
         assert!(open_files(Path::new("/proc/self/fd")).unwrap() >= before.min(3) + 5);

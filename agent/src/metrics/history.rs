@@ -48,7 +48,7 @@ pub const SUBJECTS_MAX: usize = 4096;
 /// Number of partitions that the retention period is divided into.
 const PARTITIONS: u64 = 4;
 /// Total page cache of all databases.
-const CACHE: u64 = 4 << 20;
+const CACHE_BYTES: u64 = 4 << 20;
 /// Parameters of [`History::query`].
 #[derive(Debug, Clone)]
 pub struct Query {
@@ -113,8 +113,8 @@ impl History {
         }
         let rows = self.buffered.entry(subject).or_default();
         // Start a new chunk if the clock went backwards, since rows in a chunk must be in order.
-        let back = rows.last().is_some_and(|last| row.at < last.at);
-        let next = if rows.len() >= ROWS_MAX || back { Some(std::mem::take(rows)) } else { None };
+        let clock_went_back = rows.last().is_some_and(|last| row.at < last.at);
+        let next = if rows.len() >= ROWS_MAX || clock_went_back { Some(std::mem::take(rows)) } else { None };
         rows.push(row);
         if let Some(full) = next {
             self.write(subject, &full);
@@ -184,13 +184,13 @@ impl History {
         let mut rows: Vec<Row> = Vec::new();
         let mut damaged = Vec::new();
         // The buffered chunk is also on disk as of the last save, so skip that copy.
-        let gathered = self.buffered.get(&query.subject);
-        let gathered_from = gathered.and_then(|rows| rows.first()).map(|r| query.subject.key(r.at));
+        let buffered_rows = self.buffered.get(&query.subject);
+        let buffered_key = buffered_rows.and_then(|rows| rows.first()).map(|r| query.subject.key(r.at));
         for (start, db) in &self.databases {
             let read = sled_open::guarded(|| {
                 for item in db.range(first.clone()..last.clone()) {
                     let (key, value) = item?;
-                    if Some(&*key) == gathered_from.as_deref() {
+                    if Some(&*key) == buffered_key.as_deref() {
                         continue;
                     }
                     match chunk::decode(&value) {
@@ -244,7 +244,7 @@ impl History {
         if self.failed_partition == Some(start) {
             return None;
         }
-        match sled_open::open(&self.path(start), CACHE / (PARTITIONS + 1)) {
+        match sled_open::open(&self.path(start), CACHE_BYTES / (PARTITIONS + 1)) {
             Ok(db) => {
                 self.databases.insert(start, db.clone());
                 Some(db)
@@ -270,21 +270,21 @@ impl History {
     /// Drops databases that are past the retention period, and then the oldest ones until the size limit is met.
     fn rotate(&mut self, now: Timestamp) {
         let partition = self.partition_length();
-        let over = |start: u64| Timestamp(start.saturating_add(partition)) + self.config.keep < now;
-        let mut drop: Vec<u64> = self.databases.keys().copied().filter(|start| over(*start)).collect();
+        let is_expired = |start: u64| Timestamp(start.saturating_add(partition)) + self.config.keep < now;
+        let mut to_remove: Vec<u64> = self.databases.keys().copied().filter(|start| is_expired(*start)).collect();
         // Drop future partitions left by a clock that was ahead. Up to two partitions count as ordinary skew.
-        drop.extend(self.databases.keys().copied().filter(|start| *start > now.0.saturating_add(2 * partition)));
+        to_remove.extend(self.databases.keys().copied().filter(|start| *start > now.0.saturating_add(2 * partition)));
         let mut bytes = self.bytes().0;
         for (start, db) in &self.databases {
-            if bytes <= self.config.bytes_max.0 || self.databases.len() - drop.len() <= 1 {
+            if bytes <= self.config.bytes_max.0 || self.databases.len() - to_remove.len() <= 1 {
                 break;
             }
-            if !drop.contains(start) {
+            if !to_remove.contains(start) {
                 bytes = bytes.saturating_sub(sled_open::guarded(|| db.size_on_disk()).unwrap_or(0));
-                drop.push(*start);
+                to_remove.push(*start);
             }
         }
-        for start in drop {
+        for start in to_remove {
             self.databases.remove(&start);
             remove(&self.path(start));
         }
@@ -312,7 +312,7 @@ fn sync(dir: &Path) -> io::Result<()> {
         }
     }
     fs::File::open(dir)?.sync_all()?;
-    dir.parent().map_or(Ok(()), |above| fs::File::open(above)?.sync_all())
+    dir.parent().map_or(Ok(()), |parent_dir| fs::File::open(parent_dir)?.sync_all())
 }
 
 #[cfg(test)]
@@ -350,9 +350,9 @@ mod tests {
         }
         let points = cpu(&mut history, 0, 40, 10);
         assert_eq!(points[1], Some(Point { mean: 14, max: 19 }));
-        assert_eq!(points[2], None, "a gap is no zero");
+        assert_eq!(points[2], None, "a gap must be None, not zero");
         assert_eq!(cpu(&mut history, 690, 710, 10), [Some(Point { mean: 194, max: 199 }), None]);
-        assert_eq!(history.query(&query(0, 10, 10)).unwrap()[1], [None], "nothing is known of open files");
+        assert_eq!(history.query(&query(0, 10, 10)).unwrap()[1], [None], "a metric without samples must be None");
     }
 
     #[test]
@@ -371,8 +371,8 @@ mod tests {
             history.append(Subject::Host, row(second));
         }
         let points = cpu(&mut history, 0, 420, 1);
-        let known = |from: usize, to: usize| points[from..to].iter().filter(|p| p.is_some()).count();
-        assert_eq!((known(0, 351), known(351, 400), known(400, 420)), (351, 0, 20));
+        let count_present = |from: usize, to: usize| points[from..to].iter().filter(|p| p.is_some()).count();
+        assert_eq!((count_present(0, 351), count_present(351, 400), count_present(400, 420)), (351, 0, 20));
         // Saving repeatedly does not duplicate rows.
         history.save(START + Span::secs(420));
         history.save(START + Span::secs(421));
@@ -417,8 +417,8 @@ mod tests {
             history.close(Subject::Host);
         }
         history.save(START + Span::secs(2 * 3600 + 1));
-        let left: Vec<bool> = (0..3).map(|n| cpu(&mut history, n * 3600, n * 3600 + 60, 60)[0].is_some()).collect();
-        assert_eq!(left, [false, false, true], "the newest stays, whatever it takes");
+        let survived: Vec<bool> = (0..3).map(|n| cpu(&mut history, n * 3600, n * 3600 + 60, 60)[0].is_some()).collect();
+        assert_eq!(survived, [false, false, true], "the newest partition must be kept even over the size limit");
     }
 
     #[test]
@@ -438,16 +438,16 @@ mod tests {
         let metrics = dir.path().join("metrics");
         fs::remove_dir(&metrics).unwrap();
         fs::write(&metrics, "in its place").unwrap();
-        let keep = |history: &mut History, second: u64| {
+        let write_row = |history: &mut History, second: u64| {
             history.append(Subject::Host, row(second));
             history.close(Subject::Host);
             history.lost()
         };
-        assert_eq!(keep(&mut history, 1), 1);
+        assert_eq!(write_row(&mut history, 1), 1);
         fs::remove_file(&metrics).unwrap();
-        assert_eq!(keep(&mut history, 2), 2, "nothing has asked the disk again");
+        assert_eq!(write_row(&mut history, 2), 2, "the open must not be retried before the next save");
         history.save(START + Span::secs(3));
-        assert_eq!((keep(&mut history, 4), cpu(&mut history, 4, 5, 1)), (2, vec![Some(Point { mean: 4, max: 4 })]));
+        assert_eq!((write_row(&mut history, 4), cpu(&mut history, 4, 5, 1)), (2, vec![Some(Point { mean: 4, max: 4 })]));
     }
 
     #[test]

@@ -46,9 +46,9 @@ impl HostSampler {
         }
         if let Some(memory) = read_text(&self.memory, buffer).and_then(|t| procfs::Meminfo::from_read(t.as_bytes()).ok()) {
             stats.memory = Some(memory.mem_total.saturating_sub(memory.mem_free));
-            let left = memory.mem_available.unwrap_or(memory.mem_free);
+            let available = memory.mem_available.unwrap_or(memory.mem_free);
             // Chosen so that the working set equals total minus available memory.
-            stats.inactive_file = Some(left.saturating_sub(memory.mem_free));
+            stats.inactive_file = Some(available.saturating_sub(memory.mem_free));
         }
         if let Some(load) = read_text(&self.load, buffer).and_then(|t| procfs::LoadAverage::from_read(t.as_bytes()).ok()) {
             stats.load = Some((load.one.max(0.0) * 100.0).round() as u64);
@@ -107,8 +107,8 @@ fn net_totals(text: &str) -> (u64, u64) {
 fn disk_totals(text: &str) -> (u64, u64) {
     let (mut read, mut write) = (0u64, 0u64);
     for line in text.lines() {
-        let words: Vec<&str> = line.split_ascii_whitespace().collect();
-        let [_major, _minor, name, _reads, _merged, sectors_read, _ms, _writes, _wmerged, sectors_written, ..] = words.as_slice() else {
+        let fields: Vec<&str> = line.split_ascii_whitespace().collect();
+        let [_major, _minor, name, _reads, _merged, sectors_read, _ms, _writes, _wmerged, sectors_written, ..] = fields.as_slice() else {
             continue;
         };
         if !is_whole_disk(name) {

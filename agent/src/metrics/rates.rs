@@ -48,23 +48,23 @@ pub fn row(before: Option<&Reading>, now: &Reading) -> Row {
     // `units` is the resulting rate of a counter that grows by one per microsecond.
     let mut rate = |metric, before: Option<u64>, now: Option<u64>, units: u128| {
         if let (Some(before), Some(now)) = (before, now)
-            && let Some(grown) = now.checked_sub(before)
+            && let Some(delta) = now.checked_sub(before)
         {
-            let rounded = (u128::from(grown) * units + elapsed / 2) / elapsed;
+            let rounded = (u128::from(delta) * units + elapsed / 2) / elapsed;
             row.set(metric, u64::try_from(rounded).unwrap_or(u64::MAX));
         }
     };
     const MILLI: u128 = 1000;
-    const A_SECOND: u128 = 1_000_000;
+    const PER_SECOND: u128 = 1_000_000;
     rate(Metric::Cpu, before.cpu_usec, stats.cpu_usec, MILLI);
     rate(Metric::CpuThrottled, before.throttled_usec, stats.throttled_usec, MILLI);
     rate(Metric::PressureCpu, before.pressure_cpu, stats.pressure_cpu, MILLI);
     rate(Metric::PressureMemory, before.pressure_memory, stats.pressure_memory, MILLI);
     rate(Metric::PressureIo, before.pressure_io, stats.pressure_io, MILLI);
-    rate(Metric::IoRead, before.io_read, stats.io_read, A_SECOND);
-    rate(Metric::IoWrite, before.io_write, stats.io_write, A_SECOND);
-    rate(Metric::NetReceive, before.net_receive, stats.net_receive, A_SECOND);
-    rate(Metric::NetTransmit, before.net_transmit, stats.net_transmit, A_SECOND);
+    rate(Metric::IoRead, before.io_read, stats.io_read, PER_SECOND);
+    rate(Metric::IoWrite, before.io_write, stats.io_write, PER_SECOND);
+    rate(Metric::NetReceive, before.net_receive, stats.net_receive, PER_SECOND);
+    rate(Metric::NetTransmit, before.net_transmit, stats.net_transmit, PER_SECOND);
     row
 }
 
@@ -72,12 +72,12 @@ pub fn row(before: Option<&Reading>, now: &Reading) -> Row {
 mod tests {
     use super::*;
 
-    fn at(ms: u64, figures: ResourceStats) -> Reading {
-        Reading { at: Timestamp(1_800_000_000_000 + ms), mono: Duration::from_millis(ms), stats: figures }
+    fn at(ms: u64, resource_stats: ResourceStats) -> Reading {
+        Reading { at: Timestamp(1_800_000_000_000 + ms), mono: Duration::from_millis(ms), stats: resource_stats }
     }
 
     #[test]
-    fn rates_are_over_the_time_that_passed() {
+    fn rates_use_the_elapsed_time() {
         let before = at(
             1000,
             ResourceStats {
@@ -102,7 +102,7 @@ mod tests {
         assert_eq!(row.get(Metric::Cpu), Some(500), "half a core");
         assert_eq!(row.get(Metric::IoRead), Some(2000));
         assert_eq!(row.get(Metric::MemoryWorking), Some(700));
-        assert_eq!(row.get(Metric::NetReceive), None, "no such figure is no zero");
+        assert_eq!(row.get(Metric::NetReceive), None, "a missing counter must be None, not zero");
     }
 
     #[test]
@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn the_wall_clock_may_jump() {
+    fn wall_clock_jump_does_not_affect_rates() {
         let before = at(1000, ResourceStats { cpu_usec: Some(0), ..ResourceStats::default() });
         let now = Reading { at: Timestamp(5), ..at(2000, ResourceStats { cpu_usec: Some(250_000), ..ResourceStats::default() }) };
         assert_eq!(row(Some(&before), &now).get(Metric::Cpu), Some(250));

@@ -12,7 +12,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 /// Timeout for opening a database. An open that hangs leaks its thread.
-const OPEN_MAX: Duration = Duration::from_secs(10);
+const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
 /// Interval for polling a lock held by another process or thread.
 const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// Name that a damaged database is renamed to, in the same directory. Only the latest is kept.
@@ -24,7 +24,7 @@ pub enum Damage {
     Error(String),
     #[error("panic: {0}")]
     Panic(String),
-    #[error("timed out after {OPEN_MAX:?}")]
+    #[error("timed out after {OPEN_TIMEOUT:?}")]
     Hang,
 }
 
@@ -79,8 +79,8 @@ pub fn guarded<T>(call: impl FnOnce() -> sled::Result<T>) -> Result<T, Damage> {
 /// between fork and exec. sled reports a held lock in the same way as damage.
 fn wait_for_lock(path: &Path) {
     let Ok(file) = fs::File::open(path.join("db")) else { return };
-    let end = Instant::now() + OPEN_MAX;
-    while matches!(file.try_lock(), Err(fs::TryLockError::WouldBlock)) && Instant::now() < end {
+    let deadline = Instant::now() + OPEN_TIMEOUT;
+    while matches!(file.try_lock(), Err(fs::TryLockError::WouldBlock)) && Instant::now() < deadline {
         thread::sleep(LOCK_POLL_INTERVAL);
     }
     let _ = file.unlock(); // unlock explicitly, since a forked child may keep the file open
@@ -93,7 +93,7 @@ fn probe(path: &Path, cache: u64) -> Result<sled::Db, Damage> {
         .cache_capacity(cache)
         // Losing the last few seconds is acceptable, and cheaper than frequent flushes.
         .flush_every_ms(Some(10_000));
-    let (done, answer) = mpsc::sync_channel(1);
+    let (result_tx, result_rx) = mpsc::sync_channel(1);
     let opening = move || {
         let opened = guarded(|| {
             let db = config.open()?;
@@ -103,11 +103,11 @@ fn probe(path: &Path, cache: u64) -> Result<sled::Db, Damage> {
             }
             Ok(db)
         });
-        let _ = done.send(opened); // the caller may have timed out
+        let _ = result_tx.send(opened); // the caller may have timed out
     };
     let thread = thread::Builder::new().name("metrics-open".into()).spawn(opening);
     thread.map_err(|error| Damage::Error(error.to_string()))?;
-    match answer.recv_timeout(OPEN_MAX) {
+    match result_rx.recv_timeout(OPEN_TIMEOUT) {
         Ok(opened) => opened,
         Err(mpsc::RecvTimeoutError::Timeout) => Err(Damage::Hang),
         Err(mpsc::RecvTimeoutError::Disconnected) => Err(Damage::Panic("the thread that opens the database exited".into())),
@@ -159,14 +159,14 @@ mod tests {
         let holder = open(&path, 1 << 20).unwrap();
         let (done, opened) = mpsc::channel();
         thread::spawn(move || done.send(open(&path, 1 << 20).unwrap().len()));
-        assert!(opened.recv_timeout(20 * LOCK_POLL_INTERVAL).is_err(), "it was taken for damaged");
+        assert!(opened.recv_timeout(20 * LOCK_POLL_INTERVAL).is_err(), "a locked database must not be treated as damaged");
         drop(holder);
         assert_eq!(opened.recv(), Ok(500));
     }
 
     #[test]
     fn database_opens_after_any_damage() {
-        let cut = |file: &Path| fs::OpenOptions::new().write(true).open(file).unwrap().set_len(1000).unwrap();
+        let truncate = |file: &Path| fs::OpenOptions::new().write(true).open(file).unwrap().set_len(1000).unwrap();
         let garbage = |file: &Path| {
             let mut bytes = fs::read(file).unwrap();
             for (n, byte) in bytes.iter_mut().enumerate().filter(|(n, _)| n % 97 < 40) {
@@ -175,9 +175,9 @@ mod tests {
             fs::write(file, bytes).unwrap();
         };
         let zeros = |file: &Path| fs::write(file, vec![0; fs::metadata(file).unwrap().len() as usize]).unwrap();
-        let breaks: [&dyn Fn(&Path); 3] = [&cut, &garbage, &zeros];
+        let corruptions: [&dyn Fn(&Path); 3] = [&truncate, &garbage, &zeros];
         let dir = tempfile::tempdir().unwrap();
-        for (n, damage) in breaks.iter().enumerate() {
+        for (n, damage) in corruptions.iter().enumerate() {
             let path = dir.path().join(format!("db{n}"));
             fill_database(&path);
             for file in files(&path) {
@@ -188,11 +188,11 @@ mod tests {
             db.insert("new", "1").unwrap();
             assert_eq!(db.get("new").unwrap().unwrap(), "1");
         }
-        assert!(fs::read_dir(dir.path()).unwrap().count() <= breaks.len() + 1, "one damaged database is kept for a look");
+        assert!(fs::read_dir(dir.path()).unwrap().count() <= corruptions.len() + 1, "only the latest damaged database must be kept");
     }
 
     #[test]
-    fn a_file_in_its_place_is_moved_aside() {
+    fn file_at_database_path_is_moved_aside() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("db");
         fs::write(&path, "not a directory").unwrap();
@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn a_panic_is_damage() {
+    fn panic_is_reported_as_damage() {
         let panics = || -> sled::Result<()> { panic!("segment 7 is odd") };
         assert_eq!(guarded(panics), Err(Damage::Panic("segment 7 is odd".into())));
     }

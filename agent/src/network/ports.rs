@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn a_listener_on_any_address_takes_the_port_and_is_named() {
+    fn listener_on_any_address_is_detected_with_its_process() {
         for address in ["127.0.0.1:0", "0.0.0.0:0", "[::]:0"] {
             let listener = match TcpListener::bind(address) {
                 Err(_) if address.starts_with('[') => continue, // a host without IPv6
@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn old_connections_are_no_conflict() {
+    fn time_wait_connections_do_not_block_a_port() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let port = listener.local_addr().unwrap().port();
         let client = TcpStream::connect(("127.0.0.1", port)).unwrap();

@@ -77,21 +77,21 @@ impl Conditions {
         self.jump = self.jump.filter(|(_, at)| monotonic.saturating_sub(*at) < JUMP_REPORT_DURATION);
 
         let condition = |kind: &str, what: String| NodeCondition { kind: kind.to_owned(), what };
-        let mut found = Vec::new();
+        let mut raised = Vec::new();
         if self.disk_full {
-            found.push(condition("disk_full", format!("less than {}% of disk space is free", DISK_FREE.0 / 10)));
+            raised.push(condition("disk_full", format!("less than {}% of disk space is free", DISK_FREE.0 / 10)));
         }
         if self.memory_pressure {
-            found.push(condition("memory_pressure", "memory pressure is high".to_owned()));
+            raised.push(condition("memory_pressure", "memory pressure is high".to_owned()));
         }
-        if engine.map_or(self.engine_seen, |answers| !answers) {
-            found.push(condition("engine_down", "the container engine is not responding".to_owned()));
+        if engine.map_or(self.engine_seen, |responds| !responds) {
+            raised.push(condition("engine_down", "the container engine is not responding".to_owned()));
         }
         if let Some((jump, _)) = self.jump {
             let direction = if jump > 0 { "ahead" } else { "back" };
-            found.push(condition("clock_jump", format!("the clock jumped {}s {direction}", jump.abs() / 1000)));
+            raised.push(condition("clock_jump", format!("the clock jumped {}s {direction}", jump.abs() / 1000)));
         }
-        found
+        raised
     }
 }
 
@@ -132,10 +132,10 @@ mod tests {
     fn engine_down_is_reported_only_if_an_engine_is_or_was_present() {
         let mut conditions = Conditions::default();
         let mut with = |engine| kinds(&mut conditions, Sample { engine, ..at(0) });
-        assert!(with(None).is_empty(), "this host never had one");
+        assert!(with(None).is_empty(), "a host that never had an engine must not report it as down");
         assert_eq!(with(Some(false)), ["engine_down"]);
         assert!(with(Some(true)).is_empty());
-        assert_eq!(with(None), ["engine_down"], "it took its socket with it");
+        assert_eq!(with(None), ["engine_down"], "an engine whose socket disappeared must be reported as down");
     }
 
     #[test]
@@ -143,10 +143,10 @@ mod tests {
         let mut conditions = Conditions::default();
         conditions.update(at(0));
         let later = |seconds: u64, ahead: i64| Sample { wall: Timestamp(at(seconds).wall.0.saturating_add_signed(ahead)), ..at(seconds) };
-        assert!(conditions.update(later(10, 900)).is_empty(), "kept right");
+        assert!(conditions.update(later(10, 900)).is_empty(), "a small clock correction must not count as a jump");
         let reported = conditions.update(later(20, 3_600_900));
         assert_eq!(reported[0].what, "the clock jumped 3600s ahead");
-        assert_eq!(conditions.update(later(30, 3_600_900)), reported, "in the same words");
+        assert_eq!(conditions.update(later(30, 3_600_900)), reported, "the condition text must stay constant");
         assert!(conditions.update(later(700, 3_600_900)).is_empty());
     }
 }

@@ -164,7 +164,7 @@ async fn run_device_command(command: &[String]) -> io::Result<Vec<DeviceGroup>> 
         .kill_on_drop(true)
         .spawn()?;
     let stdout = child.stdout.take().ok_or_else(|| io::Error::other("no output"))?;
-    let answer = async {
+    let read_groups = async {
         let mut bytes = Vec::new();
         stdout.take(OUTPUT_MAX + 1).read_to_end(&mut bytes).await?;
         let status = child.wait().await?;
@@ -174,7 +174,7 @@ async fn run_device_command(command: &[String]) -> io::Result<Vec<DeviceGroup>> 
             _ => serde_json::from_slice(&bytes).map_err(io::Error::from),
         }
     };
-    match tokio::time::timeout(TIMEOUT, answer).await {
+    match tokio::time::timeout(TIMEOUT, read_groups).await {
         Ok(groups) => groups,
         Err(_) => Err(io::Error::new(io::ErrorKind::TimedOut, format!("timed out after {}s", TIMEOUT.as_secs()))),
     }

@@ -34,17 +34,17 @@ impl Devices {
 
     /// Resolves the assigned devices of an allocation. The error is a user-facing message that names the missing
     /// device.
-    pub fn access_for(&self, given: &[AssignedDevice]) -> Result<DeviceAccess, String> {
+    pub fn access_for(&self, assigned: &[AssignedDevice]) -> Result<DeviceAccess, String> {
         let mut access = DeviceAccess::default();
         let (mut by_kind, mut nvidia) = (BTreeMap::<String, Vec<String>>::new(), Vec::new());
-        for device in given {
+        for device in assigned {
             let AssignedDevice { kind, id } = device;
             let group = self.0.iter().find(|group| kind_of(group) == *kind && group.ids.contains(id));
             let group = group.ok_or_else(|| format!("device {kind} {id} no longer exists on this node"))?;
-            let named = by_kind.entry(group.kind.clone()).or_default();
+            let kind_paths = by_kind.entry(group.kind.clone()).or_default();
             for path in group.paths.get(id).into_iter().flatten() {
-                if !named.contains(path) {
-                    named.push(path.clone());
+                if !kind_paths.contains(path) {
+                    kind_paths.push(path.clone());
                 }
                 if !access.paths.contains(path) {
                     access.paths.push(path.clone());
@@ -97,14 +97,14 @@ mod tests {
         }
     }
 
-    fn given(vendor: &str, id: &str) -> AssignedDevice {
+    fn assigned(vendor: &str, id: &str) -> AssignedDevice {
         AssignedDevice { kind: format!("{vendor}/gpu-x/m"), id: id.into() }
     }
 
     #[test]
     fn allocation_may_open_only_assigned_devices() {
         let devices = Devices::new(vec![group("nvidia", &[("a", "/dev/zero"), ("b", "/dev/full")])]);
-        let access = devices.access_for(&[given("nvidia", "a")]).unwrap();
+        let access = devices.access_for(&[assigned("nvidia", "a")]).unwrap();
         assert_eq!(access.paths, ["/dev/zero", "/dev/tty"]);
         assert_eq!(access.env["OPTIMUS_DEVICE_GPU_X"], "/dev/zero,/dev/tty");
         assert_eq!(access.env["NVIDIA_VISIBLE_DEVICES"], "a");
@@ -118,8 +118,8 @@ mod tests {
     #[test]
     fn missing_device_is_named_in_error() {
         let devices = Devices::new(vec![group("acme", &[("a", "/nonexistent/acme0")])]);
-        assert!(devices.access_for(&[given("acme", "z")]).unwrap_err().contains("acme/gpu-x/m z"));
-        assert!(devices.access_for(&[given("acme", "a")]).unwrap_err().contains("/nonexistent/acme0"));
-        assert_eq!(devices.access_for(&[]).unwrap().denied.len(), 1, "the one that is there");
+        assert!(devices.access_for(&[assigned("acme", "z")]).unwrap_err().contains("acme/gpu-x/m z"));
+        assert!(devices.access_for(&[assigned("acme", "a")]).unwrap_err().contains("/nonexistent/acme0"));
+        assert_eq!(devices.access_for(&[]).unwrap().denied.len(), 1, "only the device file that exists must be denied");
     }
 }

@@ -14,7 +14,7 @@ const DEVICES_MAX: u32 = 64;
 /// Size of string buffers, as given in the NVML documentation.
 const TEXT_MAX: usize = 96;
 /// Device files that every GPU user needs in addition to the GPU's own.
-const SHARED: [&str; 3] = ["/dev/nvidiactl", "/dev/nvidia-uvm", "/dev/nvidia-uvm-tools"];
+const SHARED_DEVICE_FILES: [&str; 3] = ["/dev/nvidiactl", "/dev/nvidia-uvm", "/dev/nvidia-uvm-tools"];
 
 /// Failure to query NVML.
 #[derive(Debug, thiserror::Error)]
@@ -131,7 +131,7 @@ pub fn devices(library: &str) -> Result<Vec<DeviceGroup>, NvmlError> {
                 let (mut number, mut memory) = (0, Memory::default());
                 checked("nvmlDeviceGetMinorNumber", minor(device, &mut number))?;
                 checked("nvmlDeviceGetMemoryInfo", memory_of(device, &mut memory))?;
-                let shared = SHARED.iter().filter(|path| Path::new(path).exists()).map(|path| (*path).to_owned());
+                let shared = SHARED_DEVICE_FILES.iter().filter(|path| Path::new(path).exists()).map(|path| (*path).to_owned());
                 let paths = [format!("/dev/nvidia{number}")].into_iter().chain(shared).collect();
                 let group = groups.entry((model(&name), memory.total)).or_insert_with(|| DeviceGroup {
                     vendor: "nvidia".into(),

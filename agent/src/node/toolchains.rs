@@ -50,7 +50,7 @@ enum VersionSource {
 }
 
 /// The known toolchains, as name in a plan, program and version source.
-const KNOWN: [(&str, &str, VersionSource); 20] = [
+const KNOWN_TOOLCHAINS: [(&str, &str, VersionSource); 20] = [
     ("python", "python3", VersionSource::Command(&["--version"])),
     ("uv", "uv", VersionSource::Command(&["--version"])),
     ("poetry", "poetry", VersionSource::Command(&["--version"])),
@@ -83,11 +83,11 @@ pub async fn find() -> Toolchains {
     for shims in ["/usr/local/share/mise/shims", "/opt/mise/shims", "/opt/asdf/shims"] {
         dirs.push(shims.into());
     }
-    for below in [".local/share/mise/shims", ".asdf/shims", ".cargo/bin", ".local/bin"] {
-        dirs.extend(home.as_ref().map(|home| home.join(below)));
+    for relative in [".local/share/mise/shims", ".asdf/shims", ".cargo/bin", ".local/bin"] {
+        dirs.extend(home.as_ref().map(|home| home.join(relative)));
     }
-    let for_others = rustix::process::geteuid().is_root();
-    let found = find_in(&dirs, for_others).await;
+    let require_world_access = rustix::process::geteuid().is_root();
+    let found = find_in(&dirs, require_world_access).await;
     *DISCOVERED.lock().unwrap_or_else(PoisonError::into_inner) = found.clone();
     found
 }
@@ -96,34 +96,34 @@ pub async fn find() -> Toolchains {
 static DISCOVERED: Mutex<Toolchains> = Mutex::new(Toolchains::new());
 
 fn toolchains_for(plan: &BuildPlan) -> Vec<(&Tool, Toolchain)> {
-    let known = DISCOVERED.lock().unwrap_or_else(PoisonError::into_inner);
-    plan.tools.iter().filter_map(|tool| Some((tool, known.get(tool.name.as_str())?.clone()))).collect()
+    let discovered = DISCOVERED.lock().unwrap_or_else(PoisonError::into_inner);
+    plan.tools.iter().filter_map(|tool| Some((tool, discovered.get(tool.name.as_str())?.clone()))).collect()
 }
 
 /// Returns `PATH` for a plan whose source is in `dir`: its own programs, then its tools, then `usual`.
 pub fn path(plan: &BuildPlan, dir: &Path, usual: &str) -> String {
-    let own = plan.path.iter().map(|below| dir.join(below));
+    let own = plan.path.iter().map(|relative| dir.join(relative));
     // Skip directories that are already in `usual`. Moving them forward would also promote unrelated programs.
     let tools = toolchains_for(plan).into_iter().map(|(_, tool)| tool.dir);
-    let tools = tools.filter(|dir| !usual.split(':').any(|known| Path::new(known) == dir));
+    let tools = tools.filter(|dir| !usual.split(':').any(|entry| Path::new(entry) == dir));
     let first: Vec<String> = own.chain(tools).map(|dir| dir.display().to_string()).collect();
     first.iter().map(String::as_str).chain([usual]).collect::<Vec<_>>().join(":")
 }
 
 /// Returns the local versions of a plan's tools as one string.
 pub fn versions(plan: &BuildPlan) -> String {
-    toolchains_for(plan).iter().map(|(tool, here)| format!("{} {}\n", tool.name, here.version)).collect()
+    toolchains_for(plan).iter().map(|(tool, local)| format!("{} {}\n", tool.name, local.version)).collect()
 }
 
-async fn find_in(dirs: &[PathBuf], for_others: bool) -> Toolchains {
+async fn find_in(dirs: &[PathBuf], require_world_access: bool) -> Toolchains {
     let mut found = Toolchains::new();
-    for (name, program, version) in &KNOWN {
+    for (name, program, version) in &KNOWN_TOOLCHAINS {
         for dir in dirs {
             let path = dir.join(program);
             if !is_program(&path) {
                 continue;
             }
-            let Some(path) = resolve_shim(&path, program).await.filter(|path| !for_others || reachable(path)) else { continue };
+            let Some(path) = resolve_shim(&path, program).await.filter(|path| !require_world_access || reachable(path)) else { continue };
             let Some(dir) = path.parent().map(Path::to_owned) else { continue };
             match version_of(name, &path, version).await {
                 Some(version) => {
@@ -143,8 +143,9 @@ fn is_program(path: &Path) -> bool {
 
 /// Whether an unprivileged user can run the program, including traversing every directory on its path.
 fn reachable(path: &Path) -> bool {
-    let open = |path: &Path| path.ancestors().all(|part| fs::metadata(part).is_ok_and(|data| data.permissions().mode() & 0o001 != 0));
-    open(path) && fs::canonicalize(path).is_ok_and(|real| open(&real))
+    let is_accessible =
+        |path: &Path| path.ancestors().all(|part| fs::metadata(part).is_ok_and(|data| data.permissions().mode() & 0o001 != 0));
+    is_accessible(path) && fs::canonicalize(path).is_ok_and(|real| is_accessible(&real))
 }
 
 /// Resolves a version manager's shim to the real program. Any other path is returned unchanged.
@@ -156,15 +157,15 @@ async fn resolve_shim(path: &Path, program: &str) -> Option<PathBuf> {
         _ if dir.ends_with("asdf/shims") || dir.ends_with(".asdf/shims") => dir.parent()?.join("bin/asdf"),
         _ => return Some(path.to_owned()),
     };
-    let answer = program_output(&manager, &["which", program]).await?;
-    Some(PathBuf::from(answer.lines().next()?.trim())).filter(|path| path.is_absolute() && is_program(path))
+    let output = program_output(&manager, &["which", program]).await?;
+    Some(PathBuf::from(output.lines().next()?.trim())).filter(|path| path.is_absolute() && is_program(path))
 }
 
 async fn version_of(name: &str, path: &Path, version: &VersionSource) -> Option<String> {
     let real = fs::canonicalize(path).ok()?;
     let dir = real.parent()?;
     let text = match version {
-        VersionSource::Command(words) => program_output(path, words).await?,
+        VersionSource::Command(arguments) => program_output(path, arguments).await?,
         VersionSource::Package => {
             let of_package = |dir: &Path| {
                 let json: serde_json::Value = serde_json::from_slice(&fs::read(dir.join("package.json")).ok()?).ok()?;
@@ -175,24 +176,24 @@ async fn version_of(name: &str, path: &Path, version: &VersionSource) -> Option<
                 None => program_output(path, &["--version"]).await?,
             }
         }
-        VersionSource::File(file, before) => {
+        VersionSource::File(file, prefix) => {
             let text = fs::read_to_string(dir.parent()?.join(file)).ok()?;
-            text.lines().find_map(|line| line.strip_prefix(before))?.to_owned()
+            text.lines().find_map(|line| line.strip_prefix(prefix))?.to_owned()
         }
-        VersionSource::Newest(below) => {
+        VersionSource::Newest(subdir) => {
             // A name such as `8.0.404` or `gradle-core-8.10.jar`. A symlink may hide the number.
             let own = |entry: std::io::Result<fs::DirEntry>| {
                 let path = fs::canonicalize(entry.ok()?.path()).ok()?;
                 let name = path.file_name()?.to_str()?;
                 // The directory holds many other libraries besides the core one.
-                let own = match *below {
+                let own = match *subdir {
                     "../lib" => ["gradle-core-", "maven-core-", "maven3-core-"].into_iter().find_map(|core| name.strip_prefix(core))?,
                     _ => name,
                 };
                 own.starts_with(|c: char| c.is_ascii_digit()).then(|| parse_version(own))?
             };
             let parts = |version: &String| version.split('.').map(|part| part.parse().unwrap_or(0)).collect::<Vec<u64>>();
-            match fs::read_dir(dir.join(below)).ok().and_then(|names| names.filter_map(own).max_by_key(parts)) {
+            match fs::read_dir(dir.join(subdir)).ok().and_then(|names| names.filter_map(own).max_by_key(parts)) {
                 Some(version) => version,
                 None => program_output(path, &["--version"]).await?,
             }
@@ -210,10 +211,10 @@ fn parse_version(text: &str) -> Option<String> {
 }
 
 /// Runs a program with a clean environment, outside any project directory, and returns its stdout.
-async fn program_output(program: &Path, words: &[&str]) -> Option<String> {
+async fn program_output(program: &Path, arguments: &[&str]) -> Option<String> {
     let mut command = Command::new(program);
     command
-        .args(words)
+        .args(arguments)
         .env_clear()
         .env("PATH", DEFAULT_PATH)
         .current_dir("/")
@@ -271,8 +272,8 @@ mod tests {
         fs::set_permissions(dir.path(), fs::Permissions::from_mode(0o755)).unwrap();
         let real = dir.path().join("real");
         let which = format!("#!/bin/sh\n[ \"$1\" = which ] && echo {}/$2\n", real.display());
-        for (name, says) in [("node", "v20.11.1"), ("python3", "Python 3.12.1"), ("cargo", "cargo 1.85.0")] {
-            program(&real.join(name), &format!("#!/bin/sh\necho {says}\n"));
+        for (name, output) in [("node", "v20.11.1"), ("python3", "Python 3.12.1"), ("cargo", "cargo 1.85.0")] {
+            program(&real.join(name), &format!("#!/bin/sh\necho {output}\n"));
         }
         let (mise, asdf, rustup) = (dir.path().join("mise/shims"), dir.path().join("asdf/shims"), dir.path().join("cargo"));
         program(&dir.path().join("mise/bin/mise"), &which);
@@ -286,7 +287,7 @@ mod tests {
         let found = find_in(&[mise, asdf, rustup], true).await;
         let versions_found: Vec<String> = found.iter().map(|(name, t)| format!("{name} {}", t.version)).collect();
         assert_eq!(versions_found, ["cargo 1.85.0", "node 20.11.1", "python 3.12.1"]);
-        assert!(found.values().all(|tool| tool.dir == real), "others start the program itself");
+        assert!(found.values().all(|tool| tool.dir == real), "shims must resolve to the real program");
     }
 
     #[test]

@@ -24,7 +24,7 @@ use optimus_common::units::{Bytes, Millicores};
 pub use self::unsupported::Unsupported;
 
 struct RealEnv {
-    began: Instant,
+    started: Instant,
     /// Offset of the wall clock, in milliseconds.
     ahead: Arc<AtomicI64>,
 }
@@ -35,7 +35,7 @@ impl Clock for RealEnv {
         Timestamp(u64::try_from(since.as_millis()).unwrap_or(u64::MAX).saturating_add_signed(self.ahead.load(Ordering::Relaxed)))
     }
     fn monotonic(&self) -> Duration {
-        self.began.elapsed()
+        self.started.elapsed()
     }
     fn sleep(&self, duration: Duration) -> Pin<Box<dyn Future<Output = ()> + Send>> {
         Box::pin(tokio::time::sleep(duration))
@@ -61,7 +61,7 @@ pub fn test_env() -> Env {
 
 /// Returns an environment whose wall clock is `ahead` milliseconds ahead. The offset can be changed later.
 pub fn env_ahead(ahead: Arc<AtomicI64>) -> Env {
-    let real = Arc::new(RealEnv { began: Instant::now(), ahead });
+    let real = Arc::new(RealEnv { started: Instant::now(), ahead });
     Env { clock: Arc::clone(&real) as _, entropy: Arc::clone(&real) as _, spawn: real }
 }
 
@@ -131,10 +131,10 @@ pub fn desired(n: u128, spec: &WorkloadSpec) -> DesiredAlloc {
 /// # Panics
 /// Panics after 20 s.
 pub fn wait_until_executable(program: &Path) {
-    let end = Instant::now() + Duration::from_secs(20);
+    let deadline = Instant::now() + Duration::from_secs(20);
     let run = || Command::new(program).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).status();
     while run().is_err_and(|error| error.raw_os_error() == Some(libc::ETXTBSY)) {
-        assert!(Instant::now() < end, "{} is still being written", program.display());
+        assert!(Instant::now() < deadline, "{} is still being written", program.display());
         std::thread::sleep(Duration::from_millis(1));
     }
 }
@@ -147,20 +147,20 @@ pub struct Claim {
 }
 
 impl Claim {
-    /// Claims a free number below `below` in the namespace `what`.
+    /// Claims a free number below `limit` in `namespace`.
     ///
     /// # Panics
     /// Panics if other tests hold all of them.
-    pub fn new(what: &str, below: u16) -> Claim {
+    pub fn new(namespace: &str, limit: u16) -> Claim {
         // Start each search at a different number: resources of a just-released number may take a moment to go away.
         static NEXT: AtomicU32 = AtomicU32::new(0);
         let first = std::process::id().wrapping_add(NEXT.fetch_add(1, Ordering::Relaxed));
-        let claim = (0..u32::from(below)).find_map(|n| {
-            let number = (first.wrapping_add(n) % u32::from(below)) as u16;
-            let name = SocketAddr::from_abstract_name(format!("optimus-test-{what}-{number}")).ok()?;
+        let claim = (0..u32::from(limit)).find_map(|n| {
+            let number = (first.wrapping_add(n) % u32::from(limit)) as u16;
+            let name = SocketAddr::from_abstract_name(format!("optimus-test-{namespace}-{number}")).ok()?;
             Some(Claim { number, _held: UnixListener::bind_addr(&name).ok()? })
         });
-        claim.unwrap_or_else(|| panic!("other tests have all {below} {what}"))
+        claim.unwrap_or_else(|| panic!("other tests have all {limit} {namespace}"))
     }
 }
 

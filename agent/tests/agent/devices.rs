@@ -37,9 +37,9 @@ fn node_with_devices() -> (Node, PathBuf) {
         make_node(&dir.join("acme1"), 5);
         let paths = serde_json::json!({"a": [dir.join("acme0")], "b": [dir.join("acme1")]});
         let groups = serde_json::json!([{"vendor": "acme", "type": "fpga", "name": "x1", "ids": ["a", "b"], "paths": paths}]);
-        let said = dir.join("groups.json");
-        fs::write(&said, groups.to_string()).unwrap();
-        fs::write(config.data_dir.join("node.toml"), format!("devices = [[\"cat\", {said:?}]]\n")).unwrap();
+        let groups_file = dir.join("groups.json");
+        fs::write(&groups_file, groups.to_string()).unwrap();
+        fs::write(config.data_dir.join("node.toml"), format!("devices = [[\"cat\", {groups_file:?}]]\n")).unwrap();
     });
     (node, dir)
 }
@@ -73,8 +73,8 @@ fn only_the_assigned_allocation_can_open_a_device() {
         (&without, vec!["acme0 refused".into(), "acme1 refused".into(), "told".into()]),
     ] {
         node.until(alloc.id, "running", |s| s.phase == Phase::Running);
-        let said = until("it says all", || Some(node.logs(alloc.id, None)).filter(|lines| lines.len() >= 3));
-        assert_eq!(said.iter().map(|line| line.trim().to_owned()).collect::<Vec<_>>(), wanted);
+        let output = until("the workload has logged all three lines", || Some(node.logs(alloc.id, None)).filter(|lines| lines.len() >= 3));
+        assert_eq!(output.iter().map(|line| line.trim().to_owned()).collect::<Vec<_>>(), wanted);
     }
 }
 
@@ -88,7 +88,9 @@ fn device_access_is_unchanged_after_agent_restart() {
     node.crash();
     node.start();
     let before = node.logs(alloc.id, None).len();
-    let said = until("it goes on", || Some(node.logs(alloc.id, None)).filter(|lines| lines.len() > before + 2));
+    let said = until("the workload logs more lines after the restart", || {
+        Some(node.logs(alloc.id, None)).filter(|lines| lines.len() > before + 2)
+    });
     assert!(said.iter().all(|line| line == "refused"), "{said:?}");
 }
 
@@ -107,7 +109,7 @@ fn missing_device_fails_the_start_with_its_name() {
 fn v2_device_program_denies_only_listed_devices() {
     let roots = ["/sys/fs/cgroup", "/sys/fs/cgroup/unified"].map(PathBuf::from);
     let root = roots.into_iter().find(|root| root.join("cgroup.procs").exists() && root.join("cgroup.controllers").exists());
-    let group = root.expect("a v2 tree: this host has none").join(format!("optimus-test-devices-{}", std::process::id()));
+    let group = root.expect("this test needs a cgroup v2 hierarchy").join(format!("optimus-test-devices-{}", std::process::id()));
     fs::create_dir(&group).unwrap();
     let files = tempfile::tempdir().unwrap();
     make_node(&files.path().join("full"), 7);
@@ -130,10 +132,10 @@ fn v2_device_program_denies_only_listed_devices() {
         }
         command.status().map(|status| status.success())
     };
-    let answers = (opens("full").ok(), opens("zero").ok());
+    let results = (opens("full").ok(), opens("zero").ok());
     until("the group is empty", || fs::remove_dir(&group).ok());
     attached.unwrap();
-    assert_eq!(answers, (Some(false), Some(true)));
+    assert_eq!(results, (Some(false), Some(true)));
     // Processes outside the cgroup are unaffected.
     let mut one = [1u8];
     fs::File::open(files.path().join("full")).unwrap().read_exact(&mut one).unwrap();

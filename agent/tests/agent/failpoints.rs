@@ -73,18 +73,18 @@ impl Fixture {
     /// Runs an agent until it prints a line that satisfies `good`, then kills it.
     fn until(&self, wanted: &str, good: impl Fn(&str) -> bool) {
         let mut agent = self.agent(wanted, "");
-        let said = BufReader::new(agent.stdout.take().unwrap()).lines().map_while(Result::ok).any(|line| good(&line));
+        let matched = BufReader::new(agent.stdout.take().unwrap()).lines().map_while(Result::ok).any(|line| good(&line));
         let _ = agent.kill();
         let status = agent.wait().unwrap();
-        assert!(said, "wanted {wanted}: the agent ended before: {status}");
+        assert!(matched, "desired state {wanted}: the agent exited before reaching it: {status}");
     }
 
     /// Returns the pids of all started instances that are still alive.
     fn alive(&self) -> Vec<u32> {
         let began = fs::read_to_string(self.dir.path().join("began")).unwrap_or_default();
         let is_alive = |pid: &u32| {
-            let of_us = fs::read(format!("/proc/{pid}/cmdline")).is_ok_and(|c| String::from_utf8_lossy(&c).contains("began"));
-            of_us && optimus_runner::start_time(*pid).is_some_and(|(_, state)| state != 'Z')
+            let is_workload = fs::read(format!("/proc/{pid}/cmdline")).is_ok_and(|c| String::from_utf8_lossy(&c).contains("began"));
+            is_workload && optimus_runner::start_time(*pid).is_some_and(|(_, state)| state != 'Z')
         };
         began.lines().filter_map(|pid| pid.parse().ok()).filter(is_alive).collect()
     }
@@ -102,9 +102,9 @@ fn next_agent_recovers_from_a_kill_at_any_failpoint() {
     }
     let stops_from = AGENT_POINTS.iter().position(|point| *point == "agent.stopping").unwrap();
     // The `after_stop` hook starts like a workload, so a stop also passes the start failpoints.
-    let again = AGENT_POINTS[1..stops_from].iter().map(|point| (*point, "stop"));
-    let of_copy = AGENT_POINTS.into_iter().enumerate().map(|(n, point)| (point, if n < stops_from { "run" } else { "stop" }));
-    for (n, (point, armed)) in of_copy.chain(again).enumerate() {
+    let hook_points = AGENT_POINTS[1..stops_from].iter().map(|point| (*point, "stop"));
+    let replica_points = AGENT_POINTS.into_iter().enumerate().map(|(n, point)| (point, if n < stops_from { "run" } else { "stop" }));
+    for (n, (point, armed)) in replica_points.chain(hook_points).enumerate() {
         let owner = format!("optimus-test-{}-step{n}", std::process::id());
         let fixture = Fixture { _clean_up: CleanUp(owner.clone()), dir: tempfile::tempdir().unwrap(), owner };
         if armed == "stop" {
@@ -116,15 +116,15 @@ fn next_agent_recovers_from_a_kill_at_any_failpoint() {
 
         if armed == "run" {
             fixture.until("run", |line| has_phase(line, Phase::Running));
-            let alive = until("it runs", || Some(fixture.alive()).filter(|alive| !alive.is_empty()));
+            let alive = until("the workload is running", || Some(fixture.alive()).filter(|alive| !alive.is_empty()));
             assert_eq!((alive.len(), count_cgroups(&fixture.owner) > 0), (1, true), "{point}");
         }
         fixture.until("stop", |line| has_phase(line, Phase::Stopped));
-        assert_eq!(fixture.alive(), Vec::<u32>::new(), "{point}: it still runs");
+        assert_eq!(fixture.alive(), Vec::<u32>::new(), "{point}: the workload must be stopped");
         let cleaned = fs::read_to_string(fixture.dir.path().join("cleaned")).unwrap_or_default();
-        assert_eq!(cleaned, "once\n", "{point} in a {armed}");
+        assert_eq!(cleaned, "once\n", "{point} during {armed}: after_stop must run exactly once");
         fixture.until("none", |line| line.starts_with("gone "));
-        assert_eq!(count_cgroups(&fixture.owner), 0, "{point}: groups are left");
+        assert_eq!(count_cgroups(&fixture.owner), 0, "{point}: all cgroups must be removed");
         println!("{point} in a {armed}: made up for");
     }
 }

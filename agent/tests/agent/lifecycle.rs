@@ -51,70 +51,70 @@ fn kill(pid: u32, signal: rustix::process::Signal) {
 #[test]
 fn three_replicas_become_ready_and_a_killed_one_restarts_immediately() {
     let mut node = Node::new();
-    let copies: Vec<_> = (0..3).map(|n| replica(n + 1, &web(), Some(node.ports.0 + n as u16))).collect();
-    let begun = Instant::now();
-    node.add_desired(copies.clone());
-    for copy in &copies {
-        node.ready(copy.id);
+    let allocs: Vec<_> = (0..3).map(|n| replica(n + 1, &web(), Some(node.ports.0 + n as u16))).collect();
+    let started = Instant::now();
+    node.add_desired(allocs.clone());
+    for alloc in &allocs {
+        node.ready(alloc.id);
     }
-    let to_ready = begun.elapsed();
-    let victim = node.ready(copies[1].id);
+    let to_ready = started.elapsed();
+    let victim = node.ready(allocs[1].id);
     let killed = Instant::now();
     kill(victim.pid.unwrap(), rustix::process::Signal::KILL);
-    let again = node.until(copies[1].id, "running again", |s| s.restarts == 1 && s.phase == Phase::Running);
+    let restarted = node.until(allocs[1].id, "running again", |s| s.restarts == 1 && s.phase == Phase::Running);
     println!("3 copies ready in {to_ready:?}; a killed one ran again after {:?}", killed.elapsed());
-    assert_ne!(again.pid, victim.pid);
-    assert_eq!(again.last_exit.unwrap().signal, Some(9));
-    assert_eq!(node.ready(copies[0].id).restarts, 0);
-    node.ready(copies[1].id);
+    assert_ne!(restarted.pid, victim.pid);
+    assert_eq!(restarted.last_exit.unwrap().signal, Some(9));
+    assert_eq!(node.ready(allocs[0].id).restarts, 0);
+    node.ready(allocs[1].id);
 }
 
 #[test]
 fn hundred_replicas_start_and_stop_together() {
     let mut node = Node::new();
-    let copies: Vec<_> = (0..100).map(|n| replica(n + 1, &shell("exec sleep 1000"), None)).collect();
-    let begun = Instant::now();
-    node.add_desired(copies.clone());
-    for copy in &copies {
-        node.ready(copy.id);
+    let allocs: Vec<_> = (0..100).map(|n| replica(n + 1, &shell("exec sleep 1000"), None)).collect();
+    let started = Instant::now();
+    node.add_desired(allocs.clone());
+    for alloc in &allocs {
+        node.ready(alloc.id);
     }
-    println!("100 processes run after {:?}", begun.elapsed());
-    let start_file = node.config.data_dir.join("allocs").join(copies[0].id.to_string()).join("1/start");
-    assert!(!start_file.exists(), "the environment does not stay on disk");
-    let begun = Instant::now();
+    println!("100 processes run after {:?}", started.elapsed());
+    let start_file = node.config.data_dir.join("allocs").join(allocs[0].id.to_string()).join("1/start");
+    assert!(!start_file.exists(), "the start file, which holds the environment, must be deleted");
+    let started = Instant::now();
     assert!(node.stop_all());
-    println!("and are gone after {:?}", begun.elapsed());
-    assert!(copies.iter().all(|c| node.processes(c.id).is_empty()));
+    println!("and are gone after {:?}", started.elapsed());
+    assert!(allocs.iter().all(|c| node.processes(c.id).is_empty()));
 }
 
 #[test]
 fn agent_crash_affects_no_workload_and_loses_no_exit_code() {
     let mut node = Node::new();
-    let stays = replica(1, &web(), Some(node.ports.0));
-    let leaves = replica(2, &shell("echo up; trap 'echo bye; exit 42' TERM; while :; do sleep 0.05; done"), None);
-    node.add_desired([stays.clone(), leaves.clone()]);
-    let (before, leaver) = (node.ready(stays.id), node.ready(leaves.id));
-    until("it is up", || node.logs(leaves.id, None).contains(&"up".to_owned()).then_some(()));
+    let stable = replica(1, &web(), Some(node.ports.0));
+    let exiting = replica(2, &shell("echo up; trap 'echo bye; exit 42' TERM; while :; do sleep 0.05; done"), None);
+    node.add_desired([stable.clone(), exiting.clone()]);
+    let (before, exiting_status) = (node.ready(stable.id), node.ready(exiting.id));
+    until("the workload has started", || node.logs(exiting.id, None).contains(&"up".to_owned()).then_some(()));
     node.crash();
-    kill(leaver.pid.unwrap(), rustix::process::Signal::TERM);
-    until("it has left", || node.processes(leaves.id).is_empty().then_some(()));
+    kill(exiting_status.pid.unwrap(), rustix::process::Signal::TERM);
+    until("the workload has exited", || node.processes(exiting.id).is_empty().then_some(()));
     node.start();
-    let after = node.ready(stays.id);
+    let after = node.ready(stable.id);
     assert_eq!((after.pid, after.restarts, after.started_at), (before.pid, 0, before.started_at));
-    let missed = node.until(leaves.id, "running again", |s| s.phase == Phase::Running && s.restarts == 1);
+    let missed = node.until(exiting.id, "running again", |s| s.phase == Phase::Running && s.restarts == 1);
     assert_eq!(missed.last_exit.unwrap().code, Some(42));
-    assert!(node.logs(leaves.id, None).starts_with(&["up".into(), "bye".into()]));
-    assert_eq!(node.handlers().allocs.generation(), 1, "from the ledger");
+    assert!(node.logs(exiting.id, None).starts_with(&["up".into(), "bye".into()]));
+    assert_eq!(node.handlers().allocs.generation(), 1, "the generation must be restored from the ledger");
 }
 
 #[test]
 fn run_whose_directory_is_gone_is_killed_without_affecting_others() {
     let mut node = Node::new();
     let sleeps = shell("exec sleep 1000");
-    let (stays, service) = (replica(1, &web(), Some(node.ports.0)), replica(2, &sleeps, None));
+    let (stable, service) = (replica(1, &web(), Some(node.ports.0)), replica(2, &sleeps, None));
     let job = replica(3, &WorkloadSpec { kind: Kind::Job, ..sleeps }, None);
-    node.add_desired([stays.clone(), service.clone(), job.clone()]);
-    let (neighbour, before) = (node.ready(stays.id), node.ready(service.id));
+    node.add_desired([stable.clone(), service.clone(), job.clone()]);
+    let (neighbour, before) = (node.ready(stable.id), node.ready(service.id));
     node.until(job.id, "running", |s| s.phase == Phase::Running);
     node.crash();
     for gone in [&service, &job] {
@@ -126,8 +126,8 @@ fn run_whose_directory_is_gone_is_killed_without_affecting_others() {
     assert!(matches!(failed.reason, Some(Reason::ExitUnknown { .. })), "{failed:?}");
     node.until(service.id, "started anew", |s| s.phase == Phase::Running && s.pid != before.pid);
     let running = |node: &Node| (node.processes(service.id).len(), node.processes(job.id).len());
-    until("nothing is left of the runs before", || (running(&node) == (1, 0)).then_some(()));
-    let after = node.ready(stays.id);
+    until("the previous runs have been killed", || (running(&node) == (1, 0)).then_some(()));
+    let after = node.ready(stable.id);
     assert_eq!((after.pid, after.restarts), (neighbour.pid, 0));
 }
 
@@ -138,29 +138,29 @@ fn after_host_reboot_stale_pids_are_ignored_and_services_restart() {
     let sleeps = shell("exec sleep 1000");
     let (service, job) = (replica(1, &sleeps, None), replica(2, &WorkloadSpec { kind: Kind::Job, ..sleeps }, None));
     node.add_desired([service.clone(), job.clone()]);
-    let before = [&service, &job].map(|copy| node.until(copy.id, "running", |s| s.phase == Phase::Running));
+    let before = [&service, &job].map(|alloc| node.until(alloc.id, "running", |s| s.phase == Phase::Running));
     node.crash();
-    let mut stranger = Command::new("sleep").arg("100").spawn().unwrap();
+    let mut unrelated = Command::new("sleep").arg("100").spawn().unwrap();
     for status in &before {
         let run_dir = node.config.data_dir.join("allocs").join(status.id.to_string()).join("1");
         let run = RunRecord::read(&run_dir).unwrap().unwrap();
         kill(run.runner_pid, rustix::process::Signal::KILL);
-        until("it is gone", || optimus_runner::start_time(run.pid).is_none_or(|(_, state)| state == 'Z').then_some(()));
-        let (start_time, _) = optimus_runner::start_time(stranger.id()).unwrap();
-        let (pid, runner_pid, boot_id) = (stranger.id(), stranger.id(), "of the boot before".to_owned());
-        let of_before = RunRecord { pid, runner_pid, start_time, runner_start_time: start_time, boot_id, ..run };
-        fs::write(run_dir.join(optimus_runner::RUN_FILE), of_before.encode()).unwrap();
+        until("the process has exited", || optimus_runner::start_time(run.pid).is_none_or(|(_, state)| state == 'Z').then_some(()));
+        let (start_time, _) = optimus_runner::start_time(unrelated.id()).unwrap();
+        let (pid, runner_pid, boot_id) = (unrelated.id(), unrelated.id(), "of the boot before".to_owned());
+        let stale_record = RunRecord { pid, runner_pid, start_time, runner_start_time: start_time, boot_id, ..run };
+        fs::write(run_dir.join(optimus_runner::RUN_FILE), stale_record.encode()).unwrap();
     }
     node.start();
-    let again = node.until(service.id, "running again", |s| s.phase == Phase::Running && s.restarts == 1);
-    assert!(again.pid != before[0].pid && again.pid != Some(stranger.id()));
-    assert_eq!(node.processes(service.id), [again.pid.unwrap() as i32]);
+    let restarted = node.until(service.id, "running again", |s| s.phase == Phase::Running && s.restarts == 1);
+    assert!(restarted.pid != before[0].pid && restarted.pid != Some(unrelated.id()));
+    assert_eq!(node.processes(service.id), [restarted.pid.unwrap() as i32]);
     // Only the control plane may decide to rerun a job.
     let lost = node.until(job.id, "lost", |s| s.phase == Phase::Failed);
     assert!(lost.reason.as_ref().is_some_and(|reason| reason.to_string().contains("the node was rebooted")), "{lost:?}");
-    assert!(stranger.try_wait().unwrap().is_none(), "the stranger was left alone");
-    stranger.kill().unwrap();
-    stranger.wait().unwrap();
+    assert!(unrelated.try_wait().unwrap().is_none(), "the unrelated process must not be killed");
+    unrelated.kill().unwrap();
+    unrelated.wait().unwrap();
 }
 
 #[test]
@@ -170,21 +170,21 @@ fn a_wall_clock_that_jumps_restarts_nothing_and_delays_nothing() {
     let mut checked = web();
     checked.health.liveness = checked.health.readiness.clone().map(|probe| Probe { unhealthy_after: 20, timeout: Span::secs(10), ..probe });
     checked.restart.delay = Span::millis(100);
-    let (stays, dies) = (replica(1, &checked, Some(node.ports.0)), replica(2, &checked, Some(node.ports.0 + 1)));
-    node.add_desired([stays.clone(), dies.clone()]);
-    let before = node.ready(stays.id);
+    let (stable, crashing) = (replica(1, &checked, Some(node.ports.0)), replica(2, &checked, Some(node.ports.0 + 1)));
+    node.add_desired([stable.clone(), crashing.clone()]);
+    let before = node.ready(stable.id);
     let to_1970 = -(test_env().clock.now().0 as i64);
     for (n, ahead) in [HOUR, -HOUR, to_1970, 20 * 365 * 24 * HOUR].into_iter().enumerate() {
-        let victim = node.ready(dies.id);
+        let victim = node.ready(crashing.id);
         node.ahead.store(ahead, Ordering::Relaxed);
         kill(victim.pid.unwrap(), rustix::process::Signal::KILL);
         // The exit, the backoff, the start and the checks all happen after the jump.
-        node.until(dies.id, "ready again", |s| s.restarts == n as u32 + 1 && s.phase == Phase::Running && s.ready);
+        node.until(crashing.id, "ready again", |s| s.restarts == n as u32 + 1 && s.phase == Phase::Running && s.ready);
         if ahead == to_1970 {
             node.crash();
             node.start();
         }
-        let now = node.ready(stays.id);
+        let now = node.ready(stable.id);
         assert_eq!((now.pid, now.restarts), (before.pid, 0), "{ahead} ms ahead");
     }
 }
@@ -218,22 +218,22 @@ fn read_only_disk_keeps_workloads_running_and_agent_reports_start_error() {
     let mut node = Node::new();
     let mut spec = shell("exec sleep 1000");
     spec.restart.delay = Span::millis(100);
-    let (stays, dies) = (replica(1, &spec, None), replica(2, &spec, None));
-    node.add_desired([stays.clone(), dies.clone()]);
-    let (before, victim) = (node.ready(stays.id), node.ready(dies.id));
+    let (stable, crashing) = (replica(1, &spec, None), replica(2, &spec, None));
+    node.add_desired([stable.clone(), crashing.clone()]);
+    let (before, victim) = (node.ready(stable.id), node.ready(crashing.id));
     let disk = ReadOnly::new(&node.config.data_dir);
     kill(victim.pid.unwrap(), rustix::process::Signal::KILL);
-    let says = |reason: &Reason| reason.root_cause().to_string().contains("Read-only file system");
-    node.until(dies.id, "told", |s| s.reason.as_ref().is_some_and(says));
+    let is_read_only_error = |reason: &Reason| reason.root_cause().to_string().contains("Read-only file system");
+    node.until(crashing.id, "told", |s| s.reason.as_ref().is_some_and(is_read_only_error));
     node.crash();
     let started = tokio::runtime::Runtime::new().unwrap().block_on(Agent::start(node.config.clone(), test_env()));
-    let refused = started.err().expect("it cannot write");
+    let refused = started.err().expect("the agent must fail to start on a read-only disk");
     assert!(matches!(&refused, AgentError::File { source, .. } if source.kind() == ErrorKind::ReadOnlyFilesystem), "{refused:?}");
     drop(disk);
     node.start();
-    let now = node.ready(stays.id);
+    let now = node.ready(stable.id);
     assert_eq!((now.pid, now.restarts), (before.pid, 0));
-    assert_ne!(node.ready(dies.id).pid, victim.pid);
+    assert_ne!(node.ready(crashing.id).pid, victim.pid);
 }
 
 /// A tmpfs of a fixed size, until it is dropped.
@@ -271,14 +271,14 @@ fn desired_set_is_persisted_after_disk_space_returns() {
     let ballast = disk.path().join("ballast");
     let mut file = fs::File::create(&ballast).unwrap();
     while file.write_all(&[7; 4096]).is_ok() {}
-    assert!(!accept(2, 1 << 20), "there is no room for it");
+    assert!(!accept(2, 1 << 20), "the write must fail on a full disk");
     fs::remove_file(ballast).unwrap();
     drop(file);
     assert!(accept(3, 1));
     drop(writer);
-    let (_writer, held) = ledger::open(disk.path(), &sealer, &env).unwrap();
-    assert_eq!((held.generation, held.rebuilt, held.desired.len()), (3, false, 3));
-    assert!([sized(1, 1), sized(2, 1 << 20), sized(3, 1)].iter().all(|sent| held.desired.get(&sent.id) == Some(sent)));
+    let (_writer, contents) = ledger::open(disk.path(), &sealer, &env).unwrap();
+    assert_eq!((contents.generation, contents.rebuilt, contents.desired.len()), (3, false, 3));
+    assert!([sized(1, 1), sized(2, 1 << 20), sized(3, 1)].iter().all(|sent| contents.desired.get(&sent.id) == Some(sent)));
 }
 
 #[test]
@@ -294,7 +294,7 @@ fn repeated_agent_crashes_leave_exactly_one_run() {
     }
     let status = node.ready(a.id);
     assert_eq!(status.restarts, 0, "{status:?}");
-    until("one process is left: it has one more for each check", || (node.processes(a.id).len() == 1).then_some(()));
+    until("exactly one process remains, apart from those that serve checks", || (node.processes(a.id).len() == 1).then_some(()));
 }
 
 #[test]
@@ -305,7 +305,7 @@ fn a_stop_ends_all_processes_also_those_that_ignore_it_and_removes_the_cgroups()
     let a = replica(1, &spec, None);
     node.add_desired([a.clone()]);
     node.ready(a.id);
-    until("its children are there", || (node.processes(a.id).len() >= 3).then_some(()));
+    until("the child processes have started", || (node.processes(a.id).len() >= 3).then_some(()));
     assert!(!node.cgroups().is_empty());
     node.stop(a.id);
     let stopped = node.until(a.id, "stopped", |s| s.phase == Phase::Stopped);
@@ -318,7 +318,7 @@ fn a_stop_ends_all_processes_also_those_that_ignore_it_and_removes_the_cgroups()
 }
 
 #[test]
-fn stopping_the_whole_agent_stops_everything_and_its_next_start_runs_it_again() {
+fn stop_all_stops_workloads_and_next_agent_restarts_them() {
     let mut node = Node::new();
     let a = replica(1, &web(), Some(node.ports.0));
     node.add_desired([a.clone()]);
@@ -377,23 +377,25 @@ fn cancelled_start_leaves_no_process() {
         artifacts: Artifacts::open(&dir.path().join("artifacts"), env.clone()).unwrap(),
     };
     let spec = shell("exec sleep 1000");
-    let (alloc, spec, given_up) = (Arc::new(desired(1, &spec)), Arc::new(spec), CancellationToken::new());
-    given_up.cancel(); // the start is abandoned, but its blocking thread keeps running
-    let request = StartRequest { alloc, spec, attempt: 1, files: None, lease: None, cancel: given_up };
+    let (alloc, spec, cancelled) = (Arc::new(desired(1, &spec)), Arc::new(spec), CancellationToken::new());
+    cancelled.cancel(); // the start is abandoned, but its blocking thread keeps running
+    let request = StartRequest { alloc, spec, attempt: 1, files: None, lease: None, cancel: cancelled };
     let driver = ProcessDriver::new(config, env);
     let started = tokio::runtime::Runtime::new().unwrap().block_on(driver.start(request));
     assert!(started.is_err_and(|refused| refused.reason.to_string().contains("the start was aborted")));
-    let is_of_it = |process: procfs::process::Process| {
+    let belongs_to_run = |process: procfs::process::Process| {
         let environ = process.environ().unwrap_or_default();
         environ.get(OsStr::new("TMPDIR")).is_some_and(|tmp| Path::new(tmp).starts_with(&allocs_dir))
     };
-    until("nothing of it is left", || (!procfs::process::all_processes().unwrap().filter_map(Result::ok).any(is_of_it)).then_some(()));
+    until("no process of the run remains", || {
+        (!procfs::process::all_processes().unwrap().filter_map(Result::ok).any(belongs_to_run)).then_some(())
+    });
 }
 
 #[test]
 fn taken_port_is_reported_with_its_holder() {
     let mut node = Node::new();
-    let stranger = TcpListener::bind(("127.0.0.1", node.ports.0)).unwrap();
+    let port_holder = TcpListener::bind(("127.0.0.1", node.ports.0)).unwrap();
     let dynamic = replica(1, &web(), Some(node.ports.0));
     let mut spec = web();
     spec.ports[0].fixed = Some(node.ports.0);
@@ -406,7 +408,7 @@ fn taken_port_is_reported_with_its_holder() {
     node.until(fixed.id, "waiting for its port", |s| {
         s.phase == Phase::Backoff && matches!(s.reason.as_ref().map(Reason::root_cause), Some(Reason::PortTaken { .. }))
     });
-    drop(stranger);
+    drop(port_holder);
     node.ready(fixed.id);
 }
 
@@ -459,8 +461,8 @@ fn a_crash_loop_is_visible_with_its_last_lines() {
 /// Returns a web server with a liveness check that fails when it hangs, but tolerates a busy machine.
 fn web_with_liveness() -> WorkloadSpec {
     let mut spec = web();
-    let patience = Span::secs(3);
-    spec.health.liveness = Some(Probe { timeout: patience, grace: patience, ..probe(Check::Http { path: "/proc/version".into() }) });
+    let tolerance = Span::secs(3);
+    spec.health.liveness = Some(Probe { timeout: tolerance, grace: tolerance, ..probe(Check::Http { path: "/proc/version".into() }) });
     spec
 }
 
@@ -473,8 +475,8 @@ fn stuck_replica_is_restarted() {
     kill(pid, rustix::process::Signal::STOP);
     let reported = node.until(a.id, "found stuck", |s| matches!(s.reason, Some(Reason::LivenessFailed { .. })) || s.restarts == 1);
     assert!(reported.restarts <= 1);
-    let again = node.until(a.id, "ready again", |s| s.ready && s.restarts == 1);
-    assert_ne!(again.pid, Some(pid));
+    let restarted = node.until(a.id, "ready again", |s| s.ready && s.restarts == 1);
+    assert_ne!(restarted.pid, Some(pid));
 }
 
 #[test]
@@ -484,21 +486,21 @@ fn replica_frozen_for_backup_does_not_fail_liveness() {
     node.add_desired([a.clone()]);
     let pid = node.ready(a.id).pid.unwrap();
     let last = |node: &Node, count: usize| {
-        let answers: CheckResults = serde_json::from_slice(&node.attach(a.id, AttachRequest::Checks, &[]).1).unwrap();
-        let alive = answers.items.into_iter().rev().filter(|result| result.check == "liveness");
+        let results: CheckResults = serde_json::from_slice(&node.attach(a.id, AttachRequest::Checks, &[]).1).unwrap();
+        let alive = results.items.into_iter().rev().filter(|result| result.check == "liveness");
         alive.take(count).map(|result| result.good).collect::<Vec<_>>()
     };
     let group = cgroup_of(pid).unwrap();
     group.freeze(true);
-    until("more bad answers than it may give", || (last(&node, 4) == [false; 4]).then_some(()));
+    until("more liveness checks have failed than the threshold allows", || (last(&node, 4) == [false; 4]).then_some(()));
     group.freeze(false);
-    until("good ones", || (last(&node, 4) == [true; 4]).then_some(()));
+    until("the liveness checks pass again", || (last(&node, 4) == [true; 4]).then_some(()));
     let now = node.ready(a.id);
     assert_eq!((now.pid, now.restarts), (Some(pid), 0));
 }
 
 #[test]
-fn the_environment_is_clean_and_the_tmp_private() {
+fn environment_is_clean_and_tmpdir_is_private() {
     let mut node = Node::with(|c| c.workload_user = Some("nobody".into()));
     fs::set_permissions(node.dir.path(), fs::Permissions::from_mode(0o755)).unwrap();
     let mut spec = shell(
@@ -510,7 +512,7 @@ fn the_environment_is_clean_and_the_tmp_private() {
     let a = replica(1, &spec, Some(port));
     node.add_desired([a.clone()]);
     node.ready(a.id);
-    let lines = until("it has spoken", || Some(node.logs(a.id, None)).filter(|l| l.len() == 5));
+    let lines = until("the workload has logged all five lines", || Some(node.logs(a.id, None)).filter(|l| l.len() == 5));
     assert_eq!(lines, ["nobody".to_owned(), "/usr".into(), format!("{port} {port} web test-node mine"), "tmp".into(), "0".into()]);
     assert_eq!(node.logs(a.id, Some(1)), ["0"]);
 }
@@ -522,39 +524,39 @@ const DEFAULT_CAPABILITIES: u64 = 0xa804_25fb;
 #[test]
 fn workloads_are_isolated_from_each_other_and_the_host() {
     // Workloads get a private /tmp only if the agent's data directory is outside /tmp.
-    let place = tempfile::tempdir_in("/var/tmp").unwrap();
+    let data_root = tempfile::tempdir_in("/var/tmp").unwrap();
     let mut node = Node::with(|config| {
         config.workload_user = Some(WorkloadUser::Own);
-        config.data_dir = place.path().join("agent");
+        config.data_dir = data_root.path().join("agent");
     });
-    for dir in [place.path().to_owned(), node.config.data_dir.clone(), node.config.data_dir.join("allocs")] {
+    for dir in [data_root.path().to_owned(), node.config.data_dir.clone(), node.config.data_dir.join("allocs")] {
         fs::set_permissions(dir, fs::Permissions::from_mode(0o711)).unwrap();
     }
-    let of_the_host = tempfile::NamedTempFile::new_in("/tmp").unwrap();
+    let host_tmp_file = tempfile::NamedTempFile::new_in("/tmp").unwrap();
     let web = replica(1, &shell("echo hidden > $TMPDIR/file; echo $TMPDIR; exec sleep 1000"), None);
     node.add_desired([web.clone()]);
     let pid = node.until(web.id, "running", |s| s.phase == Phase::Running).pid.unwrap();
-    let tmp = until("it has said where its files are", || node.logs(web.id, None).pop());
+    let tmp = until("the workload has logged its TMPDIR", || node.logs(web.id, None).pop());
     let snoop = shell(&format!(
         "cat /proc/{pid}/environ >/dev/null 2>&1 && echo reads its variables; kill -0 {pid} 2>/dev/null && echo may end it; \
          cat {tmp}/file >/dev/null 2>&1 && echo reads its files; [ -e {} ] && echo sees the tmp of the host; \
          unshare -U true 2>/dev/null && echo is root elsewhere; echo done; exec sleep 1000",
-        of_the_host.path().display()
+        host_tmp_file.path().display()
     ));
     let mut root = shell("mount -t tmpfs none /mnt 2>/dev/null && echo mounts; grep -E 'Cap(Eff|Bnd)' /proc/self/status; exec sleep 1000");
     root.user = Some("root".into());
     let (same, mut other, root) = (replica(2, &snoop, None), replica(3, &snoop, None), replica(4, &root, None));
     other.key.workload = "other".parse().unwrap();
     node.add_desired([same.clone(), other.clone(), root.clone()]);
-    let said = |node: &Node, alloc: &DesiredAlloc, lines: usize| {
-        until("it has tried", || Some(node.logs(alloc.id, None)).filter(|said| said.len() >= lines))
+    let output = |node: &Node, alloc: &DesiredAlloc, lines: usize| {
+        until("the workload has logged its results", || Some(node.logs(alloc.id, None)).filter(|output| output.len() >= lines))
     };
     // Another replica of the same workload has the same user, which shows that the probes work.
-    assert_eq!(said(&node, &same, 4), ["reads its variables", "may end it", "reads its files", "done"]);
-    assert_eq!(said(&node, &other, 1), ["done"]);
-    for line in said(&node, &root, 2) {
-        let powers = line.split_once(":\t").map(|(_, powers)| u64::from_str_radix(powers, 16).unwrap());
-        assert!(powers.is_some_and(|powers| powers & !DEFAULT_CAPABILITIES == 0), "{line}");
+    assert_eq!(output(&node, &same, 4), ["reads its variables", "may end it", "reads its files", "done"]);
+    assert_eq!(output(&node, &other, 1), ["done"]);
+    for line in output(&node, &root, 2) {
+        let capabilities = line.split_once(":\t").map(|(_, capabilities)| u64::from_str_radix(capabilities, 16).unwrap());
+        assert!(capabilities.is_some_and(|capabilities| capabilities & !DEFAULT_CAPABILITIES == 0), "{line}");
     }
 }
 
@@ -567,14 +569,14 @@ fn a_lost_supervisor_takes_its_workload_with_it_and_it_is_started_again() {
     let a = replica(1, &shell(&line), None);
     node.add_desired([a.clone()]);
     let before = node.ready(a.id);
-    until("all are there", || (node.processes(a.id).len() == 3 && node.logs(a.id, None) == ["alone"]).then_some(()));
+    until("all processes have started", || (node.processes(a.id).len() == 3 && node.logs(a.id, None) == ["alone"]).then_some(()));
     let parent = procfs::process::Process::new(before.pid.unwrap() as i32).unwrap().stat().unwrap().ppid;
     kill(parent as u32, rustix::process::Signal::KILL);
-    let again = node.until(a.id, "running again", |s| s.restarts == 1 && s.phase == Phase::Running);
-    assert_ne!(again.pid, before.pid);
-    until("only the new one is left", || (node.processes(a.id).len() == 3).then_some(()));
-    let said = until("it has looked too", || Some(node.logs(a.id, None)).filter(|lines| lines.len() == 2));
-    assert_eq!(said, ["alone", "alone"], "it began when nothing was left of the other");
+    let restarted = node.until(a.id, "running again", |s| s.restarts == 1 && s.phase == Phase::Running);
+    assert_ne!(restarted.pid, before.pid);
+    until("only the new run remains", || (node.processes(a.id).len() == 3).then_some(()));
+    let output = until("the new run has logged its lock attempt", || Some(node.logs(a.id, None)).filter(|lines| lines.len() == 2));
+    assert_eq!(output, ["alone", "alone"], "the new run must start only after the old one is gone");
     assert!(
         procfs::process::Process::new(before.pid.unwrap() as i32).and_then(|p| p.stat()).is_ok_and(|s| s.state == 'Z')
             || !std::path::Path::new(&format!("/proc/{}", before.pid.unwrap())).exists()
@@ -589,10 +591,10 @@ fn externally_changed_limits_are_restored() {
     node.until(alloc.id, "running", |s| s.phase == Phase::Running);
     let group =
         |node: &Node| node.cgroups().into_iter().find(|dir| dir.join("pids.max").exists() && dir.ends_with(format!("{}.1", alloc.id)));
-    let file = until("its group", || group(&node)).join("pids.max");
+    let file = until("the cgroup exists", || group(&node)).join("pids.max");
     let before = fs::read_to_string(&file).unwrap();
     fs::write(&file, "7").unwrap();
-    until("the limit of before is back", || (fs::read_to_string(&file).unwrap() == before).then_some(()));
+    until("the original limit is restored", || (fs::read_to_string(&file).unwrap() == before).then_some(()));
 }
 
 /// Moves a run out of its cgroups to one that no agent watches, and removes the originals.
@@ -613,15 +615,15 @@ fn move_out_of_cgroups(node: &Node, status: &AllocStatus) -> CleanUp {
 }
 
 fn assert_restarted_in_cgroup(node: &mut Node, before: &AllocStatus) {
-    let again = node.until(before.id, "started again", |s| s.restarts == 1 && s.phase == Phase::Running);
-    assert_ne!(again.pid, before.pid);
-    let holds_it = |dir: std::path::PathBuf| {
+    let restarted = node.until(before.id, "started again", |s| s.restarts == 1 && s.phase == Phase::Running);
+    assert_ne!(restarted.pid, before.pid);
+    let contains_run = |dir: std::path::PathBuf| {
         let pids = fs::read_to_string(dir.join("cgroup.procs")).unwrap_or_default();
-        dir.ends_with(format!("{}.2", before.id)) && pids.lines().any(|pid| pid.parse().ok() == again.pid)
+        dir.ends_with(format!("{}.2", before.id)) && pids.lines().any(|pid| pid.parse().ok() == restarted.pid)
     };
-    assert!(node.cgroups().into_iter().any(holds_it));
+    assert!(node.cgroups().into_iter().any(contains_run));
     let ended = optimus_runner::start_time(before.pid.unwrap()).is_none_or(|(_, state)| state == 'Z');
-    assert!(ended, "what was moved away has ended too");
+    assert!(ended, "the process that was moved out of the cgroup must be killed");
 }
 
 #[test]

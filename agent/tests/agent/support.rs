@@ -126,7 +126,7 @@ impl Node {
     }
 
     pub fn block_on<T>(&self, future: impl Future<Output = T>) -> T {
-        self.runtime.as_ref().unwrap().block_on(async { tokio::time::timeout(DEADLINE, future).await.expect("in time") })
+        self.runtime.as_ref().unwrap().block_on(async { tokio::time::timeout(DEADLINE, future).await.expect("the operation timed out") })
     }
     pub fn agent(&self) -> &Agent {
         self.agent.as_ref().unwrap()
@@ -155,7 +155,7 @@ impl Node {
     }
 
     /// Waits until the reported status of an allocation satisfies `good`.
-    pub fn until(&mut self, id: AllocId, what: &str, good: impl Fn(&AllocStatus) -> bool) -> AllocStatus {
+    pub fn until(&mut self, id: AllocId, description: &str, good: impl Fn(&AllocStatus) -> bool) -> AllocStatus {
         let deadline = Instant::now() + DEADLINE;
         let handlers = self.handlers();
         let mut report = handlers.allocs.full_report();
@@ -167,19 +167,19 @@ impl Node {
                     history.push(format!("{:?} {:?}", status.phase, status.reason.as_ref().map(ToString::to_string)));
                 }
                 let older = self.statuses.insert(status.id, status.clone());
-                assert!(older.is_none_or(|o| o.seq <= status.seq), "status numbers never go back");
+                assert!(older.is_none_or(|o| o.seq <= status.seq), "status sequence numbers must never decrease");
             }
             if let Some(status) = self.statuses.get(&id).filter(|s| good(s)) {
                 return status.clone();
             }
-            let left = deadline.saturating_duration_since(Instant::now());
+            let remaining = deadline.saturating_duration_since(Instant::now());
             let next = handlers.allocs.next_report();
             report = self
                 .runtime
                 .as_ref()
                 .unwrap()
-                .block_on(async { tokio::time::timeout(left, next).await })
-                .unwrap_or_else(|_| panic!("not {what}: {:#?}, after {history:#?}", self.statuses.get(&id)));
+                .block_on(async { tokio::time::timeout(remaining, next).await })
+                .unwrap_or_else(|_| panic!("not {description}: {:#?}, after {history:#?}", self.statuses.get(&id)));
         }
     }
     pub fn ready(&mut self, id: AllocId) -> AllocStatus {
@@ -211,20 +211,20 @@ impl Node {
         let (to_client, mut output_rx) = mpsc::channel::<StreamChunk>(16);
         let handlers = self.handlers();
         self.block_on(async move {
-            let feed = async {
-                for piece in input.chunks(STREAM_CHUNK_MAX).chain([&[][..]]) {
-                    let _ = input_tx.send(StreamChunk { channel: channel::INPUT, bytes: piece.to_vec() }).await; // the session may have ended
+            let send_input = async {
+                for chunk in input.chunks(STREAM_CHUNK_MAX).chain([&[][..]]) {
+                    let _ = input_tx.send(StreamChunk { channel: channel::INPUT, bytes: chunk.to_vec() }).await; // the session may have ended
                 }
             };
             let gather = async {
                 let mut output = vec![];
-                while let Some(piece) = output_rx.recv().await {
-                    output.extend(piece.bytes);
+                while let Some(chunk) = output_rx.recv().await {
+                    output.extend(chunk.bytes);
                 }
                 output
             };
             let (end, output, ()) =
-                tokio::join!(handlers.attach.attach(alloc, request, AttachChannels { from_client, to_client }), gather, feed);
+                tokio::join!(handlers.attach.attach(alloc, request, AttachChannels { from_client, to_client }), gather, send_input);
             (end, output)
         })
     }
@@ -249,11 +249,11 @@ impl Node {
     pub fn processes(&self, id: AllocId) -> Vec<i32> {
         let runs = self.config.data_dir.join("allocs").join(id.to_string());
         let all = procfs::process::all_processes().unwrap().filter_map(Result::ok);
-        let ours = all.filter(|p| {
+        let matching = all.filter(|p| {
             let environ = p.environ().unwrap_or_default();
             environ.get(std::ffi::OsStr::new("TMPDIR")).is_some_and(|tmp| Path::new(tmp).starts_with(&runs))
         });
-        ours.map(|p| p.pid()).collect()
+        matching.map(|p| p.pid()).collect()
     }
 }
 
@@ -269,9 +269,9 @@ impl Drop for Node {
         if let Some(runtime) = self.runtime.take() {
             runtime.shutdown_timeout(Duration::from_secs(5));
         }
-        let left = self.cgroups();
+        let remaining = self.cgroups();
         if !std::thread::panicking() {
-            assert!(left.is_empty(), "cgroups left: {left:?}");
+            assert!(remaining.is_empty(), "cgroups left: {remaining:?}");
         }
     }
 }
@@ -298,7 +298,7 @@ impl Drop for CleanUp {
             if std::thread::panicking() {
                 sweep();
             } else {
-                until("its groups are gone", sweep);
+                until("the cgroups are removed", sweep);
             }
         }
     }
@@ -317,13 +317,13 @@ fn walk(dir: &Path, found: &mut Vec<PathBuf>) {
 }
 
 /// Polls until `check` returns a value, with a deadline.
-pub fn until<T>(what: &str, mut check: impl FnMut() -> Option<T>) -> T {
+pub fn until<T>(description: &str, mut check: impl FnMut() -> Option<T>) -> T {
     let deadline = Instant::now() + DEADLINE;
     loop {
         if let Some(found) = check() {
             return found;
         }
-        assert!(Instant::now() < deadline, "never: {what}");
+        assert!(Instant::now() < deadline, "never: {description}");
         std::thread::sleep(Duration::from_millis(2));
     }
 }

@@ -133,13 +133,13 @@ fn an_agent_killed_at_any_moment_starts_nothing_twice_and_leaves_nothing() {
     }
     let mut last = Process::start(dir.path(), &owner, port, None);
     let status = last.ready();
-    let ups = || logs(dir.path()).lines().filter(|l| l.ends_with(" up")).count();
-    until("it has said so", || (ups() > 0).then_some(())); // the runner may write the log line after the run is ready
-    assert_eq!(ups(), 1, "started more than once: {status:?}");
+    let count_starts = || logs(dir.path()).lines().filter(|l| l.ends_with(" up")).count();
+    until("the workload has logged its start", || (count_starts() > 0).then_some(())); // the runner may write the log line after the run is ready
+    assert_eq!(count_starts(), 1, "started more than once: {status:?}");
     last.kill();
-    let mut again = Process::start(dir.path(), &owner, port, None);
-    assert_eq!(again.ready().pid, status.pid);
-    again.stop();
+    let mut restarted = Process::start(dir.path(), &owner, port, None);
+    assert_eq!(restarted.ready().pid, status.pid);
+    restarted.stop();
     let pid = status.pid.unwrap();
     until("the workload is gone", || optimus_runner::start_time(pid).is_none_or(|(_, state)| state == 'Z').then_some(()));
 }

@@ -31,18 +31,18 @@ fn volume_data_persists_across_allocations() {
         let alloc = optimus_common::protocol::DesiredAlloc { release: run as u64, ..desired(run, &with_volume(&line, &target)) };
         node.add_desired([alloc.clone()]);
         node.until(alloc.id, "running", |s| s.phase == Phase::Running);
-        let said = until("it says both", || Some(node.logs(alloc.id, None)).filter(|lines| lines.len() >= 2));
-        assert_eq!(said, [format!("at {}", target.display()), run.to_string()]);
+        let output = until("the workload has logged both lines", || Some(node.logs(alloc.id, None)).filter(|lines| lines.len() >= 2));
+        assert_eq!(output, [format!("at {}", target.display()), run.to_string()]);
         node.stop(alloc.id);
         node.until(alloc.id, "stopped", |s| s.phase.is_terminal());
         node.drop_all();
     }
     // The files are in the node's volume. For other processes, the mount point is an empty directory.
-    let kept = node.config.data_dir.join("volumes/p/dev/data");
-    assert_eq!(fs::read_to_string(kept.join("runs")).unwrap().lines().count(), 2);
+    let volume_dir = node.config.data_dir.join("volumes/p/dev/data");
+    assert_eq!(fs::read_to_string(volume_dir.join("runs")).unwrap().lines().count(), 2);
     assert_eq!(fs::read_dir(&target).unwrap().count(), 0);
     let mounts = fs::read_to_string("/proc/self/mountinfo").unwrap();
-    assert!(!mounts.contains(target.to_str().unwrap()), "the host does not see the mount");
+    assert!(!mounts.contains(target.to_str().unwrap()), "the mount must not be visible on the host");
 }
 
 /// Servers restored from a backup do not know about a running allocation, and place another one.
@@ -51,8 +51,8 @@ fn forgotten_allocation_holds_its_volume_until_it_exits() {
     let mut node = Node::new();
     let target = node.dir.path().join("seen");
     // Each run checks whether the one that last wrote its pid is still alive.
-    let looks = "kill -0 $(cat last 2>/dev/null) 2>/dev/null && echo overlap; echo $$ > last; echo begun";
-    let line = format!("trap '' TERM; cd {}; {looks}; while :; do sleep 0.05; done", target.display());
+    let overlap_check = "kill -0 $(cat last 2>/dev/null) 2>/dev/null && echo overlap; echo $$ > last; echo begun";
+    let line = format!("trap '' TERM; cd {}; {overlap_check}; while :; do sleep 0.05; done", target.display());
     let mut spec = with_volume(&line, &target);
     (spec.stop.grace, spec.restart.delay) = (Span::secs(1), Span::millis(100));
     let next = desired(2, &spec);
@@ -60,13 +60,15 @@ fn forgotten_allocation_holds_its_volume_until_it_exits() {
     let unknown = desired(1, &spec);
     node.add_desired([unknown.clone()]);
     let pid = node.until(unknown.id, "running", |s| s.phase == Phase::Running).pid.unwrap();
-    until("it has the volume", || node.logs(unknown.id, None).iter().any(|line| line == "begun").then_some(()));
+    until("the first allocation holds the volume", || node.logs(unknown.id, None).iter().any(|line| line == "begun").then_some(()));
     node.drop_all();
     node.add_desired([next.clone()]);
     let told = node.until(next.id, "told", |s| s.reason.as_ref().is_some_and(|r| matches!(r.root_cause(), Reason::StartFailed { .. })));
     assert!(told.reason.as_ref().unwrap().root_cause().to_string().contains("data.lock"), "{told:?}");
     rustix::process::kill_process(rustix::process::Pid::from_raw(pid as i32).unwrap(), rustix::process::Signal::KILL).unwrap();
-    let lines = until("the next one has it", || Some(node.logs(next.id, None)).filter(|lines| lines.iter().any(|line| line == "begun")));
+    let lines = until("the next allocation holds the volume", || {
+        Some(node.logs(next.id, None)).filter(|lines| lines.iter().any(|line| line == "begun"))
+    });
     assert!(!lines.iter().any(|line| line == "overlap"), "{lines:?}");
 }
 
@@ -76,19 +78,19 @@ fn volume_is_erased_on_request_only_when_unused() {
     let target = node.dir.path().join("seen");
     let alloc = desired(1, &with_volume(&format!("echo x > {}/file; echo done; exec sleep 600", target.display()), &target));
     node.add_desired([alloc.clone()]);
-    until("it has written", || node.logs(alloc.id, None).iter().any(|line| line == "done").then_some(()));
-    let kept = node.config.data_dir.join("volumes/p/dev/data");
+    until("the workload has written its file", || node.logs(alloc.id, None).iter().any(|line| line == "done").then_some(()));
+    let volume_dir = node.config.data_dir.join("volumes/p/dev/data");
     let erase = |node: &Node| {
         let (project, environment) = (alloc.key.project.clone(), alloc.key.environment.clone());
         let (handlers, volume) = (node.handlers(), VolumeDeleteRequest { project, environment, name: "data".parse().unwrap() });
         node.block_on(async { handlers.volumes.erase_volume(volume).await })
     };
-    assert!(erase(&node).unwrap_err().contains("data.lock") && kept.join("file").exists());
+    assert!(erase(&node).unwrap_err().contains("data.lock") && volume_dir.join("file").exists());
     node.stop(alloc.id);
     node.until(alloc.id, "stopped", |s| s.phase.is_terminal());
-    until("nothing has it any more", || erase(&node).ok());
-    assert!(!kept.exists());
-    assert_eq!(erase(&node), Ok(()), "there is nothing left to delete");
+    until("the volume lock is released", || erase(&node).ok());
+    assert!(!volume_dir.exists());
+    assert_eq!(erase(&node), Ok(()), "erasing a missing volume must succeed");
 }
 
 #[test]
@@ -101,10 +103,10 @@ fn a_volume_belongs_to_the_user_of_its_workload() {
     let target = node.dir.path().join("seen");
     let alloc = desired(1, &with_volume(&format!("cd {t} && id -un > who && echo done; exec sleep 600", t = target.display()), &target));
     node.add_desired([alloc.clone()]);
-    until("it has written", || node.logs(alloc.id, None).iter().any(|line| line == "done").then_some(()));
-    let kept = node.config.data_dir.join("volumes/p/dev/data");
-    assert_eq!(fs::read_to_string(kept.join("who")).unwrap(), "nobody\n");
-    let (dir, file) = (fs::metadata(&kept).unwrap(), fs::metadata(kept.join("who")).unwrap());
+    until("the workload has written its file", || node.logs(alloc.id, None).iter().any(|line| line == "done").then_some(()));
+    let volume_dir = node.config.data_dir.join("volumes/p/dev/data");
+    assert_eq!(fs::read_to_string(volume_dir.join("who")).unwrap(), "nobody\n");
+    let (dir, file) = (fs::metadata(&volume_dir).unwrap(), fs::metadata(volume_dir.join("who")).unwrap());
     assert_eq!((dir.uid(), dir.mode() & 0o777), (file.uid(), 0o700));
     assert_ne!(dir.uid(), 0);
 }
@@ -132,7 +134,7 @@ fn ownership_change_covers_only_the_previous_owners_files_in_the_volume() {
 }
 
 #[test]
-fn a_path_that_cannot_be_mounted_on_refuses_the_start() {
+fn invalid_mount_path_fails_the_start() {
     let mut node = Node::new();
     let target = node.dir.path().join("file");
     fs::write(&target, "").unwrap();

@@ -79,8 +79,8 @@ impl Context {
     /// socket tells the two clusters apart.
     pub fn local_socket(&self) -> Option<&Path> {
         let socket = self.socket.as_deref()?;
-        let is_theirs = || fs::read_to_string(socket.with_file_name(TOKEN_FILE)).is_ok_and(|token| token.trim_end() == self.token);
-        ((self.token.is_empty() || is_theirs()) && UnixStream::connect(socket).is_ok()).then_some(socket)
+        let token_matches = || fs::read_to_string(socket.with_file_name(TOKEN_FILE)).is_ok_and(|token| token.trim_end() == self.token);
+        ((self.token.is_empty() || token_matches()) && UnixStream::connect(socket).is_ok()).then_some(socket)
     }
 }
 
@@ -247,9 +247,9 @@ impl ContextStore {
 }
 
 fn check_name(name: &str) -> Result<&str, ContextError> {
-    let good = |c: char| matches!(c, 'a'..='z' | 'A'..='Z' | '0'..='9' | '-' | '_' | '.');
-    let starts = name.starts_with(|c: char| c.is_ascii_alphanumeric());
-    if starts && name.len() <= 63 && name.chars().all(good) { Ok(name) } else { Err(ContextError::Name(name.to_owned())) }
+    let is_allowed = |c: char| matches!(c, 'a'..='z' | 'A'..='Z' | '0'..='9' | '-' | '_' | '.');
+    let valid_start = name.starts_with(|c: char| c.is_ascii_alphanumeric());
+    if valid_start && name.len() <= 63 && name.chars().all(is_allowed) { Ok(name) } else { Err(ContextError::Name(name.to_owned())) }
 }
 
 fn read_bounded(path: &Path) -> io::Result<String> {
@@ -260,9 +260,9 @@ fn read_bounded(path: &Path) -> io::Result<String> {
 
 /// Writes a temporary file and renames it, so that a reader sees either the old or the new content.
 fn write_private(path: &Path, bytes: &[u8]) -> Result<(), ContextError> {
-    let fail = |what: &'static str, path: &Path| {
+    let fail = |operation: &'static str, path: &Path| {
         let path = path.to_owned();
-        move |source| ContextError::Io { what, path, source }
+        move |source| ContextError::Io { what: operation, path, source }
     };
     let folder = path.parent().unwrap_or(Path::new("/"));
     fs::DirBuilder::new().recursive(true).mode(0o700).create(folder).map_err(fail("create", folder))?;
@@ -314,9 +314,9 @@ impl Overrides {
 /// # Errors
 /// Exit code 4 if no credential is found, or 3 if the named context does not exist.
 pub fn resolve(store: &ContextStore, flag: Option<&str>, env: Overrides) -> Result<Context, Failure> {
-    let what = "cannot determine which server to use";
+    let headline = "cannot determine which server to use";
     if let Some(name) = flag {
-        return read_named(store, name, what);
+        return read_named(store, name, headline);
     }
     if let (Some(url), Some(token), Some(ca_file)) = (&env.url, &env.token, &env.ca_file) {
         return Ok(Context { url: url.clone(), token: token.clone(), ca_pem: read_ca(ca_file)?, ..Context::default() });
@@ -328,11 +328,11 @@ pub fn resolve(store: &ContextStore, flag: Option<&str>, env: Overrides) -> Resu
     {
         return Ok(context);
     }
-    let name = match (env.context, store.current().map_err(|error| context_failure(error, what))?, names.as_slice()) {
+    let name = match (env.context, store.current().map_err(|error| context_failure(error, headline))?, names.as_slice()) {
         (Some(name), _, _) | (None, Some(name), _) => name,
         (None, None, [only]) => only.clone(),
         (None, None, names) => {
-            let failure = Failure::new(Exit::Denied, what).with_code(&code::UNAUTHENTICATED);
+            let failure = Failure::new(Exit::Denied, headline).with_code(&code::UNAUTHENTICATED);
             return Err(if names.is_empty() {
                 failure
                     .because("no context exists: this user has not started or logged in to a cluster on this machine")
@@ -342,10 +342,10 @@ pub fn resolve(store: &ContextStore, flag: Option<&str>, env: Overrides) -> Resu
             });
         }
     };
-    let mut context = read_named(store, &name, what)?;
+    let mut context = read_named(store, &name, headline)?;
     if let Some(ca_file) = env.ca_file {
         if env.token.is_none() {
-            return Err(Failure::new(Exit::Denied, what)
+            return Err(Failure::new(Exit::Denied, headline)
                 .because("OPTIMUS_CA_FILE is set without OPTIMUS_TOKEN; the stored token is not sent to a server with a different CA")
                 .hint("set OPTIMUS_TOKEN as well, or unset OPTIMUS_CA_FILE"));
         }
@@ -370,18 +370,18 @@ fn local_server_context() -> Option<Context> {
     Some(Context { url: "https://localhost:7600".to_owned(), socket: Some(socket), ..Context::default() })
 }
 
-fn read_named(store: &ContextStore, name: &str, what: &str) -> Result<Context, Failure> {
+fn read_named(store: &ContextStore, name: &str, headline: &str) -> Result<Context, Failure> {
     let named = |context| Context { name: Some(name.to_owned()), ..context };
     store.read(name).map(named).map_err(|error| {
         let missing = matches!(&error, ContextError::Io { source, .. } if source.kind() == io::ErrorKind::NotFound);
         if !missing {
-            return context_failure(error, what);
+            return context_failure(error, headline);
         }
         let names = store.names();
-        let near = closest_match(name, names.iter().map(String::as_str));
-        let failure = Failure::new(Exit::NotFound, what).because(format!("there is no context `{name}`"));
-        match (near, names.is_empty()) {
-            (Some(near), _) => failure.hint(format!("did you mean `--context {near}`?")),
+        let suggestion = closest_match(name, names.iter().map(String::as_str));
+        let failure = Failure::new(Exit::NotFound, headline).because(format!("there is no context `{name}`"));
+        match (suggestion, names.is_empty()) {
+            (Some(suggestion), _) => failure.hint(format!("did you mean `--context {suggestion}`?")),
             (None, false) => failure.hint(format!("available contexts: {}", names.join(", "))),
             (None, true) => failure.hint("start a cluster with `optimus dev`, or see `optimus help credentials`"),
         }
@@ -398,13 +398,13 @@ pub fn read_ca(path: &Path) -> Result<String, Failure> {
     })
 }
 
-fn context_failure(error: ContextError, what: &str) -> Failure {
+fn context_failure(error: ContextError, headline: &str) -> Failure {
     let hint = match &error {
         ContextError::InsecureMode { path, .. } => Some(format!("chmod 600 {}", path.display())),
         ContextError::Malformed { .. } => Some("restart `optimus server` or `optimus dev` to recreate the file".to_owned()),
         _ => None,
     };
-    let mut failure = Failure::from(anyhow::Error::from(error)).context(what);
+    let mut failure = Failure::from(anyhow::Error::from(error)).context(headline);
     failure.exit = Exit::Denied;
     failure.hint = hint;
     failure
@@ -426,7 +426,7 @@ mod tests {
     }
 
     #[test]
-    fn a_context_reads_back_and_is_private() {
+    fn context_round_trips_and_is_private() {
         let (_dir, store) = store();
         let path = store.write("dev", &context("https://a")).unwrap();
         assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
@@ -456,8 +456,8 @@ mod tests {
         // An explicit URL or token disables the local root socket.
         store.write("a", &Context { socket: Some("/a/socket".into()), ..context("https://a") }).unwrap();
         assert!(resolve(&store, None, env(None)).unwrap().socket.is_some());
-        for other in [Overrides { url: Some("https://z".into()), ..env(None) }, Overrides { token: Some("x".into()), ..env(None) }] {
-            assert_eq!(resolve(&store, None, other).unwrap().socket, None);
+        for overrides in [Overrides { url: Some("https://z".into()), ..env(None) }, Overrides { token: Some("x".into()), ..env(None) }] {
+            assert_eq!(resolve(&store, None, overrides).unwrap().socket, None);
         }
         assert_eq!(resolve(&store, Some("bb"), env(None)).unwrap_err().hint.unwrap(), "did you mean `--context b`?");
     }
@@ -475,7 +475,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stored_token_does_not_go_to_another_ca() {
+    fn stored_token_is_not_sent_with_another_ca() {
         let (dir, store) = store();
         store.write("a", &context("https://a")).unwrap();
         let ca = dir.path().join("ca.pem");

@@ -49,12 +49,12 @@ pub async fn until_finished(
     index: u64,
     timeout: Option<Duration>,
 ) -> Result<BTreeMap<DeploymentId, Progress>, Failure> {
-    let (all, ended) = follow(session, deployments, index, timeout).await;
+    let (states, result) = follow(session, deployments, index, timeout).await;
     // The live lines have been erased, so print the last state in their place.
     if session.terminal.stderr_tty {
-        all.values().for_each(|progress| session.terminal.note(&headline(&progress.deployment)));
+        states.values().for_each(|progress| session.terminal.note(&headline(&progress.deployment)));
     }
-    ended.map(|()| all)
+    result.map(|()| states)
 }
 
 /// Like [`until_finished`], but also returns the last known states if following stops early, and leaves reporting them
@@ -69,7 +69,7 @@ pub async fn follow(
     let (sender, mut updates) = mpsc::channel(UPDATES_MAX);
     // Dropping the set on return stops the watchers.
     let mut watchers = JoinSet::new();
-    let mut all = BTreeMap::new();
+    let mut states = BTreeMap::new();
     let mut builds = BTreeSet::new();
     for deployment in deployments {
         if let Some(build) = deployment.build.filter(|build| !deployment.phase.is_final() && builds.insert(*build)) {
@@ -78,15 +78,15 @@ pub async fn follow(
         if !deployment.is_settled() {
             watchers.spawn(watch(session.client.clone(), deployment.clone(), index, sender.clone()));
         }
-        all.insert(deployment.id, Progress { deployment, replicas: Vec::new() });
+        states.insert(deployment.id, Progress { deployment, replicas: Vec::new() });
     }
     drop(sender);
-    view.show(&all, now());
+    view.show(&states, now());
     let deadline = timeout.map(|timeout| Instant::now() + timeout);
     let interrupt = tokio::signal::ctrl_c();
     tokio::pin!(interrupt);
     let mut tick = tokio::time::interval(Duration::from_secs(1));
-    let ended = loop {
+    let result = loop {
         tokio::select! {
             // Biased, so that Ctrl-C is handled before the first replica is shown and a flood of updates cannot starve
             // the timeout.
@@ -94,7 +94,7 @@ pub async fn follow(
             interrupted = &mut interrupt => {
                 drop(view);
                 if interrupted.is_ok() {
-                    session.terminal.note(&format!("detached; the deployment continues\n  hint: {}", resume_hint(&all)));
+                    session.terminal.note(&format!("detached; the deployment continues\n  hint: {}", resume_hint(&states)));
                 }
                 break Err(Failure::quiet(Exit::Interrupted));
             }
@@ -102,31 +102,31 @@ pub async fn follow(
                 drop(view);
                 let limit = timeout.unwrap_or_default().as_secs();
                 let failure = Failure::new(Exit::TimedOut, format!("timed out after {limit}s; the deployment continues"));
-                break Err(failure.because(unfinished(&all)).hint(resume_hint(&all)));
+                break Err(failure.because(unfinished(&states)).hint(resume_hint(&states)));
             }
             update = updates.recv() => match update {
                 None => break Ok(()),
                 Some(Update::Deployment(deployment)) => {
-                    if let Some(progress) = all.get_mut(&deployment.id) {
+                    if let Some(progress) = states.get_mut(&deployment.id) {
                         progress.deployment = *deployment;
                     }
                 }
                 Some(Update::Replicas(id, replicas)) => {
-                    if let Some(progress) = all.get_mut(&id) {
+                    if let Some(progress) = states.get_mut(&id) {
                         progress.replicas = keep_failed(std::mem::take(&mut progress.replicas), replicas);
                     }
                 }
                 Some(Update::BuildOutput(line)) => view.print(&line),
-                Some(Update::Unreachable(why)) => view.note(&format!("cannot reach the server, retrying: {}", escape_control(&why))),
+                Some(Update::Unreachable(cause)) => view.note(&format!("cannot reach the server, retrying: {}", escape_control(&cause))),
                 Some(Update::Failed(failure)) => {
-                    break Err(Failure { hint: Some(resume_hint(&all)), ..failure });
+                    break Err(Failure { hint: Some(resume_hint(&states)), ..failure });
                 }
             },
             _ = tick.tick() => {}
         }
-        view.show(&all, now());
+        view.show(&states, now());
     };
-    (all, ended)
+    (states, result)
 }
 
 async fn sleep_until(deadline: Option<Instant>) {
@@ -137,16 +137,16 @@ async fn sleep_until(deadline: Option<Instant>) {
 }
 
 /// Returns a hint with the command that resumes following.
-fn resume_hint(all: &BTreeMap<DeploymentId, Progress>) -> String {
+fn resume_hint(states: &BTreeMap<DeploymentId, Progress>) -> String {
     let ids: Vec<String> =
-        all.values().filter(|progress| !progress.deployment.phase.is_final()).map(|progress| short_id(progress.deployment.id)).collect();
+        states.values().filter(|progress| !progress.deployment.phase.is_final()).map(|progress| short_id(progress.deployment.id)).collect();
     format!("resume following with `optimus deploy --resume {}`", ids.join(","))
 }
 
-fn unfinished(all: &BTreeMap<DeploymentId, Progress>) -> String {
-    let open: Vec<String> =
-        all.values().filter(|progress| !progress.deployment.phase.is_final()).map(|progress| headline(&progress.deployment)).collect();
-    open.join("; ")
+fn unfinished(states: &BTreeMap<DeploymentId, Progress>) -> String {
+    let headlines: Vec<String> =
+        states.values().filter(|progress| !progress.deployment.phase.is_final()).map(|progress| headline(&progress.deployment)).collect();
+    headlines.join("; ")
 }
 
 /// Returns the new replica list plus the failed replicas that have dropped out of it, since they may explain a failure.
@@ -186,9 +186,9 @@ async fn watch_build(client: Client, id: BuildId, updates: mpsc::Sender<Update>)
     let (mut index, mut shown) = (0, 0);
     loop {
         let build = match client.long_poll::<Build>(&path, index, "cannot follow the build").await {
-            Ok(answer) => {
-                index = answer.index.unwrap_or(index);
-                answer.value
+            Ok(response) => {
+                index = response.index.unwrap_or(index);
+                response.value
             }
             Err(failure) if failure.exit != Exit::Unreachable => return,
             Err(_) => {
@@ -199,15 +199,15 @@ async fn watch_build(client: Client, id: BuildId, updates: mpsc::Sender<Update>)
         if build.node.is_some()
             && let Ok(mut lines) = client.stream(&format!("{path}/logs"), &[("follow", "true".into())], "cannot follow the build").await
         {
-            let mut seen = 0;
+            let mut received = 0;
             while let Ok(Some(record)) = lines.next::<LogRecord>().await {
-                seen += 1;
+                received += 1;
                 // A reopened stream starts from the beginning, so skip the lines already shown.
-                if seen > shown && updates.send(Update::BuildOutput(record.text)).await.is_err() {
+                if received > shown && updates.send(Update::BuildOutput(record.text)).await.is_err() {
                     return;
                 }
             }
-            shown = shown.max(seen);
+            shown = shown.max(received);
         }
         if build.phase.is_final() {
             return;
@@ -230,15 +230,15 @@ async fn watch_deployment(client: &Client, id: DeploymentId, mut index: u64, upd
     loop {
         let sent_at = Instant::now();
         match client.long_poll::<Deployment>(&path, index, "cannot follow the deployment").await {
-            Ok(answer) => {
+            Ok(response) => {
                 unreachable_since = None;
-                if answer.value.is_settled() {
-                    return Some(answer.value);
+                if response.value.is_settled() {
+                    return Some(response.value);
                 }
-                updates.send(Update::Deployment(Box::new(answer.value))).await.ok()?;
+                updates.send(Update::Deployment(Box::new(response.value))).await.ok()?;
                 // An immediate response without a change means that the server does not hold long polls.
-                let changed = answer.index.is_some_and(|at| at > index);
-                index = answer.index.unwrap_or(index).max(index);
+                let changed = response.index.is_some_and(|at| at > index);
+                index = response.index.unwrap_or(index).max(index);
                 if !changed && sent_at.elapsed() < POLL_INTERVAL {
                     tokio::time::sleep(POLL_INTERVAL).await;
                 }
@@ -261,7 +261,7 @@ async fn watch_deployment(client: &Client, id: DeploymentId, mut index: u64, upd
 /// Builds the error for a deployment that ended unsuccessfully. Returns `None` otherwise.
 pub async fn deployment_failure(client: &Client, progress: &Progress, request_id: Option<&str>) -> Option<Failure> {
     let Deployment { key, phase, reason, from_release, release, .. } = &progress.deployment;
-    let (exit, what) = match (phase, from_release) {
+    let (exit, message) = match (phase, from_release) {
         (DeploymentPhase::Succeeded, _) => return None,
         (phase, _) if phase.is_forward() => return None,
         (DeploymentPhase::Superseded, _) => (Exit::Conflict, format!("deployment of {key} release {release} was superseded")),
@@ -271,7 +271,7 @@ pub async fn deployment_failure(client: &Client, progress: &Progress, request_id
         }
         (_, _) => (Exit::DeploymentFailed, format!("deployment of {key} release {release} failed")),
     };
-    let mut failure = Failure::new(exit, what);
+    let mut failure = Failure::new(exit, message);
     failure.request_id = request_id.map(str::to_owned);
     match reason {
         Some(reason) => {
@@ -294,7 +294,7 @@ pub async fn deployment_failure(client: &Client, progress: &Progress, request_id
         if let Some(reason) = replica
             .reason
             .as_ref()
-            .filter(|reason| !reason.detail.is_benign() && !failure.causes.iter().any(|why| why.contains(&reason_text(reason))))
+            .filter(|reason| !reason.detail.is_benign() && !failure.causes.iter().any(|cause| cause.contains(&reason_text(reason))))
         {
             failure.causes.push(format!("{}: {}", replica.name, reason_text(reason)));
         }

@@ -28,7 +28,7 @@ pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 pub const LONG_POLL: Duration = Duration::from_secs(5);
 const LONG_POLL_SLACK: Duration = Duration::from_secs(15);
 /// A stream that sends nothing, not even a heartbeat, for this long is considered dead.
-pub const STREAM_IDLE: Duration = Duration::from_secs(60);
+pub const STREAM_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum attempts per request, and the total time they may take.
 const ATTEMPTS_MAX: u32 = 6;
 const RETRY_BUDGET: Duration = Duration::from_secs(20);
@@ -50,7 +50,7 @@ pub struct Client {
     ca_pem: String,
     token: String,
     /// Refreshes the access token. Set only for a logged-in user.
-    renewal: Option<Arc<TokenRefresher>>,
+    refresher: Option<Arc<TokenRefresher>>,
     /// SHA-256 fingerprint of the first trusted CA certificate.
     ca_sha256: Option<String>,
     /// Allows stale reads, which a server answers from its own state even without a leader.
@@ -79,8 +79,9 @@ struct ApiRequest<'a> {
     timeout: Duration,
     ndjson: bool,
     /// The body is raw bytes, not JSON.
-    bytes: bool,
-    what: &'a str,
+    raw_body: bool,
+    /// Headline of any error from this request, such as `cannot list workloads`.
+    headline: &'a str,
 }
 
 impl Client {
@@ -109,7 +110,7 @@ impl Client {
             base,
             ca_pem: context.ca_pem.clone(),
             token: context.token.clone(),
-            renewal,
+            refresher: renewal,
             ca_sha256,
             stale: false,
             local_socket: local,
@@ -128,8 +129,8 @@ impl Client {
 
     /// Returns whether this client was created from `context`.
     pub fn matches_context(&self, context: &Context) -> bool {
-        let same = self.token == context.token || (self.renewal.is_some() && context.login.is_some());
-        same && Url::parse(&context.url).is_ok_and(|url| url == self.base)
+        let same_credential = self.token == context.token || (self.refresher.is_some() && context.login.is_some());
+        same_credential && Url::parse(&context.url).is_ok_and(|url| url == self.base)
     }
 
     /// The server's address, for messages.
@@ -137,8 +138,13 @@ impl Client {
         self.base.as_str().trim_end_matches('/')
     }
 
-    /// Sends a `GET`. `what` is the headline of any error, such as `cannot list workloads`.
-    pub async fn get<T: DeserializeOwned>(&self, path: &str, query: &[(&str, String)], what: &str) -> Result<ApiResponse<T>, Failure> {
+    /// Sends a `GET`. `error_headline` is the first line of any error, such as `cannot list workloads`.
+    pub async fn get<T: DeserializeOwned>(
+        &self,
+        path: &str,
+        query: &[(&str, String)],
+        error_headline: &str,
+    ) -> Result<ApiResponse<T>, Failure> {
         self.send_json(ApiRequest {
             method: Method::GET,
             path,
@@ -146,36 +152,50 @@ impl Client {
             body: None,
             timeout: REQUEST_TIMEOUT,
             ndjson: false,
-            bytes: false,
-            what,
+            raw_body: false,
+            headline: error_headline,
         })
         .await
     }
 
     /// Like [`Client::get`], but falls back to a stale read if no leader is found within [`CONSISTENT_READ_TIMEOUT`].
     /// The returned client then keeps using stale reads. Only for paths that accept `consistency`.
-    pub async fn get_or_stale<T: DeserializeOwned>(&self, path: &str, what: &str) -> Result<(Client, ApiResponse<T>), Failure> {
-        let refused = match tokio::time::timeout(CONSISTENT_READ_TIMEOUT, self.get(path, &[], what)).await {
-            Ok(Ok(answer)) => return Ok((self.clone(), answer)),
+    pub async fn get_or_stale<T: DeserializeOwned>(&self, path: &str, error_headline: &str) -> Result<(Client, ApiResponse<T>), Failure> {
+        let no_leader_error = match tokio::time::timeout(CONSISTENT_READ_TIMEOUT, self.get(path, &[], error_headline)).await {
+            Ok(Ok(response)) => return Ok((self.clone(), response)),
             Ok(Err(failure)) if failure.code.as_deref() != Some(code::NO_LEADER.code) => return Err(failure),
             Ok(Err(failure)) => Some(failure),
             Err(_) => None,
         };
         let stale = Client { stale: true, ..self.clone() };
-        let answer = stale.get(path, &[], what).await.map_err(|failure| refused.unwrap_or(failure))?;
-        Ok((stale, answer))
+        let response = stale.get(path, &[], error_headline).await.map_err(|failure| no_leader_error.unwrap_or(failure))?;
+        Ok((stale, response))
     }
 
     /// Sends a long poll. The server responds on the first change after `index`, or after [`LONG_POLL`].
-    pub async fn long_poll<T: DeserializeOwned>(&self, path: &str, index: u64, what: &str) -> Result<ApiResponse<T>, Failure> {
+    pub async fn long_poll<T: DeserializeOwned>(&self, path: &str, index: u64, error_headline: &str) -> Result<ApiResponse<T>, Failure> {
         let query = [("index", index.to_string()), ("wait", format!("{}s", LONG_POLL.as_secs()))];
         let timeout = LONG_POLL + LONG_POLL_SLACK;
-        self.send_json(ApiRequest { method: Method::GET, path, query: &query, body: None, timeout, ndjson: false, bytes: false, what })
-            .await
+        self.send_json(ApiRequest {
+            method: Method::GET,
+            path,
+            query: &query,
+            body: None,
+            timeout,
+            ndjson: false,
+            raw_body: false,
+            headline: error_headline,
+        })
+        .await
     }
 
-    pub async fn post<T: DeserializeOwned>(&self, path: &str, body: &impl Serialize, what: &str) -> Result<ApiResponse<T>, Failure> {
-        self.post_query(path, &[], body, what).await
+    pub async fn post<T: DeserializeOwned>(
+        &self,
+        path: &str,
+        body: &impl Serialize,
+        error_headline: &str,
+    ) -> Result<ApiResponse<T>, Failure> {
+        self.post_query(path, &[], body, error_headline).await
     }
 
     pub async fn post_query<T: DeserializeOwned>(
@@ -183,9 +203,9 @@ impl Client {
         path: &str,
         query: &[(&str, String)],
         body: &impl Serialize,
-        what: &str,
+        error_headline: &str,
     ) -> Result<ApiResponse<T>, Failure> {
-        let body = serde_json::to_vec(body).map_err(|error| Failure::new(Exit::Failed, what).because(error.to_string()))?;
+        let body = serde_json::to_vec(body).map_err(|error| Failure::new(Exit::Failed, error_headline).because(error.to_string()))?;
         self.send_json(ApiRequest {
             method: Method::POST,
             path,
@@ -193,14 +213,19 @@ impl Client {
             body: Some(body),
             timeout: REQUEST_TIMEOUT,
             ndjson: false,
-            bytes: false,
-            what,
+            raw_body: false,
+            headline: error_headline,
         })
         .await
     }
 
-    pub async fn put<T: DeserializeOwned>(&self, path: &str, body: &impl Serialize, what: &str) -> Result<ApiResponse<T>, Failure> {
-        let body = serde_json::to_vec(body).map_err(|error| Failure::new(Exit::Failed, what).because(error.to_string()))?;
+    pub async fn put<T: DeserializeOwned>(
+        &self,
+        path: &str,
+        body: &impl Serialize,
+        error_headline: &str,
+    ) -> Result<ApiResponse<T>, Failure> {
+        let body = serde_json::to_vec(body).map_err(|error| Failure::new(Exit::Failed, error_headline).because(error.to_string()))?;
         self.send_json(ApiRequest {
             method: Method::PUT,
             path,
@@ -208,8 +233,8 @@ impl Client {
             body: Some(body),
             timeout: REQUEST_TIMEOUT,
             ndjson: false,
-            bytes: false,
-            what,
+            raw_body: false,
+            headline: error_headline,
         })
         .await
     }
@@ -220,7 +245,7 @@ impl Client {
         path: &str,
         query: &[(&str, String)],
         body: Vec<u8>,
-        what: &str,
+        error_headline: &str,
     ) -> Result<ApiResponse<T>, Failure> {
         self.send_json(ApiRequest {
             method: Method::PUT,
@@ -229,14 +254,14 @@ impl Client {
             body: Some(body),
             timeout: REQUEST_TIMEOUT,
             ndjson: false,
-            bytes: true,
-            what,
+            raw_body: true,
+            headline: error_headline,
         })
         .await
     }
 
-    pub async fn delete<T: DeserializeOwned>(&self, path: &str, what: &str) -> Result<ApiResponse<T>, Failure> {
-        self.delete_query(path, &[], what).await
+    pub async fn delete<T: DeserializeOwned>(&self, path: &str, error_headline: &str) -> Result<ApiResponse<T>, Failure> {
+        self.delete_query(path, &[], error_headline).await
     }
 
     /// Sends a `DELETE` with query parameters.
@@ -244,7 +269,7 @@ impl Client {
         &self,
         path: &str,
         query: &[(&str, String)],
-        what: &str,
+        error_headline: &str,
     ) -> Result<ApiResponse<T>, Failure> {
         self.send_json(ApiRequest {
             method: Method::DELETE,
@@ -253,14 +278,14 @@ impl Client {
             body: None,
             timeout: REQUEST_TIMEOUT,
             ndjson: false,
-            bytes: false,
-            what,
+            raw_body: false,
+            headline: error_headline,
         })
         .await
     }
 
     /// Sends a `DELETE` whose response has no body.
-    pub async fn delete_empty(&self, path: &str, what: &str) -> Result<(), Failure> {
+    pub async fn delete_empty(&self, path: &str, error_headline: &str) -> Result<(), Failure> {
         let spec = ApiRequest {
             method: Method::DELETE,
             path,
@@ -268,42 +293,51 @@ impl Client {
             body: None,
             timeout: REQUEST_TIMEOUT,
             ndjson: false,
-            bytes: false,
-            what,
+            raw_body: false,
+            headline: error_headline,
         };
         self.send(&spec, &mut WaitNotice::start()).await.map(drop)
     }
 
     /// Fetches all pages of a collection and merges them into one.
-    pub async fn list<T: DeserializeOwned>(&self, path: &str, query: &[(&str, String)], what: &str) -> Result<Page<T>, Failure> {
+    pub async fn list<T: DeserializeOwned>(&self, path: &str, query: &[(&str, String)], error_headline: &str) -> Result<Page<T>, Failure> {
         let mut query: Vec<(&str, String)> = query.to_vec();
         query.push(("page_size", PAGE_MAX.to_string()));
         let mut notice = WaitNotice::start();
-        let mut all: Page<T> = self.get(path, &query, what).await?.value;
-        while let Some(token) = all.next_page_token.take() {
-            if all.items.len() >= LIST_MAX {
-                return Err(Failure::new(Exit::Failed, what)
+        let mut merged: Page<T> = self.get(path, &query, error_headline).await?.value;
+        while let Some(token) = merged.next_page_token.take() {
+            if merged.items.len() >= LIST_MAX {
+                return Err(Failure::new(Exit::Failed, error_headline)
                     .because(format!("the list has more than {LIST_MAX} items"))
                     .hint("filter with --project and --env"));
             }
-            notice.report(&format!("fetching {path}: {} items so far", all.items.len()));
+            notice.report(&format!("fetching {path}: {} items so far", merged.items.len()));
             query.retain(|(name, _)| *name != "page_token");
             query.push(("page_token", token));
-            let next: Page<T> = self.get(path, &query, what).await?.value;
+            let next: Page<T> = self.get(path, &query, error_headline).await?.value;
             if next.items.is_empty() {
                 break;
             }
-            all.items.extend(next.items);
-            all.next_page_token = next.next_page_token;
+            merged.items.extend(next.items);
+            merged.next_page_token = next.next_page_token;
         }
-        Ok(all)
+        Ok(merged)
     }
 
     /// Opens a stream of JSON lines.
-    pub async fn stream(&self, path: &str, query: &[(&str, String)], what: &str) -> Result<JsonLines, Failure> {
-        let spec = ApiRequest { method: Method::GET, path, query, body: None, timeout: REQUEST_TIMEOUT, ndjson: true, bytes: false, what };
+    pub async fn stream(&self, path: &str, query: &[(&str, String)], error_headline: &str) -> Result<JsonLines, Failure> {
+        let spec = ApiRequest {
+            method: Method::GET,
+            path,
+            query,
+            body: None,
+            timeout: REQUEST_TIMEOUT,
+            ndjson: true,
+            raw_body: false,
+            headline: error_headline,
+        };
         let response = self.send(&spec, &mut WaitNotice::start()).await?;
-        Ok(JsonLines { response, buffer: Vec::new(), scanned: 0, ended: false, what: what.to_owned() })
+        Ok(JsonLines { response, buffer: Vec::new(), scanned: 0, ended: false, headline: error_headline.to_owned() })
     }
 
     /// Sends a `POST` and passes the chunks of the response to `sink`. Returns the state index of the response. After
@@ -312,10 +346,10 @@ impl Client {
         &self,
         path: &str,
         body: &impl Serialize,
-        what: &str,
+        error_headline: &str,
         mut sink: impl FnMut(&[u8]) -> std::io::Result<()>,
     ) -> Result<Option<u64>, Failure> {
-        let body = serde_json::to_vec(body).map_err(|error| Failure::new(Exit::Failed, what).because(error.to_string()))?;
+        let body = serde_json::to_vec(body).map_err(|error| Failure::new(Exit::Failed, error_headline).because(error.to_string()))?;
         let spec = ApiRequest {
             method: Method::POST,
             path,
@@ -323,20 +357,21 @@ impl Client {
             body: Some(body),
             timeout: REQUEST_TIMEOUT,
             ndjson: false,
-            bytes: false,
-            what,
+            raw_body: false,
+            headline: error_headline,
         };
         let mut notice = WaitNotice::start();
         let mut response = self.send(&spec, &mut notice).await?;
         let downloading = format!("downloading from {}", self.url());
         let index = response.headers().get("optimus-index").and_then(|v| v.to_str().ok()).and_then(|v| v.parse().ok());
         loop {
-            let broke = |reason: String| Failure::new(Exit::Unreachable, what).because(reason).with_code(&code::UNREACHABLE);
-            match notice.during(&downloading, tokio::time::timeout(STREAM_IDLE, response.chunk())).await {
-                Err(_) => return Err(broke(format!("no data from the server for {}s", STREAM_IDLE.as_secs()))),
-                Ok(Err(error)) => return Err(broke(format!("the response was interrupted: {}", root_cause(&error)))),
+            let stream_error =
+                |reason: String| Failure::new(Exit::Unreachable, error_headline).because(reason).with_code(&code::UNREACHABLE);
+            match notice.during(&downloading, tokio::time::timeout(STREAM_IDLE_TIMEOUT, response.chunk())).await {
+                Err(_) => return Err(stream_error(format!("no data from the server for {}s", STREAM_IDLE_TIMEOUT.as_secs()))),
+                Ok(Err(error)) => return Err(stream_error(format!("the response was interrupted: {}", root_cause(&error)))),
                 Ok(Ok(Some(chunk))) => {
-                    sink(&chunk).map_err(|error| Failure::new(Exit::Failed, what).because(error.to_string()))?;
+                    sink(&chunk).map_err(|error| Failure::new(Exit::Failed, error_headline).because(error.to_string()))?;
                 }
                 Ok(Ok(None)) => return Ok(index),
             }
@@ -350,7 +385,7 @@ impl Client {
         target: &str,
         headers: &[(String, String)],
         body: Option<Vec<u8>>,
-        what: &str,
+        error_headline: &str,
         mut sink: impl FnMut(&[u8]) -> std::io::Result<()>,
     ) -> Result<(), Failure> {
         let (path, query) = target.split_once('?').unwrap_or((target, ""));
@@ -367,13 +402,13 @@ impl Client {
         let sent = WaitNotice::start().during(&waiting, tokio::time::timeout(LONG_POLL + LONG_POLL_SLACK, request.send())).await;
         let mut response = match sent {
             Ok(Ok(response)) if response.status().is_success() => response,
-            Ok(Ok(response)) => return Err(error_from_response(response, what).await),
+            Ok(Ok(response)) => return Err(error_from_response(response, error_headline).await),
             Ok(Err(error)) if error.is_connect() => return Err(self.connect_error(&error)),
-            Ok(Err(error)) => return Err(unreachable(self.url(), root_cause(&error)).context(what)),
-            Err(_) => return Err(unreachable(self.url(), "the request timed out".into()).context(what)),
+            Ok(Err(error)) => return Err(unreachable(self.url(), root_cause(&error)).context(error_headline)),
+            Err(_) => return Err(unreachable(self.url(), "the request timed out".into()).context(error_headline)),
         };
-        let broke = |error: reqwest::Error| unreachable(self.url(), root_cause(&error)).context(what);
-        while let Some(chunk) = response.chunk().await.map_err(broke)? {
+        let stream_error = |error: reqwest::Error| unreachable(self.url(), root_cause(&error)).context(error_headline);
+        while let Some(chunk) = response.chunk().await.map_err(stream_error)? {
             sink(&chunk)?;
         }
         Ok(())
@@ -390,9 +425,9 @@ impl Client {
             .during(&waiting, Box::pin(tokio::time::timeout(spec.timeout, read_body(response))))
             .await
             .map_err(|_| self.timeout_error(&spec))?
-            .map_err(|reason| Failure::new(Exit::Failed, spec.what).because(reason))?;
+            .map_err(|reason| Failure::new(Exit::Failed, spec.headline).because(reason))?;
         let value = serde_json::from_slice(&body).map_err(|error| {
-            Failure::new(Exit::Failed, spec.what)
+            Failure::new(Exit::Failed, spec.headline)
                 .because(format!("unexpected response from the server: {error}"))
                 .hint("run `optimus version` to compare the client and server versions")
         })?;
@@ -412,19 +447,19 @@ impl Client {
             // This timeout covers only the headers; bodies and streams have their own.
             let token = self.token().await?;
             let sent = notice.during(&waiting, tokio::time::timeout(spec.timeout, self.build_request(spec, &key, &token).send())).await;
-            let (pause, cause) = match sent {
+            let (delay, cause) = match sent {
                 Err(_) => return Err(self.timeout_error(spec)),
                 Ok(Err(error)) if error.is_connect() => return Err(self.connect_error(&error)),
                 Ok(Err(error)) if may_retry && !error.is_builder() => {
                     tracing::debug!(%error, "request failed; retrying");
                     (Duration::from_millis(100) * tries, root_cause(&error))
                 }
-                Ok(Err(error)) => return Err(unreachable(self.url(), root_cause(&error)).context(spec.what)),
+                Ok(Err(error)) => return Err(unreachable(self.url(), root_cause(&error)).context(spec.headline)),
                 Ok(Ok(response)) if response.status().is_success() => return Ok(response),
                 // The key that signed the token may have been replaced early, so refresh the token once.
-                Ok(Ok(response)) if response.status() == StatusCode::UNAUTHORIZED && self.renewal.is_some() && !renewed => {
+                Ok(Ok(response)) if response.status() == StatusCode::UNAUTHORIZED && self.refresher.is_some() && !renewed => {
                     renewed = true;
-                    if let Some(renewal) = &self.renewal {
+                    if let Some(renewal) = &self.refresher {
                         renewal.refresh_rejected(&self.http, &self.base, &token).await?;
                     }
                     continue;
@@ -433,18 +468,18 @@ impl Client {
                     let status = response.status();
                     let retryable = matches!(status, StatusCode::SERVICE_UNAVAILABLE | StatusCode::TOO_MANY_REQUESTS);
                     match retry_after(&response).filter(|_| retryable && may_retry) {
-                        Some(pause) => (pause, format!("the server returned {status}")),
-                        None => return Err(error_from_response(response, spec.what).await),
+                        Some(delay) => (delay, format!("the server returned {status}")),
+                        None => return Err(error_from_response(response, spec.headline).await),
                     }
                 }
             };
-            notice.during(&format!("retrying {} {}: {cause}", spec.method, spec.path), tokio::time::sleep(pause)).await;
+            notice.during(&format!("retrying {} {}: {cause}", spec.method, spec.path), tokio::time::sleep(delay)).await;
         }
     }
 
     /// Returns the bearer token, refreshing it if it is about to expire.
     async fn token(&self) -> Result<String, Failure> {
-        match &self.renewal {
+        match &self.refresher {
             Some(renewal) => renewal.token(&self.http, &self.base).await,
             None => Ok(self.token.clone()),
         }
@@ -468,7 +503,7 @@ impl Client {
         &self,
         path: &str,
         query: &[(&str, String)],
-        what: &str,
+        error_headline: &str,
     ) -> Result<(ReplicaSender, ReplicaReceiver), Failure> {
         let url = self.url_for(path, query);
         let token = self.token().await?;
@@ -476,9 +511,11 @@ impl Client {
         let waiting = format!("waiting for {} to connect to the replica", self.url());
         match WaitNotice::start().during(&waiting, tokio::time::timeout(REQUEST_TIMEOUT, opened)).await {
             Ok(Ok(socket)) => Ok(socket),
-            Ok(Err(socket::OpenError::Refused { status, request_id, body })) => Err(error_from_status(status, request_id, &body, what)),
-            Ok(Err(socket::OpenError::Broken(reason))) => Err(unreachable(self.url(), reason).context(what)),
-            Err(_) => Err(unreachable(self.url(), format!("no response within {}s", REQUEST_TIMEOUT.as_secs())).context(what)),
+            Ok(Err(socket::OpenError::Refused { status, request_id, body })) => {
+                Err(error_from_status(status, request_id, &body, error_headline))
+            }
+            Ok(Err(socket::OpenError::Broken(reason))) => Err(unreachable(self.url(), reason).context(error_headline)),
+            Err(_) => Err(unreachable(self.url(), format!("no response within {}s", REQUEST_TIMEOUT.as_secs())).context(error_headline)),
         }
     }
 
@@ -493,14 +530,14 @@ impl Client {
             request = request.header("idempotency-key", key);
         }
         if let Some(body) = &spec.body {
-            let kind = if spec.bytes { "application/octet-stream" } else { "application/json" };
+            let kind = if spec.raw_body { "application/octet-stream" } else { "application/json" };
             request = request.header(header::CONTENT_TYPE, kind).body(body.clone());
         }
         request
     }
 
     fn timeout_error(&self, spec: &ApiRequest<'_>) -> Failure {
-        unreachable(self.url(), format!("no response within {}s", spec.timeout.as_secs())).context(spec.what)
+        unreachable(self.url(), format!("no response within {}s", spec.timeout.as_secs())).context(spec.headline)
     }
 
     fn connect_error(&self, error: &reqwest::Error) -> Failure {
@@ -578,7 +615,12 @@ fn ca_sha256(pem: &str) -> Option<String> {
 ///
 /// # Errors
 /// Exit code 4 if the credentials are rejected.
-pub async fn log_in(http: &reqwest::Client, base: &Url, request: &TokenRequest, what: &str) -> Result<AccessTokenResponse, Failure> {
+pub async fn log_in(
+    http: &reqwest::Client,
+    base: &Url,
+    request: &TokenRequest,
+    error_headline: &str,
+) -> Result<AccessTokenResponse, Failure> {
     let mut url = base.clone();
     url.set_path(&format!("{}/v1/tokens", base.path().trim_end_matches('/')));
     let address = base.as_str().trim_end_matches('/');
@@ -587,20 +629,22 @@ pub async fn log_in(http: &reqwest::Client, base: &Url, request: &TokenRequest, 
     let response = loop {
         tries += 1;
         let sent = notice.during(&waiting, http.post(url.clone()).json(request).timeout(REQUEST_TIMEOUT).send()).await;
-        let pause = match sent {
+        let delay = match sent {
             Ok(response) if response.status() == StatusCode::SERVICE_UNAVAILABLE && tries < ATTEMPTS_MAX => retry_after(&response),
             Ok(response) => break response,
-            Err(error) if error.is_connect() || tries == ATTEMPTS_MAX => return Err(unreachable(address, root_cause(&error)).context(what)),
+            Err(error) if error.is_connect() || tries == ATTEMPTS_MAX => {
+                return Err(unreachable(address, root_cause(&error)).context(error_headline));
+            }
             Err(_) => None,
         };
-        notice.during(&waiting, tokio::time::sleep(pause.unwrap_or(Duration::from_millis(100) * tries))).await;
+        notice.during(&waiting, tokio::time::sleep(delay.unwrap_or(Duration::from_millis(100) * tries))).await;
     };
     if !response.status().is_success() {
-        return Err(error_from_response(response, what).await);
+        return Err(error_from_response(response, error_headline).await);
     }
-    let body = read_body(response).await.map_err(|reason| Failure::new(Exit::Failed, what).because(reason))?;
+    let body = read_body(response).await.map_err(|reason| Failure::new(Exit::Failed, error_headline).because(reason))?;
     serde_json::from_slice(&body)
-        .map_err(|error| Failure::new(Exit::Failed, what).because(format!("unexpected response from the server: {error}")))
+        .map_err(|error| Failure::new(Exit::Failed, error_headline).because(format!("unexpected response from the server: {error}")))
 }
 
 /// Returns the message of the innermost error, which is more specific than its wrappers.
@@ -630,19 +674,19 @@ async fn read_body(mut response: Response) -> Result<Vec<u8>, String> {
     Ok(body)
 }
 
-async fn error_from_response(response: Response, what: &str) -> Failure {
+async fn error_from_response(response: Response, error_headline: &str) -> Failure {
     let status = response.status();
     let request_id = response.headers().get("x-request-id").and_then(|value| value.to_str().ok()).unwrap_or_default().to_owned();
     let body = tokio::time::timeout(REQUEST_TIMEOUT, read_body(response)).await.unwrap_or_else(|_| Ok(Vec::new())).unwrap_or_default();
-    error_from_status(status, request_id, &body, what)
+    error_from_status(status, request_id, &body, error_headline)
 }
 
-fn error_from_status(status: StatusCode, request_id: String, body: &[u8], what: &str) -> Failure {
+fn error_from_status(status: StatusCode, request_id: String, body: &[u8], error_headline: &str) -> Failure {
     if let Ok(problem) = serde_json::from_slice::<Problem>(body) {
-        return Failure::from_problem(problem, what);
+        return Failure::from_problem(problem, error_headline);
     }
     // The body is not a problem document: the response is from a proxy or some other service.
-    let known = match status.as_u16() {
+    let error_code = match status.as_u16() {
         401 => Some(&code::UNAUTHENTICATED),
         403 => Some(&code::FORBIDDEN),
         404 => Some(&code::NOT_FOUND),
@@ -652,11 +696,11 @@ fn error_from_status(status: StatusCode, request_id: String, body: &[u8], what: 
     let problem = Problem {
         title: format!("the server returned {status} with no details"),
         status: status.as_u16(),
-        code: known.map(|code| code.code.to_owned()).unwrap_or_default(),
+        code: error_code.map(|code| code.code.to_owned()).unwrap_or_default(),
         request_id,
         ..Problem::default()
     };
-    Failure::from_problem(problem, what)
+    Failure::from_problem(problem, error_headline)
 }
 
 /// A streaming response of JSON lines. Blank lines are heartbeats and are skipped.
@@ -666,7 +710,8 @@ pub struct JsonLines {
     /// Length of the prefix of `buffer` that is known to contain no newline.
     scanned: usize,
     ended: bool,
-    what: String,
+    /// Headline of any error from this stream.
+    headline: String,
 }
 
 impl JsonLines {
@@ -681,18 +726,21 @@ impl JsonLines {
                     Ok(value) => Ok(Some(value)),
                     // The server may end a stream with a problem document.
                     Err(error) => Err(match serde_json::from_slice::<Problem>(&line) {
-                        Ok(problem) => Failure::from_problem(problem, self.what.clone()),
-                        Err(_) => Failure::new(Exit::Failed, self.what.clone()).because(format!("unexpected line in the stream: {error}")),
+                        Ok(problem) => Failure::from_problem(problem, self.headline.clone()),
+                        Err(_) => {
+                            Failure::new(Exit::Failed, self.headline.clone()).because(format!("unexpected line in the stream: {error}"))
+                        }
                     }),
                 };
             }
             if self.ended {
                 return Ok(None);
             }
-            let broke = |reason: String| Failure::new(Exit::Unreachable, self.what.clone()).because(reason).with_code(&code::UNREACHABLE);
-            match tokio::time::timeout(STREAM_IDLE, self.response.chunk()).await {
-                Err(_) => return Err(broke(format!("no data on the stream for {}s", STREAM_IDLE.as_secs()))),
-                Ok(Err(error)) => return Err(broke(format!("the stream was interrupted: {}", root_cause(&error)))),
+            let stream_error =
+                |reason: String| Failure::new(Exit::Unreachable, self.headline.clone()).because(reason).with_code(&code::UNREACHABLE);
+            match tokio::time::timeout(STREAM_IDLE_TIMEOUT, self.response.chunk()).await {
+                Err(_) => return Err(stream_error(format!("no data on the stream for {}s", STREAM_IDLE_TIMEOUT.as_secs()))),
+                Ok(Err(error)) => return Err(stream_error(format!("the stream was interrupted: {}", root_cause(&error)))),
                 Ok(Ok(Some(chunk))) => self.buffer.extend_from_slice(&chunk),
                 Ok(Ok(None)) => {
                     self.ended = true;
@@ -710,7 +758,8 @@ impl JsonLines {
                 Ok(Some(std::mem::replace(&mut self.buffer, rest)))
             }
             None if self.buffer.len() > LINE_MAX => {
-                Err(Failure::new(Exit::Failed, self.what.clone()).because(format!("a line of the stream is longer than {LINE_MAX} bytes")))
+                Err(Failure::new(Exit::Failed, self.headline.clone())
+                    .because(format!("a line of the stream is longer than {LINE_MAX} bytes")))
             }
             None => {
                 self.scanned = self.buffer.len();

@@ -44,9 +44,9 @@ impl Session {
 
     /// Fetches the cluster status for a read-only command. Without a leader, the session switches to stale reads and
     /// prints a warning, because an outage is when users most need to inspect the cluster.
-    pub async fn with_stale_fallback(self, what: &str) -> Result<(Self, ClusterStatus), Failure> {
-        let (client, answer) = self.client.get_or_stale::<ClusterStatus>("/v1/status", what).await?;
-        if let Some(age) = answer.staleness {
+    pub async fn with_stale_fallback(self, headline: &str) -> Result<(Self, ClusterStatus), Failure> {
+        let (client, response) = self.client.get_or_stale::<ClusterStatus>("/v1/status", headline).await?;
+        if let Some(age) = response.staleness {
             let when = if age == "unknown" { "age unknown".to_owned() } else { format!("{age} old") };
             let paint = self.terminal.stderr_paint();
             self.terminal.note(&format!(
@@ -55,19 +55,19 @@ impl Session {
                 self.client.url()
             ));
         }
-        Ok((Session { client, ..self }, answer.value))
+        Ok((Session { client, ..self }, response.value))
     }
 
     /// Returns whether any node can run containers. Assumes so if there are no nodes or the user may not list them.
     pub async fn runs_containers(&self) -> Result<bool, Failure> {
-        let one = ("page_size", "1".to_owned());
+        let page_of_one = ("page_size", "1".to_owned());
         let with_driver = ("filter", "drivers : \"container\"".to_owned());
-        let any = |query: Vec<(&'static str, String)>| async move {
+        let has_nodes = |query: Vec<(&'static str, String)>| async move {
             let nodes = self.client.get::<Page<Value>>("/v1/nodes", &query, "cannot check for container support").await;
             nodes.map(|nodes| !nodes.value.items.is_empty())
         };
-        match any(vec![one.clone(), with_driver]).await {
-            Ok(false) => Ok(!any(vec![one]).await?),
+        match has_nodes(vec![page_of_one.clone(), with_driver]).await {
+            Ok(false) => Ok(!has_nodes(vec![page_of_one]).await?),
             Err(failure) if failure.exit == Exit::Denied => Ok(true),
             found => found,
         }
@@ -95,9 +95,9 @@ impl Session {
                     .into_iter()
                     .filter(|replica| replica.phase == Phase::Running)
                     .min_by_key(|replica| (!replica.ready, replica.index));
-                let none =
+                let not_running =
                     || Failure::new(Exit::Conflict, format!("no replica of {key} is running")).hint(format!("optimus explain {key}"));
-                running.ok_or_else(none)?.name
+                running.ok_or_else(not_running)?.name
             }
         };
         Ok((format!("{}/allocations/{name}", target::path(&key)), name))
@@ -106,12 +106,12 @@ impl Session {
     /// Waits for the deployment that an action started, if any, and reports the outcome.
     pub async fn finish_action(
         &self,
-        answer: ActionResponse,
+        response: ActionResponse,
         wait: &WaitArgs,
         message: &str,
         request_id: Option<&str>,
     ) -> Result<(), Failure> {
-        let ActionResponse { index, deployment, changed } = answer;
+        let ActionResponse { index, deployment, changed } = response;
         if !changed {
             self.terminal.note("nothing to do: already in the requested state");
         }
@@ -133,8 +133,8 @@ impl Session {
     pub async fn wait_until_gone(&self, path: &str, limit: Duration, resume: &str) -> Result<(), Failure> {
         let pending = |replicas: &[Allocation]| {
             // Ignore replicas on unreachable nodes: waiting for them would never end.
-            let left = replicas.iter().filter(|replica| !replica.phase.is_terminal() && replica.current).count();
-            (left > 0).then(|| format!("{left} still running"))
+            let running = replicas.iter().filter(|replica| !replica.phase.is_terminal() && replica.current).count();
+            (running > 0).then(|| format!("{running} still running"))
         };
         self.wait_for(path, limit, resume, pending).await
     }
@@ -162,18 +162,18 @@ impl Session {
         let interrupt = tokio::signal::ctrl_c();
         tokio::pin!(interrupt);
         loop {
-            let all = [("all", "true".to_owned())];
-            let replicas = self.client.list::<Allocation>(&format!("{path}/allocations"), &all, "cannot list replicas").await?.items;
-            let Some(left) = pending(&replicas) else { return Ok(()) };
+            let query = [("all", "true".to_owned())];
+            let replicas = self.client.list::<Allocation>(&format!("{path}/allocations"), &query, "cannot list replicas").await?.items;
+            let Some(remaining) = pending(&replicas) else { return Ok(()) };
             if started.elapsed() >= limit {
                 let failure = Failure::new(Exit::TimedOut, format!("timed out after {}s; the operation continues", limit.as_secs()));
-                return Err(failure.because(left).hint(resume));
+                return Err(failure.because(remaining).hint(resume));
             }
-            notice.report(&format!("waiting for replicas: {left}"));
+            notice.report(&format!("waiting for replicas: {remaining}"));
             tokio::select! {
                 () = tokio::time::sleep(POLL_INTERVAL.min(limit)) => {}
                 _ = &mut interrupt => {
-                    self.terminal.note(&format!("detached; the operation continues ({left})\n  hint: {resume}"));
+                    self.terminal.note(&format!("detached; the operation continues ({remaining})\n  hint: {resume}"));
                     return Err(Failure::quiet(Exit::Interrupted));
                 }
             }

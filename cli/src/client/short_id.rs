@@ -41,12 +41,12 @@ impl IdArg {
             IdArg::Full(id) => return Ok(*id),
             IdArg::Short(short) => short,
         };
-        let what = format!("cannot find `{short}`");
-        let items = client.list::<Item>(&format!("/v1/{collection}"), &[("fields", "id".to_owned())], &what).await?.items;
+        let headline = format!("cannot find `{short}`");
+        let items = client.list::<Item>(&format!("/v1/{collection}"), &[("fields", "id".to_owned())], &headline).await?.items;
         let matches: Vec<Uuid> = items.into_iter().map(|item| item.id).filter(|id| short_id(id) == *short).collect();
         match matches.as_slice() {
             [id] => Ok(*id),
-            [] => Err(Failure::new(Exit::NotFound, what)
+            [] => Err(Failure::new(Exit::NotFound, headline)
                 .because(format!("no {collection} have this ID"))
                 .hint(format!("list them with `optimus {}`", list_command(collection)))),
             several => Err(Failure {

@@ -77,14 +77,14 @@ enum Resolution {
 }
 
 /// Matches a name against `keys`. `defaults` is used only to choose among several matches.
-fn choose(address: &TargetName, scope: &Scope, defaults: &Scope, keys: &[WorkloadKey]) -> Resolution {
+fn choose(target: &TargetName, scope: &Scope, defaults: &Scope, keys: &[WorkloadKey]) -> Resolution {
     let named = |name: &Name| -> Vec<&WorkloadKey> { keys.iter().filter(|key| key.workload == *name && scope.contains(key)).collect() };
     // A workload can itself be named `web-0`, so an exact match takes precedence.
-    let (mut matches, mut copy) = (named(&address.name), None);
+    let (mut matches, mut replica_name) = (named(&target.name), None);
     if matches.is_empty()
-        && let Some(workload) = address.workload_of_replica()
+        && let Some(workload) = target.workload_of_replica()
     {
-        (matches, copy) = (named(&workload), Some(address.name.clone()));
+        (matches, replica_name) = (named(&workload), Some(target.name.clone()));
     }
     for narrower in [defaults.clone(), Scope { environment: None, ..defaults.clone() }] {
         let narrowed: Vec<&WorkloadKey> = matches.iter().copied().filter(|key| narrower.contains(key)).collect();
@@ -94,7 +94,7 @@ fn choose(address: &TargetName, scope: &Scope, defaults: &Scope, keys: &[Workloa
     }
     match matches.as_slice() {
         [] => Resolution::None,
-        [key] => Resolution::One(ResolvedTarget { key: (*key).clone(), replica: copy }),
+        [key] => Resolution::One(ResolvedTarget { key: (*key).clone(), replica: replica_name }),
         several => Resolution::Several(several.iter().map(|key| (*key).clone()).collect()),
     }
 }
@@ -104,21 +104,22 @@ fn choose(address: &TargetName, scope: &Scope, defaults: &Scope, keys: &[Workloa
 /// # Errors
 /// Exit code 3 if there is no such workload, or 2 if the name is ambiguous.
 pub async fn resolve(client: &Client, text: &str, scope: &Scope, defaults: &Scope) -> Result<ResolvedTarget, Failure> {
-    let address = TargetName::parse(text)?;
-    let scope = address.scope.or(scope);
-    let what = format!("cannot find `{text}`");
-    let names = [Some(address.name.clone()), address.workload_of_replica()];
+    let target = TargetName::parse(text)?;
+    let scope = target.scope.or(scope);
+    let headline = format!("cannot find `{text}`");
+    let names = [Some(target.name.clone()), target.workload_of_replica()];
     let named: Vec<String> = names.iter().flatten().map(|name| format!("workload = \"{name}\"")).collect();
-    let keys = list_keys(client, &scope, Some(named.join(" OR ")), &what).await?;
-    match choose(&address, &scope, defaults, &keys) {
+    let keys = list_keys(client, &scope, Some(named.join(" OR ")), &headline).await?;
+    match choose(&target, &scope, defaults, &keys) {
         Resolution::One(found) => Ok(found),
         Resolution::Several(keys) => Err(ambiguous(text, &keys)),
         Resolution::None => {
-            let all = list_keys(client, &scope, None, &what).await?;
-            let failure = Failure::new(Exit::NotFound, what).because("no workload or replica has that name").with_code(&code::NOT_FOUND);
-            let near = closest_match(address.name.as_str(), all.iter().map(|key| key.workload.as_str()));
-            Err(match near {
-                Some(near) => failure.hint(format!("did you mean `{near}`? `optimus status` lists all workloads")),
+            let all = list_keys(client, &scope, None, &headline).await?;
+            let failure =
+                Failure::new(Exit::NotFound, headline).because("no workload or replica has that name").with_code(&code::NOT_FOUND);
+            let suggestion = closest_match(target.name.as_str(), all.iter().map(|key| key.workload.as_str()));
+            Err(match suggestion {
+                Some(suggestion) => failure.hint(format!("did you mean `{suggestion}`? `optimus status` lists all workloads")),
                 None => failure.hint("`optimus status` lists all workloads"),
             })
         }
@@ -126,11 +127,11 @@ pub async fn resolve(client: &Client, text: &str, scope: &Scope, defaults: &Scop
 }
 
 /// Lists the keys of the workloads in `scope` that match `filter`.
-async fn list_keys(client: &Client, scope: &Scope, filter: Option<String>, what: &str) -> Result<Vec<WorkloadKey>, Failure> {
+async fn list_keys(client: &Client, scope: &Scope, filter: Option<String>, headline: &str) -> Result<Vec<WorkloadKey>, Failure> {
     let mut query = scope.query();
     query.push(("fields", "project,environment,workload".to_owned()));
     query.extend(filter.map(|filter| ("filter", filter)));
-    Ok(client.list("/v1/workloads", &query, what).await?.items)
+    Ok(client.list("/v1/workloads", &query, headline).await?.items)
 }
 
 /// Builds the error for a name that matches several workloads.
@@ -157,9 +158,9 @@ mod tests {
         texts
             .iter()
             .map(|text| {
-                let address = TargetName::parse(text).unwrap();
-                let Scope { project, environment } = address.scope;
-                WorkloadKey { project: project.unwrap(), environment: environment.unwrap(), workload: address.name }
+                let target = TargetName::parse(text).unwrap();
+                let Scope { project, environment } = target.scope;
+                WorkloadKey { project: project.unwrap(), environment: environment.unwrap(), workload: target.name }
             })
             .collect()
     }
@@ -171,8 +172,8 @@ mod tests {
 
     /// Resolves `text` and describes the result in one line.
     fn describe(text: &str, defaults: &Scope, all: &[&str]) -> String {
-        let address = TargetName::parse(text).unwrap();
-        match choose(&address, &address.scope, defaults, &keys(all)) {
+        let target = TargetName::parse(text).unwrap();
+        match choose(&target, &target.scope, defaults, &keys(all)) {
             Resolution::One(ResolvedTarget { key, replica: None }) => key.to_string(),
             Resolution::One(ResolvedTarget { key, replica: Some(replica) }) => format!("{key} replica {replica}"),
             Resolution::Several(keys) => format!("several: {keys:?}"),
@@ -183,19 +184,19 @@ mod tests {
     #[test]
     fn short_names_resolve_to_the_only_match() {
         let all = ["shop/dev/web", "shop/prod/api", "blog/dev/api"];
-        let open = Scope::default();
-        assert_eq!(describe("web", &open, &all), "shop/dev/web");
-        assert_eq!(describe("web-0", &open, &all), "shop/dev/web replica web-0");
-        assert_eq!(describe("prod/api", &open, &all), "shop/prod/api");
-        assert_eq!(describe("blog/dev/api-12", &open, &all), "blog/dev/api replica api-12");
-        assert_eq!(describe("api", &open, &all), "several: [shop/prod/api, blog/dev/api]");
-        assert_eq!(describe("wbe", &open, &all), "none");
-        assert_eq!(describe("web-00", &open, &all), "none");
-        assert_eq!(describe("shop/prod/web", &open, &all), "none");
+        let no_defaults = Scope::default();
+        assert_eq!(describe("web", &no_defaults, &all), "shop/dev/web");
+        assert_eq!(describe("web-0", &no_defaults, &all), "shop/dev/web replica web-0");
+        assert_eq!(describe("prod/api", &no_defaults, &all), "shop/prod/api");
+        assert_eq!(describe("blog/dev/api-12", &no_defaults, &all), "blog/dev/api replica api-12");
+        assert_eq!(describe("api", &no_defaults, &all), "several: [shop/prod/api, blog/dev/api]");
+        assert_eq!(describe("wbe", &no_defaults, &all), "none");
+        assert_eq!(describe("web-00", &no_defaults, &all), "none");
+        assert_eq!(describe("shop/prod/web", &no_defaults, &all), "none");
     }
 
     #[test]
-    fn defaults_decide_between_several_and_never_hide_the_only_one() {
+    fn defaults_break_ties_but_never_hide_a_single_match() {
         let all = ["shop/dev/web", "shop/prod/web", "blog/dev/api"];
         assert_eq!(describe("web", &scope(Some("shop"), Some("prod")), &all), "shop/prod/web");
         assert_eq!(describe("web", &scope(Some("blog"), Some("prod")), &all), "several: [shop/dev/web, shop/prod/web]");
@@ -219,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn bad_addresses_are_usage_errors() {
+    fn invalid_names_are_usage_errors() {
         for bad in ["", "/web", "a/b/c/d", "Web", "a//b", "web/"] {
             assert_eq!(TargetName::parse(bad).unwrap_err().exit, Exit::Usage, "{bad}");
         }

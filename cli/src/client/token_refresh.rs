@@ -38,39 +38,39 @@ impl TokenRefresher {
 
     /// Returns the access token, refreshing it if necessary.
     pub async fn token(&self, http: &reqwest::Client, base: &Url) -> Result<String, Failure> {
-        let mut held = self.context.lock().await;
-        if !is_fresh(&held, output::now()) {
-            *held = self.renew(http, base, None).await?;
+        let mut current = self.context.lock().await;
+        if !is_fresh(&current, output::now()) {
+            *current = self.renew(http, base, None).await?;
         }
-        Ok(held.token.clone())
+        Ok(current.token.clone())
     }
 
     /// Replaces a token that the server rejected, even if it has not expired.
     pub async fn refresh_rejected(&self, http: &reqwest::Client, base: &Url, token: &str) -> Result<(), Failure> {
-        let mut held = self.context.lock().await;
-        if held.token == token {
-            *held = self.renew(http, base, Some(token)).await?;
+        let mut current = self.context.lock().await;
+        if current.token == token {
+            *current = self.renew(http, base, Some(token)).await?;
         }
         Ok(())
     }
 
-    async fn renew(&self, http: &reqwest::Client, base: &Url, refused: Option<&str>) -> Result<Context, Failure> {
-        let what = "cannot renew your session";
-        let store = ContextStore::open().map_err(|error| Failure::from(anyhow::Error::from(error)).context(what))?;
-        let lock = store.lock_file(&self.name).map_err(|error| Failure::from(anyhow::Error::from(error)).context(what))?;
+    async fn renew(&self, http: &reqwest::Client, base: &Url, rejected_token: Option<&str>) -> Result<Context, Failure> {
+        let headline = "cannot renew your session";
+        let store = ContextStore::open().map_err(|error| Failure::from(anyhow::Error::from(error)).context(headline))?;
+        let lock = store.lock_file(&self.name).map_err(|error| Failure::from(anyhow::Error::from(error)).context(headline))?;
         acquire_lock(&lock).await?;
-        let read = || store.read(&self.name).map_err(|error| Failure::from(anyhow::Error::from(error)).context(what));
+        let read = || store.read(&self.name).map_err(|error| Failure::from(anyhow::Error::from(error)).context(headline));
         let context = read()?;
         // Another command may have refreshed the token in the meantime.
-        let is_old = !is_fresh(&context, output::now()) || refused == Some(context.token.as_str());
-        let Some(login) = context.login.as_ref().filter(|_| is_old) else { return Ok(context) };
+        let needs_refresh = !is_fresh(&context, output::now()) || rejected_token == Some(context.token.as_str());
+        let Some(login) = context.login.as_ref().filter(|_| needs_refresh) else { return Ok(context) };
         let request = TokenRequest { refresh_token: SecretValue::new(login.refresh_token.clone()).ok(), ..TokenRequest::default() };
-        let answer = crate::client::log_in(http, base, &request, what).await.map_err(|failure| match failure.exit {
+        let tokens = crate::client::log_in(http, base, &request, headline).await.map_err(|failure| match failure.exit {
             Exit::Denied => failure.hint("log in again: `optimus login`"),
             _ => failure,
         })?;
-        let next = context.with_tokens(&answer);
-        store.write(&self.name, &next).map_err(|error| Failure::from(anyhow::Error::from(error)).context(what))?;
+        let next = context.with_tokens(&tokens);
+        store.write(&self.name, &next).map_err(|error| Failure::from(anyhow::Error::from(error)).context(headline))?;
         Ok(next)
     }
 }
@@ -92,11 +92,11 @@ async fn acquire_lock(file: &File) -> Result<(), Failure> {
 
 impl Context {
     /// Returns this context with the tokens from a login.
-    pub fn with_tokens(&self, answer: &AccessTokenResponse) -> Context {
-        let refresh_token = answer.refresh_token.reveal().to_owned();
-        let login = Login { user: answer.user.clone(), refresh_token, expires_at: answer.expires_at };
-        let ca_pem = if answer.ca_pem.is_empty() { self.ca_pem.clone() } else { answer.ca_pem.clone() };
+    pub fn with_tokens(&self, tokens: &AccessTokenResponse) -> Context {
+        let refresh_token = tokens.refresh_token.reveal().to_owned();
+        let login = Login { user: tokens.user.clone(), refresh_token, expires_at: tokens.expires_at };
+        let ca_pem = if tokens.ca_pem.is_empty() { self.ca_pem.clone() } else { tokens.ca_pem.clone() };
         // A logged-in user never uses the root socket, even on the server's host.
-        Context { token: answer.access_token.reveal().to_owned(), login: Some(login), socket: None, ca_pem, ..self.clone() }
+        Context { token: tokens.access_token.reveal().to_owned(), login: Some(login), socket: None, ca_pem, ..self.clone() }
     }
 }

@@ -45,8 +45,8 @@ pub async fn upload_sources(session: &Session, spec: &mut ProjectSpec, sources: 
     let SourceDirs { base, built } = sources;
     let mut images: BTreeMap<&Path, Digest> = BTreeMap::new();
     for (name, workload) in &mut spec.workloads {
-        let of_image = workload.build.as_ref().is_some_and(|plan| plan.dockerfile.is_some()) && workload.artifact.is_none();
-        let Some(source) = built.get(name).filter(|_| of_image) else { continue };
+        let builds_image = workload.build.as_ref().is_some_and(|plan| plan.dockerfile.is_some()) && workload.artifact.is_none();
+        let Some(source) = built.get(name).filter(|_| builds_image) else { continue };
         let digest = match images.get(&*source.dir) {
             Some(digest) => *digest,
             None => upload(session, &source.dir).await?,
@@ -54,26 +54,26 @@ pub async fn upload_sources(session: &Session, spec: &mut ProjectSpec, sources: 
         images.insert(&source.dir, digest);
         workload.artifact = Some(digest);
     }
-    let below = |workload: &WorkloadSpec| {
+    let relative_dir = |workload: &WorkloadSpec| {
         let dir = workload.dir.as_deref().filter(|_| workload.driver == Driver::Process && workload.artifact.is_none())?;
         Some(Path::new(dir).strip_prefix(base).ok()?.to_str()?.to_owned())
     };
-    if !spec.workloads.values().any(|workload| below(workload).is_some()) {
+    if !spec.workloads.values().any(|workload| relative_dir(workload).is_some()) {
         return Ok(());
     }
     let digest = upload(session, base).await?;
     for workload in spec.workloads.values_mut() {
-        if let Some(below) = below(workload) {
+        if let Some(relative_dir) = relative_dir(workload) {
             workload.artifact = Some(digest);
-            workload.dir = Some(below).filter(|below| !below.is_empty());
+            workload.dir = Some(relative_dir).filter(|relative_dir| !relative_dir.is_empty());
         }
     }
     Ok(())
 }
 
 async fn upload(session: &Session, dir: &Path) -> Result<Digest, Failure> {
-    let what = format!("cannot upload {}", dir.display());
-    let failed = |why: String| Failure::new(Exit::Failed, &what).because(why);
+    let headline = format!("cannot upload {}", dir.display());
+    let failed = |cause: String| Failure::new(Exit::Failed, &headline).because(cause);
     let from = dir.to_owned();
     let packed = tokio::task::spawn_blocking(move || {
         let mut file = tempfile::tempfile().map_err(PackError::Write)?;
@@ -81,12 +81,12 @@ async fn upload(session: &Session, dir: &Path) -> Result<Digest, Failure> {
     });
     let mut notice = WaitNotice::start();
     let packed = notice.during(&format!("packing {}", dir.display()), packed).await.map_err(|error| failed(error.to_string()))?;
-    let (PackedBundle { digest, size, files, .. }, file) = packed.map_err(|error| pack_failure(&what, &error))?;
+    let (PackedBundle { digest, size, files, .. }, file) = packed.map_err(|error| pack_failure(&headline, &error))?;
 
     let (path, client, terminal) = (format!("/v1/artifacts/{digest}"), &session.client, &session.terminal);
-    let began = Instant::now();
-    let mut last_progress = began;
-    let mut artifact = client.get::<Artifact>(&path, &[], &what).await?.value;
+    let started = Instant::now();
+    let mut last_progress = started;
+    let mut artifact = client.get::<Artifact>(&path, &[], &headline).await?.value;
     if artifact.stored {
         return Ok(digest);
     }
@@ -104,15 +104,15 @@ async fn upload(session: &Session, dir: &Path) -> Result<Digest, Failure> {
         let offset = artifact.received.0.min(size.0);
         // If this server has the whole artifact but could not notify the others yet, an empty upload makes it retry.
         if offset < size.0 || artifact.size.is_none() {
-            let mut part = vec![0; (size.0 - offset).min(CHUNK_SIZE) as usize];
-            file.read_exact_at(&mut part, offset).map_err(|error| failed(error.to_string()))?;
+            let mut chunk = vec![0; (size.0 - offset).min(CHUNK_SIZE) as usize];
+            file.read_exact_at(&mut chunk, offset).map_err(|error| failed(error.to_string()))?;
             let query = [("offset", offset.to_string()), ("size", size.0.to_string())];
-            match client.put_bytes::<Artifact>(&path, &query, part, &what).await {
-                Ok(answer) => artifact = answer.value,
+            match client.put_bytes::<Artifact>(&path, &query, chunk, &headline).await {
+                Ok(response) => artifact = response.value,
                 // Another client is uploading the same artifact, and its progress counts for this upload too.
                 Err(failure) if failure.exit == Exit::Conflict => {
                     tokio::time::sleep(POLL_INTERVAL).await;
-                    artifact = client.get::<Artifact>(&path, &[], &what).await?.value;
+                    artifact = client.get::<Artifact>(&path, &[], &headline).await?.value;
                 }
                 Err(failure) => return Err(failure),
             }
@@ -129,20 +129,20 @@ async fn upload(session: &Session, dir: &Path) -> Result<Digest, Failure> {
                 artifact.holders_needed
             ));
             tokio::time::sleep(POLL_INTERVAL).await;
-            artifact = client.get::<Artifact>(&path, &[], &what).await?.value;
+            artifact = client.get::<Artifact>(&path, &[], &headline).await?.value;
         }
         if before != (artifact.received, artifact.holders.len()) {
             last_progress = Instant::now();
         }
     }
     let clear = if terminal.stderr_tty { "\r\x1b[K" } else { "" };
-    let took = crate::ui::output::format_elapsed(began.elapsed().into());
-    terminal.note(&format!("{clear}uploaded {}, {}, in {took}", pluralize(files as u64, "file", "files"), size.human()));
+    let elapsed = crate::ui::output::format_elapsed(started.elapsed().into());
+    terminal.note(&format!("{clear}uploaded {}, {}, in {elapsed}", pluralize(files as u64, "file", "files"), size.human()));
     Ok(digest)
 }
 
-fn pack_failure(what: &str, error: &PackError) -> Failure {
-    let failure = Failure::new(Exit::Usage, what).because(ErrorChain(error).to_string());
+fn pack_failure(headline: &str, error: &PackError) -> Failure {
+    let failure = Failure::new(Exit::Usage, headline).because(ErrorChain(error).to_string());
     match error {
         PackError::TooLarge { .. } => failure.hint("exclude unneeded files in .optimusignore, and keep data in a volume"),
         PackError::LinkOut { .. } | PackError::Special { .. } => failure.hint("remove the file, or exclude it in .optimusignore"),

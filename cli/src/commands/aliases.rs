@@ -61,11 +61,11 @@ fn add_recursively(command: Command) -> Command {
 }
 
 fn add_synonyms(parent: Command, synonyms: &[&[&'static str]]) -> Command {
-    let taken: Vec<String> =
+    let existing: Vec<String> =
         parent.get_subcommands().flat_map(|command| command.get_all_aliases().chain([command.get_name()])).map(str::to_owned).collect();
     parent.mut_subcommands(|command| {
         let words = synonyms.iter().find(|words| words.contains(&command.get_name())).copied().unwrap_or_default();
-        command.aliases(words.iter().copied().filter(|word| !taken.iter().any(|name| name == word)))
+        command.aliases(words.iter().copied().filter(|word| !existing.iter().any(|name| name == word)))
     })
 }
 

@@ -242,8 +242,8 @@ const CLI_EQUIVALENTS: &[(&str, CliEquivalent)] = &[
 
 /// Looks up the CLI equivalent of an operation. A `patch_*` operation falls back to the entry for `set_*`.
 fn cli_equivalent(id: &str) -> Option<CliEquivalent> {
-    let of = |id: &str| CLI_EQUIVALENTS.iter().find(|(known, _)| *known == id).map(|(_, by)| *by);
-    of(id).or_else(|| of(&format!("set_{}", id.strip_prefix("patch_")?)))
+    let lookup = |id: &str| CLI_EQUIVALENTS.iter().find(|(operation_id, _)| *operation_id == id).map(|(_, equivalent)| *equivalent);
+    lookup(id).or_else(|| lookup(&format!("set_{}", id.strip_prefix("patch_")?)))
 }
 
 /// An operation in the embedded OpenAPI document.
@@ -258,35 +258,36 @@ fn operations() -> Vec<Operation> {
     let document: Value = serde_json::from_slice(&openapi::cached_document(1)).expect("the document is JSON");
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
     let paths = document["paths"].as_object().into_iter().flatten();
-    let all = paths.flat_map(|(path, methods)| methods.as_object().into_iter().flatten().map(move |(method, of)| (path, method, of)));
-    let to_operation = |(path, method, of): (&String, &String, &Value)| Operation {
-        id: text(&of["operationId"]),
+    let all = paths
+        .flat_map(|(path, methods)| methods.as_object().into_iter().flatten().map(move |(method, definition)| (path, method, definition)));
+    let to_operation = |(path, method, definition): (&String, &String, &Value)| Operation {
+        id: text(&definition["operationId"]),
         method: method.to_uppercase(),
         path: path.clone(),
-        summary: text(&of["summary"]),
+        summary: text(&definition["summary"]),
     };
     all.map(to_operation).collect()
 }
 
 fn list(terminal: Terminal) -> Result<(), Failure> {
-    let row = |of: Operation| {
-        let by = match cli_equivalent(&of.id) {
-            Some(Command(verb)) => format!("optimus {verb}"),
-            Some(ApiOnly(why)) => format!("({why})"),
+    let row = |operation: Operation| {
+        let equivalent = match cli_equivalent(&operation.id) {
+            Some(Command(command)) => format!("optimus {command}"),
+            Some(ApiOnly(reason)) => format!("({reason})"),
             None => String::new(),
         };
-        vec![of.method, of.path, by, of.summary]
+        vec![operation.method, operation.path, equivalent, operation.summary]
     };
     terminal.table(&["METHOD", "PATH", "COMMAND", "DESCRIPTION"], operations().into_iter().map(row).collect())?;
     Ok(())
 }
 
-fn read_body(given: &str) -> Result<Vec<u8>, Failure> {
+fn read_body(argument: &str) -> Result<Vec<u8>, Failure> {
     let read = |source: &mut dyn Read| {
         let mut bytes = Vec::new();
         source.take(BODY_MAX + 1).read_to_end(&mut bytes).map(|_| bytes)
     };
-    let bytes = match given {
+    let bytes = match argument {
         "-" => read(&mut std::io::stdin().lock()),
         file if file.starts_with('@') => std::fs::File::open(&file[1..]).and_then(|mut file| read(&mut file)),
         text => Ok(text.as_bytes().to_vec()),
@@ -296,38 +297,38 @@ fn read_body(given: &str) -> Result<Vec<u8>, Failure> {
 }
 
 pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result<(), Failure> {
-    let (method, path, given) = match (&args.first, &args.second, &args.body) {
+    let (method, path, body_arg) = match (&args.first, &args.second, &args.body) {
         (None, ..) => return list(terminal),
         (Some(path), second, None) if path.starts_with('/') => ("GET", path, second),
         (Some(method), Some(path), body) if path.starts_with('/') => (method.as_str(), path, body),
         (Some(word), ..) => return Err(Failure::usage(format!("`{word}` is not an API path")).hint("optimus api GET /v1/workloads")),
     };
-    let known = ["GET", "POST", "PUT", "PATCH", "DELETE"];
-    let method = known.into_iter().find(|known| known.eq_ignore_ascii_case(method)).ok_or_else(|| {
-        let near = closest_match(method, known).unwrap_or("GET");
-        Failure::usage(format!("unsupported HTTP method `{method}`")).hint(format!("did you mean {near}?"))
+    let supported = ["GET", "POST", "PUT", "PATCH", "DELETE"];
+    let method = supported.into_iter().find(|supported| supported.eq_ignore_ascii_case(method)).ok_or_else(|| {
+        let suggestion = closest_match(method, supported).unwrap_or("GET");
+        Failure::usage(format!("unsupported HTTP method `{method}`")).hint(format!("did you mean {suggestion}?"))
     })?;
     let header = |text: &String| match text.split_once(':') {
         Some((name, value)) => Ok((name.trim().to_owned(), value.trim().to_owned())),
         None => Err(Failure::usage(format!("invalid header `{text}`")).hint("use NAME: VALUE, such as -H 'If-Match: *'")),
     };
     let headers = args.header.iter().map(header).collect::<Result<Vec<_>, _>>()?;
-    let body = given.as_deref().map(read_body).transpose()?;
+    let body = body_arg.as_deref().map(read_body).transpose()?;
     let session = Session::open(global, &ScopeArgs::default(), terminal)?;
     let method = Method::from_bytes(method.as_bytes()).map_err(|error| Failure::usage(error.to_string()))?;
-    let what = format!("cannot {method} {path}");
+    let headline = format!("cannot {method} {path}");
     if args.paginate {
         if method != Method::GET {
             return Err(Failure::usage("--paginate works only with GET requests"));
         }
-        return print_all_pages(&session, path, &headers, &what).await;
+        return print_all_pages(&session, path, &headers, &headline).await;
     }
     let mut out = std::io::stdout().lock();
     let mut last = b'\n';
     // Write chunks as they arrive: the response may be an endless stream.
     session
         .client
-        .raw(method, path, &headers, body, &what, |chunk| {
+        .raw(method, path, &headers, body, &headline, |chunk| {
             last = chunk.last().copied().unwrap_or(last);
             out.write_all(chunk)?;
             out.flush()
@@ -340,24 +341,24 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
 }
 
 /// Prints every item of a list, page by page.
-async fn print_all_pages(session: &Session, path: &str, headers: &[(String, String)], what: &str) -> Result<(), Failure> {
+async fn print_all_pages(session: &Session, path: &str, headers: &[(String, String)], headline: &str) -> Result<(), Failure> {
     let mut target = path.to_owned();
     loop {
-        let mut whole = Vec::new();
+        let mut body = Vec::new();
         let read = |chunk: &[u8]| {
-            whole.extend_from_slice(chunk);
+            body.extend_from_slice(chunk);
             Ok(())
         };
-        session.client.raw(Method::GET, &target, headers, None, what, read).await?;
-        let page: Value = serde_json::from_slice(&whole).unwrap_or_default();
+        session.client.raw(Method::GET, &target, headers, None, headline, read).await?;
+        let page: Value = serde_json::from_slice(&body).unwrap_or_default();
         let Some(items) = page["items"].as_array() else {
             return Err(Failure::usage(format!("{path} does not return a list")).hint("omit --paginate"));
         };
         let mut out = std::io::stdout().lock();
         items.iter().try_for_each(|item| writeln!(out, "{item}"))?;
         let Some(next) = page["next_page_token"].as_str() else { return Ok(()) };
-        let joint = if path.contains('?') { '&' } else { '?' };
-        target = format!("{path}{joint}page_token={next}");
+        let separator = if path.contains('?') { '&' } else { '?' };
+        target = format!("{path}{separator}page_token={next}");
     }
 }
 
@@ -384,17 +385,17 @@ mod tests {
 
     #[test]
     fn every_api_operation_has_a_cli_equivalent_or_a_reason() {
-        let known: BTreeSet<&str> = CLI_EQUIVALENTS.iter().map(|(id, _)| *id).collect();
-        assert_eq!(known.len(), CLI_EQUIVALENTS.len(), "an operation is listed twice");
+        let listed: BTreeSet<&str> = CLI_EQUIVALENTS.iter().map(|(id, _)| *id).collect();
+        assert_eq!(listed.len(), CLI_EQUIVALENTS.len(), "an operation is listed twice");
         let served = operations();
-        let served: BTreeSet<&str> = served.iter().map(|of| of.id.as_str()).collect();
-        let without: Vec<_> = served.iter().filter(|id| cli_equivalent(id).is_none()).collect();
-        assert!(without.is_empty(), "add {without:?} to CLI_EQUIVALENTS");
-        let gone: Vec<_> = known.difference(&served).collect();
-        assert!(gone.is_empty(), "there is no operation {gone:?} any more");
-        for (id, by) in CLI_EQUIVALENTS {
-            if let Command(verb) = by {
-                assert!(is_command(verb), "{id}: there is no `optimus {verb}`");
+        let served: BTreeSet<&str> = served.iter().map(|operation| operation.id.as_str()).collect();
+        let missing: Vec<_> = served.iter().filter(|id| cli_equivalent(id).is_none()).collect();
+        assert!(missing.is_empty(), "add {missing:?} to CLI_EQUIVALENTS");
+        let stale: Vec<_> = listed.difference(&served).collect();
+        assert!(stale.is_empty(), "CLI_EQUIVALENTS lists operations that no longer exist: {stale:?}");
+        for (id, equivalent) in CLI_EQUIVALENTS {
+            if let Command(command) = equivalent {
+                assert!(is_command(command), "{id}: there is no `optimus {command}`");
             }
         }
     }

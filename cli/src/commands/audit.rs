@@ -71,9 +71,9 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
         Some(AuditCommand::Ls { user, lines }) => list(&session, user.as_deref(), *lines).await,
         Some(AuditCommand::Verify { .. }) => {
             let mut chain = AuditChainVerifier::default();
-            let mut count = VerifiedRange::default();
-            for_each_record(&session, 0, |row| count.verify_next(&mut chain, row)).await?;
-            count.print(&terminal)
+            let mut range = VerifiedRange::default();
+            for_each_record(&session, 0, |row| range.verify_next(&mut chain, row)).await?;
+            range.print(&terminal)
         }
         Some(AuditCommand::Export { after }) => {
             let mut out = io::stdout().lock();
@@ -93,14 +93,14 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
 }
 
 /// Visits all records after number `after`, oldest first, page by page.
-async fn for_each_record(session: &Session, after: u64, mut take: impl FnMut(&AuditRecord) -> Result<(), Failure>) -> Result<(), Failure> {
+async fn for_each_record(session: &Session, after: u64, mut visit: impl FnMut(&AuditRecord) -> Result<(), Failure>) -> Result<(), Failure> {
     let mut after = after;
     loop {
         let query = [("after", after.to_string()), ("page_size", PAGE_MAX.to_string())];
         let page = session.client.get::<Page<AuditRecord>>("/v1/audit", &query, "cannot read the audit log").await?.value;
         let Some(last) = page.items.last() else { return Ok(()) };
         after = last.number;
-        page.items.iter().try_for_each(&mut take)?;
+        page.items.iter().try_for_each(&mut visit)?;
     }
 }
 
@@ -148,8 +148,8 @@ struct VerifiedRange {
 
 impl VerifiedRange {
     fn verify_next(&mut self, chain: &mut AuditChainVerifier, row: &AuditRecord) -> Result<(), Failure> {
-        let broken = |error| Failure::new(Exit::Failed, "audit log verification failed").because(format!("{error}"));
-        chain.verify_next(row).map_err(broken)?;
+        let to_failure = |error| Failure::new(Exit::Failed, "audit log verification failed").because(format!("{error}"));
+        chain.verify_next(row).map_err(to_failure)?;
         if self.first == 0 {
             self.first = row.number;
         }
@@ -176,14 +176,14 @@ impl VerifiedRange {
 
 /// Verifies the hash chain of an exported file and, if `keys` is given, its signed heads.
 fn verify_file(path: &PathBuf, keys: Option<&PathBuf>) -> Result<VerifiedRange, Failure> {
-    let what = format!("cannot verify {}", path.display());
-    let open = |path: &PathBuf| File::open(path).map_err(|error| Failure::new(Exit::NotFound, &what).because(error.to_string()));
-    let failed = |why: String| Failure::new(Exit::Failed, &what).because(why);
+    let headline = format!("cannot verify {}", path.display());
+    let open = |path: &PathBuf| File::open(path).map_err(|error| Failure::new(Exit::NotFound, &headline).because(error.to_string()));
+    let failed = |cause: String| Failure::new(Exit::Failed, &headline).because(cause);
     let file = open(path)?;
     let keys =
         keys.map(|path| serde_json::from_reader::<_, Value>(open(path)?).map_err(|error| failed(format!("invalid keys file: {error}"))));
     let keys = keys.transpose()?;
-    let (mut chain, mut count) = (AuditChainVerifier::default(), VerifiedRange::default());
+    let (mut chain, mut range) = (AuditChainVerifier::default(), VerifiedRange::default());
     // A signed head whose record has not been reached yet.
     let mut signed: Option<jwt::AuditHead> = None;
     for line in BufReader::new(file).lines() {
@@ -196,8 +196,8 @@ fn verify_file(path: &PathBuf, keys: Option<&PathBuf>) -> Result<VerifiedRange, 
             }
             (Err(_), _) => {
                 let row: AuditRecord =
-                    serde_json::from_str(&line).map_err(|error| failed(format!("after record {}: {error}", count.last)))?;
-                count.verify_next(&mut chain, &row)?;
+                    serde_json::from_str(&line).map_err(|error| failed(format!("after record {}: {error}", range.last)))?;
+                range.verify_next(&mut chain, &row)?;
             }
         }
         if let (Some(head), Some((number, hash))) = (&signed, chain.last())
@@ -214,7 +214,7 @@ fn verify_file(path: &PathBuf, keys: Option<&PathBuf>) -> Result<VerifiedRange, 
         Some(head) => {
             Err(Failure::new(Exit::Failed, "audit log verification failed").because(format!("records up to {} are missing", head.number)))
         }
-        None => Ok(count),
+        None => Ok(range),
     }
 }
 
@@ -248,6 +248,6 @@ mod tests {
         std::fs::write(&export, format!("{}\n", serde_json::to_string(&AuditHead { number: 2, signed }).unwrap())).unwrap();
         assert!(verify_file(&export, None).is_ok());
         let failure = verify_file(&export, Some(&keys_file)).err().unwrap();
-        assert!(failure.causes.iter().any(|why| why.contains("records up to 2 are missing")), "{failure:?}");
+        assert!(failure.causes.iter().any(|cause| cause.contains("records up to 2 are missing")), "{failure:?}");
     }
 }

@@ -41,8 +41,9 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
     if args.cancel {
         let warning = format!("This will cancel {name} and the deployments that are waiting for it.");
         confirm_if_interactive(&terminal, args.yes || build.phase.is_final(), &warning)?;
-        let what = format!("cannot cancel {name}");
-        let build = session.client.post::<Build>(&format!("/v1/builds/{}:cancel", build.id), &serde_json::json!({}), &what).await?.value;
+        let headline = format!("cannot cancel {name}");
+        let build =
+            session.client.post::<Build>(&format!("/v1/builds/{}:cancel", build.id), &serde_json::json!({}), &headline).await?.value;
         if terminal.json {
             terminal.json_document(&build)?;
         }
@@ -75,8 +76,8 @@ async fn find_build(session: &Session, wanted: &str) -> Result<Build, Failure> {
     let id = wanted.parse::<IdArg>().ok();
     // A workload's name can look like a short ID, and takes precedence.
     if !matches!(id, Some(IdArg::Full(_))) {
-        let is_of = |build: &Build| build.key.workload.as_str() == wanted || build.key.to_string() == wanted;
-        if let Some(build) = fetch_builds(session).await?.items.into_iter().find(is_of) {
+        let belongs_to_workload = |build: &Build| build.key.workload.as_str() == wanted || build.key.to_string() == wanted;
+        if let Some(build) = fetch_builds(session).await?.items.into_iter().find(belongs_to_workload) {
             return Ok(build);
         }
     }

@@ -69,26 +69,26 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
             TemplateInputs::default()
         }
     };
-    let mut shown = Vec::new();
+    let mut rendered = Vec::new();
     for (name, workload) in with_files {
         let key = WorkloadKey { project: spec.project.clone(), environment: spec.environment.clone(), workload: name.clone() };
-        let view = template_context(&key, workload, &inputs);
-        for (file, made) in workload.inside.files.iter().filter(|(file, _)| wanted.as_ref().is_none_or(|wanted| wanted == *file)) {
-            let text = config_template::render(&made.template, &view).map_err(|why| {
-                let failure = Failure::usage(format!("cannot render file {file} of {name}")).because(why);
+        let context = template_context(&key, workload, &inputs);
+        for (file, config_file) in workload.inside.files.iter().filter(|(file, _)| wanted.as_ref().is_none_or(|wanted| wanted == *file)) {
+            let text = config_template::render(&config_file.template, &context).map_err(|cause| {
+                let failure = Failure::usage(format!("cannot render file {file} of {name}")).because(cause);
                 failure.hint("`optimus explain files` lists the template variables")
             })?;
-            shown.push((name.to_string(), file.clone(), String::from_utf8_lossy(&text).into_owned()));
+            rendered.push((name.to_string(), file.clone(), String::from_utf8_lossy(&text).into_owned()));
         }
     }
     if terminal.json {
         let items: Vec<_> =
-            shown.iter().map(|(name, file, text)| serde_json::json!({ "workload": name, "file": file, "text": text })).collect();
+            rendered.iter().map(|(name, file, text)| serde_json::json!({ "workload": name, "file": file, "text": text })).collect();
         terminal.json_document(&serde_json::json!({ "items": items }))?;
         return Ok(());
     }
-    let several = shown.len() > 1;
-    for (name, file, text) in shown {
+    let several = rendered.len() > 1;
+    for (name, file, text) in rendered {
         if several {
             terminal.line(&format!("==> {name}: {file} <=="))?;
         }
@@ -106,35 +106,35 @@ async fn fetch_template_inputs(
 ) -> Result<TemplateInputs, Failure> {
     let client = Session::open(global, scope, terminal)?.client;
     let query = [("project", project.to_string()), ("environment", environment.to_string())];
-    let what = "cannot query the server";
-    let copies: Page<Allocation> = client.list("/v1/allocations", &query, what).await?;
-    let endpoints: Page<EndpointSet> = client.list("/v1/endpoints", &query, what).await?;
+    let headline = "cannot query the server";
+    let copies: Page<Allocation> = client.list("/v1/allocations", &query, headline).await?;
+    let endpoints: Page<EndpointSet> = client.list("/v1/endpoints", &query, headline).await?;
     // A user who may deploy is not necessarily allowed to list nodes.
-    let nodes = client.list::<Node>("/v1/nodes", &[], what).await.map(|page| page.items).unwrap_or_default();
+    let nodes = client.list::<Node>("/v1/nodes", &[], headline).await.map(|page| page.items).unwrap_or_default();
     Ok(TemplateInputs { replicas: copies.items, nodes, endpoints: endpoints.items })
 }
 
 /// Builds the template context for a workload's first replica, or for a placeholder if it has none.
 fn template_context(key: &WorkloadKey, spec: &WorkloadSpec, inputs: &TemplateInputs) -> TemplateContext {
-    let copy = inputs.replicas.iter().filter(|copy| copy.key == *key && copy.desired_run).min_by_key(|copy| copy.index);
-    let node = copy.and_then(|copy| inputs.nodes.iter().find(|node| Some(node.id) == copy.node)).or_else(|| inputs.nodes.first());
-    let host = |name: &str| copy.and_then(|copy| copy.ports.get(name).copied());
+    let replica = inputs.replicas.iter().filter(|replica| replica.key == *key && replica.desired_run).min_by_key(|replica| replica.index);
+    let node = replica.and_then(|replica| inputs.nodes.iter().find(|node| Some(node.id) == replica.node)).or_else(|| inputs.nodes.first());
+    let host = |name: &str| replica.and_then(|replica| replica.ports.get(name).copied());
     let port = |(n, port): (usize, &optimus_common::spec::Port)| {
         let name = port.name.as_str();
-        let given = host(name).or(port.fixed).unwrap_or(PLACEHOLDER_PORT + n as u16);
-        let seen = if let Driver::Container(container) = &spec.driver { container.inner_port(name, given) } else { given };
-        (to_identifier(name), seen)
+        let host_port = host(name).or(port.fixed).unwrap_or(PLACEHOLDER_PORT + n as u16);
+        let visible_port = if let Driver::Container(container) = &spec.driver { container.inner_port(name, host_port) } else { host_port };
+        (to_identifier(name), visible_port)
     };
     let ports: Vec<(String, u16)> = spec.ports.iter().enumerate().map(port).collect();
-    let mask = || SecretValue::new(MASK.to_owned()).expect("it is short text");
-    let mut view = TemplateContext {
+    let mask = || SecretValue::new(MASK.to_owned()).expect("the mask is a valid secret value");
+    let mut context = TemplateContext {
         project: key.project.to_string(),
         environment: key.environment.to_string(),
         workload: key.workload.to_string(),
         copy: TemplateReplica {
-            id: copy.map_or_else(|| uuid::Uuid::nil().to_string(), |copy| copy.id.to_string()),
-            name: copy.map_or_else(|| format!("{}-0", key.workload), |copy| copy.name.clone()),
-            index: copy.map_or(0, |copy| copy.index),
+            id: replica.map_or_else(|| uuid::Uuid::nil().to_string(), |replica| replica.id.to_string()),
+            name: replica.map_or_else(|| format!("{}-0", key.workload), |replica| replica.name.clone()),
+            index: replica.map_or(0, |replica| replica.index),
         },
         node: node.map_or_else(config_template::TemplateNode::default, |node| config_template::TemplateNode {
             name: node.name.clone(),
@@ -151,24 +151,24 @@ fn template_context(key: &WorkloadKey, spec: &WorkloadSpec, inputs: &TemplateInp
     };
     for name in spec.referenced_services() {
         let set = inputs.endpoints.iter().find(|set| set.key.workload == *name);
-        let copies = set.into_iter().flat_map(|set| &set.endpoints).filter(|copy| copy.weight > 0);
-        let shown = copies.map(|copy| ServiceReplica {
-            name: copy.name.clone(),
-            address: copy.address.clone(),
-            port: copy.ports.values().next().copied().unwrap_or(0),
-            ports: copy.ports.clone(),
+        let serving = set.into_iter().flat_map(|set| &set.endpoints).filter(|replica| replica.weight > 0);
+        let service_replicas = serving.map(|replica| ServiceReplica {
+            name: replica.name.clone(),
+            address: replica.address.clone(),
+            port: replica.ports.values().next().copied().unwrap_or(0),
+            ports: replica.ports.clone(),
         });
-        let mut shown: Vec<ServiceReplica> = shown.collect();
-        if shown.is_empty() {
+        let mut service_replicas: Vec<ServiceReplica> = service_replicas.collect();
+        if service_replicas.is_empty() {
             // Use a placeholder, so that the files can be previewed before the first deploy.
-            shown.push(ServiceReplica {
+            service_replicas.push(ServiceReplica {
                 name: format!("{name}-0"),
                 address: format!("{name}-0"),
                 port: PLACEHOLDER_PORT,
                 ports: BTreeMap::new(),
             });
         }
-        view.add_service(name, shown);
+        context.add_service(name, service_replicas);
     }
-    view
+    context
 }

@@ -16,9 +16,9 @@ pub struct Args {}
 
 pub async fn run(_: &Args, global: &GlobalArgs, terminal: Terminal) -> Result<(), Failure> {
     let session = Session::open(global, &ScopeArgs::default(), terminal)?;
-    let (link, answer) = create_login_link(&session).await?;
+    let (link, response) = create_login_link(&session).await?;
     if terminal.json {
-        terminal.json_document(&serde_json::json!({ "url": link, "expires_at": answer.expires_at }))?;
+        terminal.json_document(&serde_json::json!({ "url": link, "expires_at": response.expires_at }))?;
         return Ok(());
     }
     terminal.line(&link)?;
@@ -29,6 +29,6 @@ pub async fn run(_: &Args, global: &GlobalArgs, terminal: Terminal) -> Result<()
 
 /// Creates a link that logs in one browser. The code is in the URL fragment, which browsers do not send in requests.
 pub async fn create_login_link(session: &Session) -> Result<(String, LoginCodeResponse), Failure> {
-    let answer = session.client.post::<LoginCodeResponse>("/v1/login-codes", &(), "cannot create a console login link").await?.value;
-    Ok((format!("{}/#code={}", session.client.url(), answer.code), answer))
+    let response = session.client.post::<LoginCodeResponse>("/v1/login-codes", &(), "cannot create a console login link").await?.value;
+    Ok((format!("{}/#code={}", session.client.url(), response.code), response))
 }

@@ -55,7 +55,7 @@ fn store_error(error: context::ContextError) -> Failure {
 
 fn require_context(store: &ContextStore, name: &str) -> Result<(), Failure> {
     let names = store.names();
-    if names.iter().any(|held| held == name) {
+    if names.iter().any(|existing| existing == name) {
         return Ok(());
     }
     let missing = Failure::new(Exit::NotFound, format!("context `{}` not found", crate::ui::error::escape_control(name)));
@@ -80,22 +80,22 @@ pub fn run(args: &Args, terminal: &Terminal) -> Result<(), Failure> {
                 .ok_or_else(|| Failure::usage("no current context").hint("pass a context name, or run `optimus context use NAME`"))?;
             require_context(&store, &name)?;
             let mut context = store.read(&name).map_err(store_error)?;
-            let set = |given: &Option<String>, held: &mut Option<Name>| -> Result<(), Failure> {
-                match given.as_deref() {
+            let set = |flag: &Option<String>, field: &mut Option<Name>| -> Result<(), Failure> {
+                match flag.as_deref() {
                     None => {}
-                    Some("") => *held = None,
-                    Some(text) => *held = Some(Name::new(text).map_err(|error| Failure::usage(error.to_string()))?),
+                    Some("") => *field = None,
+                    Some(text) => *field = Some(Name::new(text).map_err(|error| Failure::usage(error.to_string()))?),
                 }
                 Ok(())
             };
             set(project, &mut context.project)?;
             set(environment, &mut context.environment)?;
             store.write(&name, &context).map_err(store_error)?;
-            let shown = |name: &Option<Name>| name.as_ref().map_or_else(|| "any".to_owned(), Name::to_string);
+            let format_name = |name: &Option<Name>| name.as_ref().map_or_else(|| "any".to_owned(), Name::to_string);
             terminal.note(&format!(
                 "context `{name}` defaults to project {}, environment {}",
-                shown(&context.project),
-                shown(&context.environment)
+                format_name(&context.project),
+                format_name(&context.environment)
             ));
             Ok(())
         }

@@ -43,8 +43,8 @@ enum Location {
 /// `/`.
 fn parse_location(text: &str) -> Location {
     match text.split_once(':') {
-        Some((copy, path)) if !copy.is_empty() && !copy.starts_with(['/', '.']) => {
-            Location::Replica { replica: copy.to_owned(), path: if path.is_empty() { "." } else { path }.to_owned() }
+        Some((replica_name, path)) if !replica_name.is_empty() && !replica_name.starts_with(['/', '.']) => {
+            Location::Replica { replica: replica_name.to_owned(), path: if path.is_empty() { "." } else { path }.to_owned() }
         }
         _ => Location::Local(text.into()),
     }
@@ -52,16 +52,16 @@ fn parse_location(text: &str) -> Location {
 
 pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result<(), Failure> {
     let session = Session::open(global, &args.scope, terminal)?;
-    let what = format!("cannot copy {} to {}", args.from, args.to);
+    let headline = format!("cannot copy {} to {}", args.from, args.to);
     let entries = match (parse_location(&args.from), parse_location(&args.to)) {
-        (Location::Replica { replica: copy, path }, Location::Local(local_path)) => {
-            download(&session, &copy, path, &local_path, &what).await?
+        (Location::Replica { replica: replica_name, path }, Location::Local(local_path)) => {
+            download(&session, &replica_name, path, &local_path, &headline).await?
         }
-        (Location::Local(local_path), Location::Replica { replica: copy, path }) => {
-            upload(&session, &copy, path, &local_path, &what).await?
+        (Location::Local(local_path), Location::Replica { replica: replica_name, path }) => {
+            upload(&session, &replica_name, path, &local_path, &headline).await?
         }
         _ => {
-            return Err(Failure::usage(what)
+            return Err(Failure::usage(headline)
                 .because("exactly one of the paths must be in a replica")
                 .hint("use REPLICA:PATH, such as web-0:/tmp"));
         }
@@ -77,52 +77,53 @@ fn open_local(path: &Path) -> std::io::Result<(ConfinedDir, PathBuf)> {
     Ok((ConfinedDir::open(Path::new("/"))?, std::path::absolute(path)?))
 }
 
-async fn download(session: &Session, copy: &str, path: String, local_path: &Path, what: &str) -> Result<Option<u64>, Failure> {
-    let failed = |why: String| Failure::new(Exit::Failed, what).because(why);
+async fn download(session: &Session, replica: &str, path: String, local_path: &Path, headline: &str) -> Result<Option<u64>, Failure> {
+    let failed = |cause: String| Failure::new(Exit::Failed, headline).because(cause);
     let (root, local_path) = open_local(local_path).map_err(|e| failed(e.to_string()))?;
-    let (target, _) = session.resolve_replica(copy).await?;
-    let (_to_copy, mut from_replica) = session.client.open_websocket(&format!("{target}:download"), &[("path", path)], what).await?;
-    let (give, mut take) = mpsc::channel::<Vec<u8>>(CHUNK_QUEUE_LEN);
-    let unpack = tokio::task::spawn_blocking(move || root.unpack(&local_path, CallbackReader::new(|| take.blocking_recv())));
+    let (target, _) = session.resolve_replica(replica).await?;
+    let (_to_replica, mut from_replica) = session.client.open_websocket(&format!("{target}:download"), &[("path", path)], headline).await?;
+    let (chunk_tx, mut chunk_rx) = mpsc::channel::<Vec<u8>>(CHUNK_QUEUE_LEN);
+    let unpack = tokio::task::spawn_blocking(move || root.unpack(&local_path, CallbackReader::new(|| chunk_rx.blocking_recv())));
     let end = loop {
         match from_replica.next().await {
             Ok(ReplicaMessage::Data(channel::OUTPUT, bytes)) if !bytes.is_empty() => {
-                if give.send(bytes.to_vec()).await.is_err() {
+                if chunk_tx.send(bytes.to_vec()).await.is_err() {
                     break AttachExit::Code(0); // unpacking failed; its error is reported below
                 }
             }
             Ok(ReplicaMessage::Data(..)) => {}
             Ok(ReplicaMessage::End(end)) => break end,
-            Err(why) => return Err(Failure::new(Exit::Unreachable, what).because(why)),
+            Err(cause) => return Err(Failure::new(Exit::Unreachable, headline).because(cause)),
         }
     };
-    if let AttachExit::Error(why) = end {
-        return Err(failed(why));
+    if let AttachExit::Error(cause) = end {
+        return Err(failed(cause));
     }
-    let _ = give.send(vec![]).await; // end of the archive
-    drop(give);
+    let _ = chunk_tx.send(vec![]).await; // end of the archive
+    drop(chunk_tx);
     let unpacked = unpack.await.map_err(|e| failed(e.to_string()))?;
     Ok(Some(unpacked.map_err(|e| failed(e.to_string()))?))
 }
 
-async fn upload(session: &Session, copy: &str, path: String, local_path: &Path, what: &str) -> Result<Option<u64>, Failure> {
-    let failed = |why: String| Failure::new(Exit::Failed, what).because(why);
+async fn upload(session: &Session, replica: &str, path: String, local_path: &Path, headline: &str) -> Result<Option<u64>, Failure> {
+    let failed = |cause: String| Failure::new(Exit::Failed, headline).because(cause);
     let (root, local_path) = open_local(local_path).map_err(|e| failed(e.to_string()))?;
     std::fs::symlink_metadata(&local_path).map_err(|e| failed(format!("{}: {e}", local_path.display())))?;
-    let (target, _) = session.resolve_replica(copy).await?;
-    let (mut to_replica, mut from_replica) = session.client.open_websocket(&format!("{target}:upload"), &[("path", path)], what).await?;
-    let (give, mut take) = mpsc::channel::<Vec<u8>>(CHUNK_QUEUE_LEN);
+    let (target, _) = session.resolve_replica(replica).await?;
+    let (mut to_replica, mut from_replica) =
+        session.client.open_websocket(&format!("{target}:upload"), &[("path", path)], headline).await?;
+    let (chunk_tx, mut chunk_rx) = mpsc::channel::<Vec<u8>>(CHUNK_QUEUE_LEN);
     let pack = tokio::task::spawn_blocking(move || {
-        let give = |bytes| give.blocking_send(bytes).is_ok();
-        root.pack(&local_path, BufWriter::with_capacity(STREAM_CHUNK_MAX, CallbackWriter { chunk_max: STREAM_CHUNK_MAX, send: give }))
+        let chunk_tx = |bytes| chunk_tx.blocking_send(bytes).is_ok();
+        root.pack(&local_path, BufWriter::with_capacity(STREAM_CHUNK_MAX, CallbackWriter { chunk_max: STREAM_CHUNK_MAX, send: chunk_tx }))
     });
     let send = async {
-        while let Some(chunk) = take.recv().await {
+        while let Some(chunk) = chunk_rx.recv().await {
             if to_replica.send(channel::INPUT, &chunk).await.is_err() {
                 break; // the receiving half reports the cause
             }
         }
-        drop(take);
+        drop(chunk_rx);
         match pack.await {
             Ok(Ok(())) => {
                 let _ = to_replica.send(channel::INPUT, &[]).await;
@@ -134,19 +135,19 @@ async fn upload(session: &Session, copy: &str, path: String, local_path: &Path, 
             Err(error) => error.to_string(),
         }
     };
-    let answer = async {
+    let outcome = async {
         loop {
             match from_replica.next().await {
                 Ok(ReplicaMessage::Data(..)) => {}
-                Ok(ReplicaMessage::End(AttachExit::Error(why))) => return Err(failed(why)),
+                Ok(ReplicaMessage::End(AttachExit::Error(cause))) => return Err(failed(cause)),
                 Ok(ReplicaMessage::End(_)) => return Ok(None),
-                Err(why) => return Err(Failure::new(Exit::Unreachable, what).because(why)),
+                Err(cause) => return Err(Failure::new(Exit::Unreachable, headline).because(cause)),
             }
         }
     };
     tokio::select! {
-        why = send => Err(failed(why)),
-        answer = answer => answer,
+        cause = send => Err(failed(cause)),
+        outcome = outcome => outcome,
     }
 }
 
@@ -156,10 +157,10 @@ mod tests {
 
     #[test]
     fn location_is_local_or_in_a_replica() {
-        let copy = |copy: &str, path: &str| Location::Replica { replica: copy.into(), path: path.into() };
-        assert_eq!(parse_location("web-0:/x"), copy("web-0", "/x"));
-        assert_eq!(parse_location("shop/prod/web-0:a:b"), copy("shop/prod/web-0", "a:b"));
-        assert_eq!(parse_location("web-0:"), copy("web-0", "."));
+        let in_replica = |in_replica: &str, path: &str| Location::Replica { replica: in_replica.into(), path: path.into() };
+        assert_eq!(parse_location("web-0:/x"), in_replica("web-0", "/x"));
+        assert_eq!(parse_location("shop/prod/web-0:a:b"), in_replica("shop/prod/web-0", "a:b"));
+        assert_eq!(parse_location("web-0:"), in_replica("web-0", "."));
         for local_path in ["x", "./a:b", "/a:b", ":"] {
             assert_eq!(parse_location(local_path), Location::Local(local_path.into()));
         }

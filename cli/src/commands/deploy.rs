@@ -92,7 +92,7 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
 
 /// Reads a file written by `optimus plan --out`.
 fn read_plan(path: &Path) -> Result<DeployRequest, Failure> {
-    let failed = |why: String| Failure::new(Exit::Usage, format!("cannot read the plan {}", path.display())).because(why);
+    let failed = |cause: String| Failure::new(Exit::Usage, format!("cannot read the plan {}", path.display())).because(cause);
     let text = std::fs::read(path).map_err(|error| failed(error.to_string()))?;
     let PlanFile { plan, source } = serde_json::from_slice(&text).map_err(|error| failed(error.to_string()))?;
     Ok(DeployRequest { spec: plan.spec, source, if_revision: None, if_plan: Some(plan.digest), unsaid: BTreeMap::new() })
@@ -131,19 +131,20 @@ async fn build_request_from_source(
 ) -> Result<(DeployRequest, SourceDirs), Failure> {
     let read = |source: &ProjectFile| source.parse(scope.environment.as_ref(), scope.project.as_ref());
     let parsed = read(source)?;
-    let other = match cluster {
+    let fallback = match cluster {
         Some(session) if source.uses_detected_dockerfile(&parsed) && !session.runs_containers().await? => source.without_containers(),
         _ => None,
     };
     // If the project cannot be built without containers, keep the image and let the cluster report what it lacks.
-    let again = other.as_ref().and_then(|other| Some((other, read(other).ok()?)));
-    let (source, mut parsed) = again.unwrap_or((source, parsed));
+    let reparsed = fallback.as_ref().and_then(|fallback| Some((fallback, read(fallback).ok()?)));
+    let (source, mut parsed) = reparsed.unwrap_or((source, parsed));
     change(&mut parsed);
     if let Some(found) = &source.detected {
-        let by = found.decisions.first().map(|decision| format!(" from {}", decision.because)).unwrap_or_default();
+        let evidence = found.decisions.first().map(|decision| format!(" from {}", decision.because)).unwrap_or_default();
         let title = &found.title;
-        terminal
-            .note(&format!("no optimus.toml: detected {title}{by}; run `optimus init` to save these settings (add --explain for details)"));
+        terminal.note(&format!(
+            "no optimus.toml: detected {title}{evidence}; run `optimus init` to save these settings (add --explain for details)"
+        ));
     }
     for warning in &parsed.warnings {
         terminal.note(&format!("{} {warning}", terminal.stderr_paint().busy("warning:")));
@@ -156,26 +157,26 @@ async fn build_request_from_source(
 
 async fn deploy(session: &Session, request: &DeployRequest, limit: Option<Duration>) -> Result<(), Failure> {
     let ProjectSpec { project, environment, workloads: _ } = &request.spec;
-    let what = format!("cannot deploy {project} to {environment}");
-    let answer = session.client.post::<DeployResponse>("/v1/deploy", request, &what).await?;
-    follow_and_report(session, answer.value, limit, answer.request_id.as_deref()).await
+    let headline = format!("cannot deploy {project} to {environment}");
+    let response = session.client.post::<DeployResponse>("/v1/deploy", request, &headline).await?;
+    follow_and_report(session, response.value, limit, response.request_id.as_deref()).await
 }
 
 /// Follows the deployments that a request started, then prints their endpoints. Without a `limit`, only prints what was
 /// started.
 pub async fn follow_and_report(
     session: &Session,
-    mut answer: DeployResponse,
+    mut response: DeployResponse,
     limit: Option<Duration>,
     request_id: Option<&str>,
 ) -> Result<(), Failure> {
     let Some(limit) = limit else {
-        return print_started(session, &answer);
+        return print_started(session, &response);
     };
     // An unchanged workload may still have an earlier deployment in progress.
-    let mut deployments = answer.deployments.clone();
+    let mut deployments = response.deployments.clone();
     let mut unchanged = Vec::new();
-    for key in &answer.unchanged {
+    for key in &response.unchanged {
         let workload = session.client.get::<Workload>(&target::path(key), &[], "cannot follow the deployment").await?.value;
         match workload.deployment.filter(|deployment| !deployment.phase.is_final()) {
             Some(deployment) => {
@@ -185,18 +186,18 @@ pub async fn follow_and_report(
             None => unchanged.push(key.clone()),
         }
     }
-    let (last_seen, ended) = wait_for_deployments(session, deployments, &unchanged, answer.index, limit, request_id).await;
-    for deployment in &mut answer.deployments {
+    let (last_seen, outcome) = wait_for_deployments(session, deployments, &unchanged, response.index, limit, request_id).await;
+    for deployment in &mut response.deployments {
         if let Some(end) = last_seen.iter().find(|end| end.id == deployment.id) {
             *deployment = end.clone();
         }
     }
     if session.terminal.json {
-        session.terminal.json_document(&answer)?;
+        session.terminal.json_document(&response)?;
     }
-    ended?;
+    outcome?;
     if !session.terminal.json {
-        let mut keys: Vec<WorkloadKey> = answer.deployments.iter().map(|d| d.key.clone()).chain(answer.unchanged).collect();
+        let mut keys: Vec<WorkloadKey> = response.deployments.iter().map(|d| d.key.clone()).chain(response.unchanged).collect();
         keys.sort();
         print_endpoints(session, &keys).await?;
     }
@@ -204,19 +205,19 @@ pub async fn follow_and_report(
 }
 
 /// Prints the deployments that were started, for `--no-wait`.
-fn print_started(session: &Session, answer: &DeployResponse) -> Result<(), Failure> {
-    for key in &answer.unchanged {
+fn print_started(session: &Session, response: &DeployResponse) -> Result<(), Failure> {
+    for key in &response.unchanged {
         session.terminal.note(&format!("{key}: already up to date"));
     }
     if session.terminal.json {
-        session.terminal.json_document(answer)?;
+        session.terminal.json_document(response)?;
         return Ok(());
     }
-    for deployment in &answer.deployments {
+    for deployment in &response.deployments {
         session.terminal.line(&format!("{} {}", deployment.key, deployment.id))?;
     }
-    if !answer.deployments.is_empty() {
-        let ids: Vec<String> = answer.deployments.iter().map(|deployment| short_id(deployment.id)).collect();
+    if !response.deployments.is_empty() {
+        let ids: Vec<String> = response.deployments.iter().map(|deployment| short_id(deployment.id)).collect();
         session.terminal.note(&format!("started; follow with `optimus deploy --resume {}`", ids.join(",")));
     }
     Ok(())
@@ -233,11 +234,11 @@ async fn wait_for_deployments(
     request_id: Option<&str>,
 ) -> (Vec<Deployment>, Result<(), Failure>) {
     let terminal = &session.terminal;
-    let (all, followed) = follow::follow(session, deployments, index, Some(limit)).await;
+    let (states, followed) = follow::follow(session, deployments, index, Some(limit)).await;
     let mut failures = Vec::new();
     // Fetching the logs of failed replicas would delay the exit after Ctrl-C.
     if !followed.as_ref().is_err_and(|failure| failure.exit == Exit::Interrupted) {
-        for progress in all.values().filter(|progress| progress.deployment.is_settled()) {
+        for progress in states.values().filter(|progress| progress.deployment.is_settled()) {
             failures.extend(follow::deployment_failure(&session.client, progress, request_id).await);
         }
     }
@@ -245,7 +246,7 @@ async fn wait_for_deployments(
     for failure in &failures {
         failure.print(terminal);
     }
-    let last_seen: Vec<Deployment> = all.into_values().map(|progress| progress.deployment).collect();
+    let last_seen: Vec<Deployment> = states.into_values().map(|progress| progress.deployment).collect();
     if !failures.is_empty() {
         terminal.note("");
     }
@@ -280,18 +281,18 @@ async fn resume(session: &Session, ids: &[IdArg], limit: Option<Duration>) -> Re
     let mut index = 0;
     for id in ids {
         let id = id.resolve(&session.client, "deployments").await?;
-        let answer =
+        let response =
             session.client.get::<Deployment>(&format!("/v1/deployments/{id}"), &[], &format!("cannot follow deployment {id}")).await?;
-        index = answer.index.unwrap_or(index).max(index);
-        deployments.push(answer.value);
+        index = response.index.unwrap_or(index).max(index);
+        deployments.push(response.value);
     }
     let keys: Vec<WorkloadKey> = deployments.iter().map(|deployment| deployment.key.clone()).collect();
     let limit = limit.unwrap_or(crate::flags::WAIT_DEFAULT);
-    let (last_seen, ended) = wait_for_deployments(session, deployments, &[], index, limit, None).await;
+    let (last_seen, outcome) = wait_for_deployments(session, deployments, &[], index, limit, None).await;
     if session.terminal.json {
         session.terminal.json_document(&DeployResponse { deployments: last_seen, index, ..DeployResponse::default() })?;
     }
-    ended?;
+    outcome?;
     if !session.terminal.json {
         print_endpoints(session, &keys).await?;
     }
@@ -300,32 +301,32 @@ async fn resume(session: &Session, ids: &[IdArg], limit: Option<Duration>) -> Re
 
 /// Prints what the server would do, and the fields in which the file differs from the deployed spec.
 async fn dry_run(session: &Session, request: &DeployRequest) -> Result<(), Failure> {
-    let what = "cannot preview the deploy";
+    let headline = "cannot preview the deploy";
     // The server runs the same checks as for a real deploy, on a copy of its state.
-    let answer = session.client.post_query::<DeployResponse>("/v1/deploy", &[("dry_run", "true".into())], request, what).await?.value;
+    let response = session.client.post_query::<DeployResponse>("/v1/deploy", &[("dry_run", "true".into())], request, headline).await?.value;
     let mut plan = Vec::new();
     let ProjectSpec { project, environment, mut workloads } = request.spec.clone();
     apply_environment_defaults(session, request, &mut workloads).await?;
     for (workload, wanted) in &workloads {
         let key = WorkloadKey { project: project.clone(), environment: environment.clone(), workload: workload.clone() };
-        let held = match session.client.get::<Workload>(&target::path(&key), &[], what).await {
-            Ok(answer) => Some(answer.value),
+        let deployed = match session.client.get::<Workload>(&target::path(&key), &[], headline).await {
+            Ok(response) => Some(response.value),
             Err(failure) if failure.exit == Exit::NotFound => None,
             Err(failure) => return Err(failure),
         };
-        let json = |value| serde_json::to_value(value).map_err(|error| Failure::new(Exit::Failed, what).because(error.to_string()));
+        let json = |value| serde_json::to_value(value).map_err(|error| Failure::new(Exit::Failed, headline).because(error.to_string()));
         let mut changes = Vec::new();
-        if let Some(held) = &held {
+        if let Some(deployed) = &deployed {
             let mut wanted = wanted.clone();
-            let mut spec = (*held.spec).clone();
+            let mut spec = (*deployed.spec).clone();
             // The workload may have been scaled since. A file without `copies` keeps the current count.
-            spec.copies = Some(held.copies_wanted);
+            spec.copies = Some(deployed.copies_wanted);
             wanted.copies = wanted.copies.or(spec.copies);
             diff_json("", &json(&spec)?, &json(&wanted)?, &mut changes);
         }
-        let verdict = match held {
+        let verdict = match deployed {
             None => "new",
-            Some(_) if answer.unchanged.contains(&key) => "unchanged",
+            Some(_) if response.unchanged.contains(&key) => "unchanged",
             Some(_) => "changed",
         };
         plan.push((key, verdict, changes));
@@ -370,12 +371,12 @@ async fn apply_environment_defaults(
     }
     let path = format!("/v1/projects/{}/envs/{}", request.spec.project, request.spec.environment);
     let rules = match session.client.get::<Environment>(&path, &[], "cannot read the environment").await {
-        Ok(answer) => answer.value.rules,
+        Ok(response) => response.value.rules,
         Err(failure) if failure.exit == Exit::NotFound => return Ok(()),
         Err(failure) => return Err(failure),
     };
-    for (name, unsaid) in &request.unsaid {
-        workloads.get_mut(name).into_iter().for_each(|spec| rules.apply_defaults(spec, *unsaid));
+    for (name, inherited) in &request.unsaid {
+        workloads.get_mut(name).into_iter().for_each(|spec| rules.apply_defaults(spec, *inherited));
     }
     Ok(())
 }

@@ -76,12 +76,12 @@ async fn list(session: &Session, workload: Option<&str>, all: bool) -> Result<()
     }
     let mut query = scope.query();
     query.extend(name.map(|name| ("workload", name.to_string())));
-    let what = "cannot list the deployments";
+    let headline = "cannot list the deployments";
     let page: Page<Deployment> = if all {
-        session.client.list("/v1/deployments", &query, what).await?
+        session.client.list("/v1/deployments", &query, headline).await?
     } else {
         query.push(("page_size", DEFAULT_ROWS.to_string()));
-        session.client.get("/v1/deployments", &query, what).await?.value
+        session.client.get("/v1/deployments", &query, headline).await?.value
     };
     if terminal.json {
         terminal.json_document(&page)?;
@@ -143,8 +143,8 @@ async fn show(session: &Session, id: &IdArg) -> Result<(), Failure> {
         terminal.line(&format!("deadline  {} ({})", local_time(deadline), ago(deadline, now)))?;
     }
     terminal.line(&format!("strategy  {}", deployment.strategy))?;
-    if let Some(who) = &deployment.asked_by {
-        terminal.line(&format!("author    {}", escape_control(who)))?;
+    if let Some(author) = &deployment.asked_by {
+        terminal.line(&format!("author    {}", escape_control(author)))?;
     }
     for (n, step) in deployment.steps.iter().enumerate() {
         terminal.line(&format!("step {}    {}% for {}: {}", n + 1, step.weight, step.bake, step.status))?;

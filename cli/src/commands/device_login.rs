@@ -36,7 +36,7 @@ fn confirmation_code(code: &str) -> String {
     format!("{first}-{second}").to_uppercase()
 }
 
-pub async fn log_in(http: &reqwest::Client, base: &Url, terminal: &Terminal, what: &str) -> Result<AccessTokenResponse, Failure> {
+pub async fn log_in(http: &reqwest::Client, base: &Url, terminal: &Terminal, headline: &str) -> Result<AccessTokenResponse, Failure> {
     let mut bytes = Zeroizing::new([0u8; 32]);
     HostEnv::new().entropy.fill(bytes.as_mut_slice());
     let secret = Zeroizing::new(hex(bytes.as_slice()));
@@ -46,19 +46,19 @@ pub async fn log_in(http: &reqwest::Client, base: &Url, terminal: &Terminal, wha
         "open this page in a browser on any machine and approve the login:\n\n  {address}/admit#{code}\n\ncheck that the page shows the code {}",
         terminal.stderr_paint().busy(&confirmation_code(&code))
     ));
-    let secret = SecretValue::new(secret).map_err(|error| Failure::new(Exit::Failed, what).because(error.to_string()))?;
+    let secret = SecretValue::new(secret).map_err(|error| Failure::new(Exit::Failed, headline).because(error.to_string()))?;
     let request = TokenRequest { device_secret: Some(secret), ..TokenRequest::default() };
     let started = Instant::now();
     let mut notice = WaitNotice::start();
     loop {
-        match client::log_in(http, base, &request, what).await {
+        match client::log_in(http, base, &request, headline).await {
             Err(failure) if failure.exit == Exit::NotFound && started.elapsed() < WAIT_MAX => {}
             Err(failure) if failure.exit == Exit::NotFound => {
-                return Err(Failure::new(Exit::TimedOut, what)
+                return Err(Failure::new(Exit::TimedOut, headline)
                     .because(format!("the login was not approved within {} minutes", WAIT_MAX.as_secs() / 60))
                     .hint("try again, or log in with a password: --user NAME"));
             }
-            answer => return answer,
+            result => return result,
         }
         notice.report("waiting for the login to be approved in the browser");
         tokio::time::sleep(POLL_INTERVAL).await;

@@ -160,18 +160,18 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
             let environment = session.client.get::<Environment>(&path, &[], "cannot read the environment").await?.value;
             show(&session, &environment)
         }
-        Some(EnvCommand::Create(set)) => {
-            let request = EnvironmentRequest { rules: set.apply_to(EnvironmentRules::default()), if_revision: Some(0) };
-            put_rules(&session, &set.environment, &request).await
+        Some(EnvCommand::Create(rules_args)) => {
+            let request = EnvironmentRequest { rules: rules_args.apply_to(EnvironmentRules::default()), if_revision: Some(0) };
+            put_rules(&session, &rules_args.environment, &request).await
         }
-        Some(EnvCommand::Set(set)) => {
-            let held = session
+        Some(EnvCommand::Set(rules_args)) => {
+            let current = session
                 .client
-                .get::<Environment>(&environment_path(&session, &set.environment)?, &[], "cannot read the environment")
+                .get::<Environment>(&environment_path(&session, &rules_args.environment)?, &[], "cannot read the environment")
                 .await?
                 .value;
-            let request = EnvironmentRequest { rules: set.apply_to(held.rules), if_revision: Some(held.revision) };
-            put_rules(&session, &set.environment, &request).await
+            let request = EnvironmentRequest { rules: rules_args.apply_to(current.rules), if_revision: Some(current.revision) };
+            put_rules(&session, &rules_args.environment, &request).await
         }
         Some(EnvCommand::Diff { from, to }) => {
             let (path, query) = (format!("{}/diff", environment_path(&session, from)?), [("to", to.to_string())]);
@@ -183,9 +183,9 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
             let warning = format!("This will permanently remove environment {project}/{name} and its rules.");
             confirm_if_interactive(&terminal, *yes, &warning)?;
             let path = environment_path(&session, environment)?;
-            let answer = session.client.delete::<RemoveResponse>(&path, "cannot remove the environment").await?.value;
+            let response = session.client.delete::<RemoveResponse>(&path, "cannot remove the environment").await?.value;
             if terminal.json {
-                terminal.json_document(&answer)?;
+                terminal.json_document(&response)?;
                 return Ok(());
             }
             terminal.note(&format!("removed environment {project}/{name}"));
@@ -236,7 +236,7 @@ async fn list(session: &Session, project: Option<&Name>) -> Result<(), Failure> 
         return Ok(());
     }
     let rows = environments.items.iter().map(|environment| {
-        let runs: Vec<String> = environment.workloads.iter().map(|w| format!("{} r{}", w.name, w.release)).collect();
+        let releases: Vec<String> = environment.workloads.iter().map(|w| format!("{} r{}", w.name, w.release)).collect();
         let ready: u32 = environment.workloads.iter().map(|w| w.copies_ready.min(w.copies_wanted)).sum();
         let wanted: u32 = environment.workloads.iter().map(|w| w.copies_wanted).sum();
         vec![
@@ -244,7 +244,7 @@ async fn list(session: &Session, project: Option<&Name>) -> Result<(), Failure> 
             format!("{ready}/{wanted}"),
             environment.secret_count.to_string(),
             format_gates(environment),
-            if runs.is_empty() { "-".into() } else { runs.join(", ") },
+            if releases.is_empty() { "-".into() } else { releases.join(", ") },
             escape_control(&environment.rules.description),
         ]
     });
@@ -267,7 +267,7 @@ fn show(session: &Session, environment: &Environment) -> Result<(), Failure> {
     }
     let Environment { project, name, rules, workloads, workload_count, secret_count, frozen, .. } = environment;
     let EnvironmentRules { description, defaults, maximum, protected, approve_within, windows, frozen: until } = rules;
-    let print_field = |what: &str, value: String| terminal.line(&format!("{what:<12} {value}"));
+    let print_field = |label: &str, value: String| terminal.line(&format!("{label:<12} {value}"));
     print_field("environment", format!("{project}/{name}"))?;
     if !description.is_empty() {
         print_field("description", escape_control(description))?;
@@ -276,13 +276,17 @@ fn show(session: &Session, environment: &Environment) -> Result<(), Failure> {
         print_field("protected", format!("deployments require approval within {approve_within}"))?;
     }
     for window in windows {
-        let why = window.why.as_deref().map(|why| format!(": {}", escape_control(why))).unwrap_or_default();
-        print_field("freeze", format!("{window}{why}"))?;
+        let explanation = window.why.as_deref().map(|explanation| format!(": {}", escape_control(explanation))).unwrap_or_default();
+        print_field("freeze", format!("{window}{explanation}"))?;
     }
-    if let Some(FrozenUntil { until, why }) = until {
+    if let Some(FrozenUntil { until, why: explanation }) = until {
         print_field(
             "freeze",
-            format!("until {}{}", local_time(*until), why.as_deref().map(|why| format!(": {}", escape_control(why))).unwrap_or_default()),
+            format!(
+                "until {}{}",
+                local_time(*until),
+                explanation.as_deref().map(|explanation| format!(": {}", escape_control(explanation))).unwrap_or_default()
+            ),
         )?;
     }
     if let Some(reason) = frozen {
@@ -298,9 +302,9 @@ fn show(session: &Session, environment: &Environment) -> Result<(), Failure> {
         ("maximum", "memory", size(&maximum.memory)),
         ("maximum", "replicas", maximum.copies.map(|copies| copies.to_string())),
     ];
-    for (what, of, value) in limits {
+    for (label, resource, value) in limits {
         if let Some(value) = value {
-            print_field(what, format!("{of} {value}"))?;
+            print_field(label, format!("{resource} {value}"))?;
         }
     }
     print_field("secrets", secret_count.to_string())?;
@@ -319,10 +323,11 @@ fn format_origin(origin: &Option<ReleaseOrigin>) -> String {
 }
 
 fn format_workload(workload: &EnvironmentWorkload) -> String {
-    let EnvironmentWorkload { name, release, copies_wanted, copies_ready, stopped, promoted_from, held } = workload;
+    let EnvironmentWorkload { name, release, copies_wanted, copies_ready, stopped, promoted_from, held: waiting } = workload;
     let state = if *stopped { "stopped".to_owned() } else { format!("{copies_ready}/{copies_wanted} ready") };
-    let held = held.as_ref().map(|reason| format!("; a deployment is waiting: {}", escape_control(&reason.message))).unwrap_or_default();
-    format!("{name} release {release}{}, {state}{held}", format_origin(promoted_from))
+    let waiting =
+        waiting.as_ref().map(|reason| format!("; a deployment is waiting: {}", escape_control(&reason.message))).unwrap_or_default();
+    format!("{name} release {release}{}, {state}{waiting}", format_origin(promoted_from))
 }
 
 fn show_diff(session: &Session, diff: &EnvironmentDiff) -> Result<(), Failure> {

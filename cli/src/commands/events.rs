@@ -42,7 +42,7 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
         return stream(&session, args, &mut None).await;
     }
     tokio::select! {
-        ended = follow(&session, args) => ended,
+        result = follow(&session, args) => result,
         _ = tokio::signal::ctrl_c() => Err(Failure::quiet(Exit::Interrupted)),
     }
 }
@@ -52,12 +52,12 @@ async fn follow(session: &Session, args: &Args) -> Result<(), Failure> {
     let mut broken_since: Option<Instant> = None;
     loop {
         let before = last;
-        let ended = stream(session, args, &mut last).await;
+        let result = stream(session, args, &mut last).await;
         if last != before {
             broken_since = None;
         }
         let since = *broken_since.get_or_insert_with(Instant::now);
-        match ended {
+        match result {
             Err(failure) if failure.exit != Exit::Unreachable || since.elapsed() > RECONNECT_TIMEOUT => return Err(failure),
             _ => tokio::time::sleep(RECONNECT_DELAY).await,
         }

@@ -73,15 +73,15 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
     let session = Session::open(global, &args.scope, terminal)?;
     let (path, name) = session.resolve_replica(&args.copy).await?;
     let command = serde_json::to_string(&args.command).map_err(anyhow::Error::from)?;
-    let what = format!("cannot run `{}` in {name}", args.command.join(" "));
-    attach(&session, &format!("{path}:exec"), vec![("command", command)], &args.with, &what).await
+    let headline = format!("cannot run `{}` in {name}", args.command.join(" "));
+    attach(&session, &format!("{path}:exec"), vec![("command", command)], &args.with, &headline).await
 }
 
 pub async fn action(args: &ActionArgs, global: &GlobalArgs, terminal: Terminal) -> Result<(), Failure> {
     let session = Session::open(global, &args.scope, terminal)?;
     let (path, name) = session.resolve_replica(&args.copy).await?;
-    let what = format!("cannot run action {} in {name}", args.name);
-    attach(&session, &format!("{path}:action"), vec![("name", args.name.to_string())], &args.with, &what).await
+    let headline = format!("cannot run action {} in {name}", args.name);
+    attach(&session, &format!("{path}:action"), vec![("name", args.name.to_string())], &args.with, &headline).await
 }
 
 /// Guard that puts the local terminal in raw mode, so that every key press is forwarded, and restores it on drop.
@@ -112,29 +112,29 @@ async fn attach(
     session: &Session,
     path: &str,
     mut query: Vec<(&'static str, String)>,
-    with: &TerminalArgs,
-    what: &str,
+    terminal_args: &TerminalArgs,
+    headline: &str,
 ) -> Result<(), Failure> {
-    let size = terminal_size().filter(|_| !with.no_tty && io::stdin().is_terminal() && io::stdout().is_terminal());
+    let size = terminal_size().filter(|_| !terminal_args.no_tty && io::stdin().is_terminal() && io::stdout().is_terminal());
     if let Some(size) = size {
         query.extend([("columns", size.columns.to_string()), ("rows", size.rows.to_string())]);
         query.extend(std::env::var("TERM").ok().filter(|term| !term.is_empty()).map(|term| ("term", term)));
     }
-    let (to_replica, from_replica) = session.client.open_websocket(path, &query, what).await?;
+    let (to_replica, from_replica) = session.client.open_websocket(path, &query, headline).await?;
     let raw = size.map(|_| RawModeGuard::enable()).transpose().map_err(anyhow::Error::from)?;
     // When the output is piped, terminal input is meant for the program at the end of the pipe (`| less`).
-    let typed_elsewhere = io::stdin().is_terminal() && raw.is_none() && !with.interactive;
-    let input = if typed_elsewhere { mpsc::channel(1).1 } else { read_input() };
-    let ended = relay_io(to_replica, from_replica, input, raw.is_some()).await;
+    let ignore_stdin = io::stdin().is_terminal() && raw.is_none() && !terminal_args.interactive;
+    let input = if ignore_stdin { mpsc::channel(1).1 } else { read_input() };
+    let result = relay_io(to_replica, from_replica, input, raw.is_some()).await;
     drop(raw);
-    match ended {
+    match result {
         Ok(AttachExit::Code(0)) => Ok(()),
         Ok(AttachExit::Code(code)) => Err(Failure::remote_exit(u8::try_from(code).unwrap_or(u8::MAX))),
         Ok(AttachExit::Signal(signal)) => Err(Failure::remote_exit(u8::try_from(SIGNAL_EXIT_BASE + signal).unwrap_or(u8::MAX))),
-        Ok(AttachExit::Error(why)) => Err(Failure::new(Exit::Failed, what).because(why)),
+        Ok(AttachExit::Error(cause)) => Err(Failure::new(Exit::Failed, headline).because(cause)),
         Err(AttachError::Interrupted) => Err(Failure::quiet(Exit::Interrupted)),
-        Err(AttachError::Broken(why)) => {
-            Err(Failure::new(Exit::Unreachable, what).because(why).hint("the command was terminated when the connection closed"))
+        Err(AttachError::Broken(cause)) => {
+            Err(Failure::new(Exit::Unreachable, headline).because(cause).hint("the command was terminated when the connection closed"))
         }
     }
 }
@@ -154,15 +154,15 @@ async fn relay_io(
     let mut resized = signal(SignalKind::window_change()).map_err(broken)?;
     let (mut interrupt, mut terminate) =
         (signal(SignalKind::interrupt()).map_err(broken)?, signal(SignalKind::terminate()).map_err(broken)?);
-    let feed = async {
+    let forward_input = async {
         let mut signalled = false;
-        let mut open = true;
+        let mut input_open = true;
         loop {
             let sent = tokio::select! {
-                chunk = input.recv(), if open => {
+                chunk = input.recv(), if input_open => {
                     // A terminal has no end-of-file of its own; closing it ends the whole session.
                     let chunk = chunk.unwrap_or_default();
-                    open = !chunk.is_empty();
+                    input_open = !chunk.is_empty();
                     to_replica.send(channel::INPUT, &chunk).await
                 }
                 _ = resized.recv(), if terminal => match terminal_size().and_then(|size| serde_json::to_vec(&size).ok()) {
@@ -193,11 +193,11 @@ async fn relay_io(
             let (channel, bytes) = match from_replica.next().await {
                 Ok(ReplicaMessage::Data(channel, bytes)) => (channel, bytes),
                 Ok(ReplicaMessage::End(end)) => return Ok(end),
-                Err(why) => return Err(AttachError::Broken(why)),
+                Err(cause) => return Err(AttachError::Broken(cause)),
             };
             let written = match channel {
                 channel::OUTPUT => io::stdout().write_all(&bytes).and_then(|()| io::stdout().flush()),
-                channel::ERRORS => io::stderr().write_all(&bytes),
+                channel::STDERR => io::stderr().write_all(&bytes),
                 _ => Ok(()),
             };
             if written.is_err() {
@@ -206,7 +206,7 @@ async fn relay_io(
         }
     };
     tokio::select! {
-        ended = feed => Err(ended),
+        input_error = forward_input => Err(input_error),
         end = print => end,
     }
 }

@@ -32,33 +32,35 @@ pub struct Args {
 }
 
 pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result<(), Failure> {
-    let what = args.what.trim();
+    let subject = args.what.trim();
     if args.checks {
         return explain_checks(args, global, terminal).await;
     }
-    if what.to_ascii_uppercase().starts_with("OPT-") {
-        return explain_code(what, &terminal);
+    if subject.to_ascii_uppercase().starts_with("OPT-") {
+        return explain_code(subject, &terminal);
     }
     // Fields take precedence and need no server. A workload with the same name is reached by its qualified name.
-    if let Some(text) = spec::explain_field(what) {
+    if let Some(text) = spec::explain_field(subject) {
         if terminal.json {
-            terminal.json_document(&serde_json::json!({ "field": what, "about": text }))?;
+            terminal.json_document(&serde_json::json!({ "field": subject, "about": text }))?;
         } else {
             terminal.line(text.trim_end())?;
         }
         return Ok(());
     }
-    let asked = explain_replica_or_workload(args, what, global, terminal).await;
-    asked.map_err(|failure| {
+    let result = explain_replica_or_workload(args, subject, global, terminal).await;
+    result.map_err(|failure| {
         // The argument may be a misspelled field name.
         let fields = spec::field_names();
-        let near = closest_match(what, fields.iter().map(AsRef::as_ref)).filter(|_| !what.contains('/'));
-        match (near, failure.exit) {
-            (Some(near), Exit::NotFound | Exit::Usage) if failure.hint.as_ref().is_none_or(|hint| !hint.starts_with("did you mean")) => {
-                failure.hint(format!("did you mean the field `{near}`? `optimus explain {near}`"))
+        let suggestion = closest_match(subject, fields.iter().map(AsRef::as_ref)).filter(|_| !subject.contains('/'));
+        match (suggestion, failure.exit) {
+            (Some(suggestion), Exit::NotFound | Exit::Usage)
+                if failure.hint.as_ref().is_none_or(|hint| !hint.starts_with("did you mean")) =>
+            {
+                failure.hint(format!("did you mean the field `{suggestion}`? `optimus explain {suggestion}`"))
             }
-            (Some(near), Exit::Unreachable | Exit::Denied) => {
-                failure.because(format!("`{what}` is not a field or error code either; the closest field is `{near}`"))
+            (Some(suggestion), Exit::Unreachable | Exit::Denied) => {
+                failure.because(format!("`{subject}` is not a field or error code either; the closest field is `{suggestion}`"))
             }
             _ => failure,
         }
@@ -79,19 +81,19 @@ async fn explain_checks(args: &Args, global: &GlobalArgs, terminal: Terminal) ->
     }
     let paint = terminal.stdout_paint();
     let rows = results.value.items.iter().map(|result| {
-        let good = if result.good { paint.good("passed") } else { paint.bad("failed") };
-        let CheckResult { at, check, asked, answer, took, good: _ } = result;
-        vec![clock_time(*at), check.clone(), good, took.to_string(), escape_control(asked), escape_control(answer)]
+        let status = if result.good { paint.good("passed") } else { paint.bad("failed") };
+        let CheckResult { at, check, asked: check_target, answer: message, took: duration, good: _ } = result;
+        vec![clock_time(*at), check.clone(), status, duration.to_string(), escape_control(check_target), escape_control(message)]
     });
     Ok(terminal.table(&["TIME", "CHECK", "STATUS", "DURATION", "TARGET", "MESSAGE"], rows.collect())?)
 }
 
-fn explain_code(what: &str, terminal: &Terminal) -> Result<(), Failure> {
-    let Some(Code { code, title, about }) = CODES.iter().find(|known| known.code.eq_ignore_ascii_case(what)) else {
-        let failure = Failure::new(Exit::NotFound, format!("unknown error code `{}`", escape_control(what)));
-        let upper = what.to_ascii_uppercase();
-        return Err(match closest_match(&upper, CODES.iter().map(|known| known.code)) {
-            Some(near) => failure.hint(format!("did you mean `{near}`?")),
+fn explain_code(subject: &str, terminal: &Terminal) -> Result<(), Failure> {
+    let Some(Code { code, title, about }) = CODES.iter().find(|entry| entry.code.eq_ignore_ascii_case(subject)) else {
+        let failure = Failure::new(Exit::NotFound, format!("unknown error code `{}`", escape_control(subject)));
+        let upper = subject.to_ascii_uppercase();
+        return Err(match closest_match(&upper, CODES.iter().map(|entry| entry.code)) {
+            Some(suggestion) => failure.hint(format!("did you mean `{suggestion}`?")),
             None => failure,
         });
     };
@@ -104,15 +106,15 @@ fn explain_code(what: &str, terminal: &Terminal) -> Result<(), Failure> {
     Ok(())
 }
 
-async fn explain_replica_or_workload(args: &Args, what: &str, global: &GlobalArgs, terminal: Terminal) -> Result<(), Failure> {
+async fn explain_replica_or_workload(args: &Args, subject: &str, global: &GlobalArgs, terminal: Terminal) -> Result<(), Failure> {
     let session = Session::open(global, &args.scope, terminal)?;
-    let found = target::resolve(&session.client, what, &session.scope, &session.defaults).await?;
+    let found = target::resolve(&session.client, subject, &session.scope, &session.defaults).await?;
     let workload = target::path(&found.key);
     let path = match &found.replica {
         Some(replica) => format!("{workload}/allocations/{replica}:explain"),
         None => format!("{workload}:explain"),
     };
-    let explanation = session.client.get::<Explanation>(&path, &[], &format!("cannot explain {what}")).await?.value;
+    let explanation = session.client.get::<Explanation>(&path, &[], &format!("cannot explain {subject}")).await?.value;
     if terminal.json {
         terminal.json_document(&explanation)?;
         return Ok(());

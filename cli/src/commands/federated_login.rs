@@ -23,13 +23,13 @@ struct GithubTokenResponse {
 ///
 /// # Errors
 /// Fails if the environment provides no token.
-pub async fn identity_token(audience: &str, what: &str) -> Result<SecretValue, Failure> {
-    let failed = |why: String| Failure::new(Exit::Denied, what).because(why);
-    let set = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
-    if let Some(token) = set(TOKEN_VAR) {
+pub async fn identity_token(audience: &str, headline: &str) -> Result<SecretValue, Failure> {
+    let failed = |cause: String| Failure::new(Exit::Denied, headline).because(cause);
+    let non_empty_var = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
+    if let Some(token) = non_empty_var(TOKEN_VAR) {
         return SecretValue::new(token.trim().to_owned()).map_err(|error| failed(format!("{TOKEN_VAR}: {error}")));
     }
-    let Some((url, bearer)) = set(GITHUB_URL).zip(set(GITHUB_TOKEN)) else {
+    let Some((url, bearer)) = non_empty_var(GITHUB_URL).zip(non_empty_var(GITHUB_TOKEN)) else {
         return Err(failed(format!("no identity token found: {TOKEN_VAR} is not set and GitHub Actions provides none"))
             .hint("in GitHub Actions, give the job `permissions: { id-token: write }`; in GitLab, set the variable with `id_tokens`"));
     };
@@ -37,10 +37,10 @@ pub async fn identity_token(audience: &str, what: &str) -> Result<SecretValue, F
     url.query_pairs_mut().append_pair("audience", audience);
     let request = async {
         let http = reqwest::Client::builder().https_only(true).build()?;
-        let answer = http.get(url).bearer_auth(bearer).timeout(crate::client::REQUEST_TIMEOUT).send().await?.error_for_status()?;
-        answer.bytes().await
+        let response = http.get(url).bearer_auth(bearer).timeout(crate::client::REQUEST_TIMEOUT).send().await?.error_for_status()?;
+        response.bytes().await
     };
     let bytes = request.await.map_err(|error| failed(format!("cannot get a token from GitHub: {}", root_cause(&error.without_url()))))?;
-    let given = serde_json::from_slice::<GithubTokenResponse>(&bytes).ok().filter(|given| given.value.reveal().len() <= TOKEN_MAX);
-    given.map(|given| given.value).ok_or_else(|| failed("GitHub's response contains no token".into()))
+    let parsed = serde_json::from_slice::<GithubTokenResponse>(&bytes).ok().filter(|parsed| parsed.value.reveal().len() <= TOKEN_MAX);
+    parsed.map(|parsed| parsed.value).ok_or_else(|| failed("GitHub's response contains no token".into()))
 }

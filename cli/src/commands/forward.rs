@@ -52,8 +52,8 @@ fn parse_port_mapping(text: &str) -> Result<PortMapping, String> {
         Some((local, port)) => (local.parse().map_err(|_| format!("`{local}` is not a valid local port"))?, port),
         None => (text.parse().unwrap_or(0), text),
     };
-    let known = port.parse::<u16>().is_ok_and(|port| port != 0) || optimus_common::Name::new(port).is_ok();
-    if known { Ok(PortMapping { local, port: Some(port.to_owned()) }) } else { Err(format!("`{port}` is not a port number or name")) }
+    let is_valid = port.parse::<u16>().is_ok_and(|port| port != 0) || optimus_common::Name::new(port).is_ok();
+    if is_valid { Ok(PortMapping { local, port: Some(port.to_owned()) }) } else { Err(format!("`{port}` is not a port number or name")) }
 }
 
 pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result<(), Failure> {
@@ -62,14 +62,14 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
     let first = [PortMapping::default()];
     let mut listeners = JoinSet::new();
     for PortMapping { local, port } in if args.ports.is_empty() { &first[..] } else { &args.ports } {
-        let what = format!("cannot listen on port {local}");
+        let headline = format!("cannot listen on port {local}");
         let listener = TcpListener::bind((args.address, *local)).await.map_err(|error| {
-            Failure::new(Exit::Failed, what)
+            Failure::new(Exit::Failed, headline)
                 .because(error.to_string())
                 .hint("choose another local port with LOCAL:PORT, or any free port with 0:PORT")
         })?;
-        let here = listener.local_addr().map_err(anyhow::Error::from)?;
-        terminal.line(&format!("{here} -> {name} port {}", port.as_deref().unwrap_or("(default)")))?;
+        let local_address = listener.local_addr().map_err(anyhow::Error::from)?;
+        terminal.line(&format!("{local_address} -> {name} port {}", port.as_deref().unwrap_or("(default)")))?;
         let query = port.iter().map(|port| ("port", port.clone())).collect();
         listeners.spawn(listen(listener, session.client.clone(), format!("{path}:forward"), query, terminal));
     }
@@ -98,13 +98,13 @@ async fn listen(listener: TcpListener, client: Client, path: String, query: Vec<
 }
 
 async fn forward_connection(stream: TcpStream, client: &Client, path: &str, query: &[(&str, String)]) -> Result<(), Failure> {
-    const WHAT: &str = "cannot forward a connection";
-    let (mut to_replica, mut from_replica) = client.open_websocket(path, query, WHAT).await?;
-    let (mut from_here, mut to_here) = stream.into_split();
+    const HEADLINE: &str = "cannot forward a connection";
+    let (mut to_replica, mut from_replica) = client.open_websocket(path, query, HEADLINE).await?;
+    let (mut from_client, mut to_client) = stream.into_split();
     let upstream = async {
         let mut buffer = vec![0; STREAM_CHUNK_MAX];
         loop {
-            let n = from_here.read(&mut buffer).await.unwrap_or(0);
+            let n = from_client.read(&mut buffer).await.unwrap_or(0);
             if to_replica.send(channel::INPUT, &buffer[..n]).await.is_err() || n == 0 {
                 std::future::pending::<()>().await; // keep waiting for the response
             }
@@ -112,15 +112,15 @@ async fn forward_connection(stream: TcpStream, client: &Client, path: &str, quer
     };
     let downstream = async {
         loop {
-            let passed = match from_replica.next().await {
-                Ok(ReplicaMessage::Data(channel::OUTPUT, bytes)) if bytes.is_empty() => to_here.shutdown().await,
-                Ok(ReplicaMessage::Data(channel::OUTPUT, bytes)) => to_here.write_all(&bytes).await,
+            let forwarded = match from_replica.next().await {
+                Ok(ReplicaMessage::Data(channel::OUTPUT, bytes)) if bytes.is_empty() => to_client.shutdown().await,
+                Ok(ReplicaMessage::Data(channel::OUTPUT, bytes)) => to_client.write_all(&bytes).await,
                 Ok(ReplicaMessage::Data(..)) => Ok(()),
-                Ok(ReplicaMessage::End(AttachExit::Error(why))) => return Err(Failure::new(Exit::Failed, WHAT).because(why)),
+                Ok(ReplicaMessage::End(AttachExit::Error(cause))) => return Err(Failure::new(Exit::Failed, HEADLINE).because(cause)),
                 Ok(ReplicaMessage::End(_)) => return Ok(()),
-                Err(why) => return Err(Failure::new(Exit::Unreachable, WHAT).because(why)),
+                Err(cause) => return Err(Failure::new(Exit::Unreachable, HEADLINE).because(cause)),
             };
-            if passed.is_err() {
+            if forwarded.is_err() {
                 return Ok(()); // the local client has disconnected
             }
         }
@@ -138,11 +138,11 @@ mod tests {
 
     #[test]
     fn port_mappings_are_parsed() {
-        let of = |local, port: &str| Ok(PortMapping { local, port: Some(port.into()) });
-        assert_eq!(parse_port_mapping("5432"), of(5432, "5432"));
-        assert_eq!(parse_port_mapping("8080:80"), of(8080, "80"));
-        assert_eq!(parse_port_mapping("http"), of(0, "http"));
-        assert_eq!(parse_port_mapping("8080:http"), of(8080, "http"));
+        let mapping = |local, port: &str| Ok(PortMapping { local, port: Some(port.into()) });
+        assert_eq!(parse_port_mapping("5432"), mapping(5432, "5432"));
+        assert_eq!(parse_port_mapping("8080:80"), mapping(8080, "80"));
+        assert_eq!(parse_port_mapping("http"), mapping(0, "http"));
+        assert_eq!(parse_port_mapping("8080:http"), mapping(8080, "http"));
         assert!(
             parse_port_mapping("x:80").is_err()
                 && parse_port_mapping("80:").is_err()

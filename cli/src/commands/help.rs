@@ -103,7 +103,7 @@ pub fn run(args: &Args, terminal: &Terminal) -> Result<(), Failure> {
         found = found.find_subcommand_mut(word).ok_or_else(|| {
             let failure = Failure::usage(format!("unknown command or help topic `{word}`"));
             match closest_match(word, visible.iter().map(String::as_str).chain(TOPICS.map(|(name, _)| name))) {
-                Some(near) => failure.hint(format!("did you mean `optimus help {near}`?")),
+                Some(suggestion) => failure.hint(format!("did you mean `optimus help {suggestion}`?")),
                 None => failure.hint("run `optimus help` to list the commands"),
             }
         })?;

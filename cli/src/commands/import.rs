@@ -32,11 +32,11 @@ fn find_input_file(path: &Path) -> Result<PathBuf, Failure> {
     if !path.is_dir() {
         return Ok(path.to_owned());
     }
-    let known = COMPOSE_FILES.iter().chain([&PROCFILE]).map(|name| path.join(name)).find(|file| file.is_file());
+    let standard_file = COMPOSE_FILES.iter().chain([&PROCFILE]).map(|name| path.join(name)).find(|file| file.is_file());
     let nomad = || {
         fs::read_dir(path).ok()?.filter_map(|entry| Some(entry.ok()?.path())).find(|file| file.extension().is_some_and(|e| e == "nomad"))
     };
-    known.or_else(nomad).ok_or_else(|| {
+    standard_file.or_else(nomad).ok_or_else(|| {
         Failure::usage(format!("nothing to import in {}", path.display()))
             .because("no compose.yaml, Procfile or Nomad job found")
             .hint("specify the file: `optimus import FILE`")
@@ -45,8 +45,8 @@ fn find_input_file(path: &Path) -> Result<PathBuf, Failure> {
 
 pub fn run(args: &Args, terminal: &Terminal) -> Result<(), Failure> {
     let file = find_input_file(&args.path)?;
-    let shown = file.strip_prefix("./").unwrap_or(&file).display().to_string();
-    let failed = |why: String| Failure::usage(format!("cannot import {shown}")).because(why);
+    let display_path = file.strip_prefix("./").unwrap_or(&file).display().to_string();
+    let failed = |cause: String| Failure::usage(format!("cannot import {display_path}")).because(cause);
     let read = reader(&file).ok_or_else(|| failed("the file name is not that of a compose file, Procfile or Nomad job".into()))?;
     if fs::metadata(&file).map_err(|error| failed(error.to_string()))?.len() > FILE_MAX {
         return Err(failed(format!("the file is larger than {} MiB", FILE_MAX >> 20)));
@@ -59,25 +59,25 @@ pub fn run(args: &Args, terminal: &Terminal) -> Result<(), Failure> {
     let text = imported.to_project_file(&name);
     // Validate the generated file. Any errors point to what the original file asked for.
     let target = dir.join(FILE_NAME);
-    let target_shown = target.strip_prefix("./").unwrap_or(&target).display().to_string();
-    let source = ProjectFile::new(target_shown.clone(), text.clone(), base_dir);
+    let target_display = target.strip_prefix("./").unwrap_or(&target).display().to_string();
+    let source = ProjectFile::new(target_display.clone(), text.clone(), base_dir);
     let valid = source.parse_declared(None, None);
 
     if args.print {
         terminal.line(text.trim_end())?;
     } else {
-        let cannot = |why: String| Failure::new(Exit::Failed, format!("cannot write {target_shown}")).because(why);
-        let mut open = fs::OpenOptions::new().write(true).create_new(true).open(&target).map_err(|error| match error.kind() {
-            ErrorKind::AlreadyExists => Failure::new(Exit::Conflict, format!("cannot write {target_shown}"))
+        let write_error = |cause: String| Failure::new(Exit::Failed, format!("cannot write {target_display}")).because(cause);
+        let mut output = fs::OpenOptions::new().write(true).create_new(true).open(&target).map_err(|error| match error.kind() {
+            ErrorKind::AlreadyExists => Failure::new(Exit::Conflict, format!("cannot write {target_display}"))
                 .because("the file already exists")
                 .hint("preview the result with `optimus import --print`"),
-            _ => cannot(error.to_string()),
+            _ => write_error(error.to_string()),
         })?;
-        open.write_all(text.as_bytes()).map_err(|error| cannot(error.to_string()))?;
+        output.write_all(text.as_bytes()).map_err(|error| write_error(error.to_string()))?;
         if terminal.json {
             terminal.json_document(&serde_json::json!({ "file": target, "lost": imported.lost }))?;
         } else {
-            terminal.line(&target_shown)?;
+            terminal.line(&target_display)?;
         }
     }
     if !imported.lost.is_empty() && !terminal.json {
@@ -86,5 +86,5 @@ pub fn run(args: &Args, terminal: &Terminal) -> Result<(), Failure> {
             terminal.note(&format!("  {}: {}", terminal.stderr_paint().bold(&lost.what), lost.why));
         }
     }
-    valid.map(drop).map_err(|failure| failure.context(format!("the generated {target_shown} needs manual changes")))
+    valid.map(drop).map_err(|failure| failure.context(format!("the generated {target_display} needs manual changes")))
 }

@@ -37,47 +37,47 @@ pub struct Args {
 }
 
 pub fn run(args: &Args, terminal: &Terminal) -> Result<(), Failure> {
-    let found = if args.template { None } else { detect_project(args)? };
+    let detected = if args.template { None } else { detect_project(args)? };
     if args.explain {
-        let Some(found) = found else {
+        let Some(detected) = detected else {
             return Err(Failure::usage(format!("cannot detect the project type in {}", args.dir.display()))
                 .because("the directory has no recognised manifest")
                 .hint("add a manifest (package.json, requirements.txt, go.mod, ...) or a Procfile"));
         };
         if terminal.json {
-            terminal.json_document(&found)?;
+            terminal.json_document(&detected)?;
         } else {
-            terminal.line(detect::explain(&found).trim_end())?;
+            terminal.line(detect::explain(&detected).trim_end())?;
         }
         return Ok(());
     }
     let file = args.dir.join(FILE_NAME);
-    let shown = file.strip_prefix("./").unwrap_or(&file).display();
-    let fail = |error: std::io::Error| Failure::new(Exit::Failed, format!("cannot write {shown}")).because(error.to_string());
-    let text = match &found {
-        Some(found) => {
+    let display_path = file.strip_prefix("./").unwrap_or(&file).display();
+    let fail = |error: std::io::Error| Failure::new(Exit::Failed, format!("cannot write {display_path}")).because(error.to_string());
+    let text = match &detected {
+        Some(detected) => {
             let folder = args.dir.canonicalize().map_err(fail)?;
             let name = project_name_from_dir(&folder).or_else(|| Name::new("app").ok());
-            name.map_or_else(spec::template, |name| detect::project_file(&name, found))
+            name.map_or_else(spec::template, |name| detect::project_file(&name, detected))
         }
         None => spec::template(),
     };
     // `create_new` checks and creates in one step, so an existing file is never overwritten.
-    let mut open = fs::OpenOptions::new().write(true).create_new(true).open(&file).map_err(|error| match error.kind() {
-        ErrorKind::AlreadyExists => Failure::new(Exit::Conflict, format!("cannot write {shown}"))
+    let mut output = fs::OpenOptions::new().write(true).create_new(true).open(&file).map_err(|error| match error.kind() {
+        ErrorKind::AlreadyExists => Failure::new(Exit::Conflict, format!("cannot write {display_path}"))
             .because("the file already exists")
             .hint("edit the file, or rename it and run the command again"),
         _ => fail(error),
     })?;
-    open.write_all(text.as_bytes()).map_err(fail)?;
+    output.write_all(text.as_bytes()).map_err(fail)?;
     if terminal.json {
-        terminal.json_document(&serde_json::json!({ "file": file, "found": found.as_ref().map(|found| &found.title) }))?;
+        terminal.json_document(&serde_json::json!({ "file": file, "found": detected.as_ref().map(|detected| &detected.title) }))?;
     } else {
-        terminal.line(&shown.to_string())?;
+        terminal.line(&display_path.to_string())?;
     }
-    match &found {
-        Some(found) => {
-            terminal.note(&format!("detected {}; see `optimus init --explain` for details\nnext: `optimus deploy`", found.title))
+    match &detected {
+        Some(detected) => {
+            terminal.note(&format!("detected {}; see `optimus init --explain` for details\nnext: `optimus deploy`", detected.title))
         }
         None => terminal.note("next: edit the file, then run `optimus validate` and `optimus deploy`"),
     }
@@ -88,7 +88,7 @@ pub fn run(args: &Args, terminal: &Terminal) -> Result<(), Failure> {
 fn detect_project(args: &Args) -> Result<Option<Detected>, Failure> {
     let options = Options { language: args.language.clone(), containers: !args.no_containers };
     match detect::detect(&Directory(args.dir.clone()), &options) {
-        Ok(found) => Ok(Some(found)),
+        Ok(detected) => Ok(Some(detected)),
         Err(error) if error.nothing => Ok(None),
         Err(error) => Err(Failure::usage(format!("cannot detect how to build and start {}", args.dir.display()))
             .because(error.message)

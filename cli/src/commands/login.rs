@@ -76,7 +76,7 @@ pub fn read_password(prompt: &str, terminal: &Terminal) -> Result<SecretValue, F
 }
 
 pub async fn login(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result<(), Failure> {
-    let what = "cannot log in";
+    let headline = "cannot log in";
     let store = open_store()?;
     let (http, mut context) = match (&args.url, &args.ca, &args.ca_file) {
         (None, None, None) => {
@@ -94,34 +94,34 @@ pub async fn login(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Resu
                 (Some(ca), _) => client::pinned_http_client(ca)?,
                 (None, Some(_)) => client::http_client(&fresh)?,
                 (None, None) => {
-                    return Err(Failure::usage(what)
+                    return Err(Failure::usage(headline)
                         .because("no CA certificate was given to verify the server")
                         .hint("pass --ca SHA256 (printed by `optimus access users add`) or --ca-file FILE"));
                 }
             };
             (http, fresh)
         }
-        (None, ..) => return Err(Failure::usage(what).because("--ca and --ca-file require a server URL")),
+        (None, ..) => return Err(Failure::usage(headline).because("--ca and --ca-file require a server URL")),
     };
     let base =
-        Url::parse(&context.url).map_err(|error| Failure::usage(what).because(format!("`{}` is not a URL: {error}", context.url)))?;
+        Url::parse(&context.url).map_err(|error| Failure::usage(headline).because(format!("`{}` is not a URL: {error}", context.url)))?;
     if base.scheme() != "https" {
-        return Err(Failure::usage(what).because(format!("`{}` is not an https:// URL", context.url)));
+        return Err(Failure::usage(headline).because(format!("`{}` is not an https:// URL", context.url)));
     }
-    let answer = match (&args.user, &args.with) {
+    let tokens = match (&args.user, &args.with) {
         (_, Some(provider)) => {
-            let token = federated_login::identity_token(&args.audience, what).await?;
+            let token = federated_login::identity_token(&args.audience, headline).await?;
             let request = TokenRequest { provider: Some(provider.clone()), identity_token: Some(token), ..TokenRequest::default() };
-            client::log_in(&http, &base, &request, what).await?
+            client::log_in(&http, &base, &request, headline).await?
         }
         (Some(user), None) => {
             let password = read_password(&format!("Password for {user} at {}: ", context.url), &terminal)?;
             let request = TokenRequest { user: Some(user.clone()), password: Some(password), ..TokenRequest::default() };
-            client::log_in(&http, &base, &request, what).await?
+            client::log_in(&http, &base, &request, headline).await?
         }
-        (None, None) => device_login::log_in(&http, &base, &terminal, what).await?,
+        (None, None) => device_login::log_in(&http, &base, &terminal, headline).await?,
     };
-    context = context.with_tokens(&answer);
+    context = context.with_tokens(&tokens);
     let name = match &args.name {
         Some(name) => name.clone(),
         None => choose_context_name(&store, &context, base.host_str().unwrap_or("cluster")),
@@ -130,25 +130,26 @@ pub async fn login(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Resu
     store.write(&name, &context).map_err(io)?;
     context::set_current(&name).map_err(io)?;
     if terminal.json {
-        terminal.json_document(&serde_json::json!({ "context": name, "user": answer.user, "url": context.url }))?;
+        terminal.json_document(&serde_json::json!({ "context": name, "user": tokens.user, "url": context.url }))?;
         return Ok(());
     }
-    terminal.note(&format!("logged in to {} as {}; switched to context `{name}`", context.url, answer.user));
+    terminal.note(&format!("logged in to {} as {}; switched to context `{name}`", context.url, tokens.user));
     Ok(())
 }
 
 /// Chooses a context name: the host name, prefixed with the user if that context holds another credential. A login
 /// therefore never overwrites the admin token.
 fn choose_context_name(store: &ContextStore, context: &Context, host: &str) -> String {
-    let tidy = |text: &str| -> String {
+    let sanitize = |text: &str| -> String {
         let plain = text.chars().map(|c| if c.is_ascii_alphanumeric() || ".-_".contains(c) { c } else { '-' }).collect::<String>();
         plain.trim_matches(|c: char| !c.is_ascii_alphanumeric()).chars().take(63).collect()
     };
     let user = context.login.as_ref().map(|login| login.user.as_str().to_owned()).unwrap_or_default();
-    let host = tidy(host);
-    let ours = |held: &Context| held.login.as_ref().is_some_and(|login| login.user.as_str() == user) && held.url == context.url;
+    let host = sanitize(host);
+    let is_same_login =
+        |existing: &Context| existing.login.as_ref().is_some_and(|login| login.user.as_str() == user) && existing.url == context.url;
     match store.read(&host) {
-        Ok(held) if !ours(&held) => tidy(&format!("{user}-{host}")),
+        Ok(existing) if !is_same_login(&existing) => sanitize(&format!("{user}-{host}")),
         _ => host,
     }
 }
@@ -162,11 +163,11 @@ pub async fn logout(global: &GlobalArgs, terminal: Terminal) -> Result<(), Failu
             .hint("`optimus context rm NAME` removes a context"));
     };
     let session = Session::from_context(context, ScopeArgs::default().scope(), terminal)?;
-    let ended = session.client.delete_empty("/v1/sessions", "cannot end the session").await;
+    let result = session.client.delete_empty("/v1/sessions", "cannot end the session").await;
     let next = store.names().into_iter().find(|other| *other != name);
     context::remove_context(&name, next.as_deref())
         .map_err(|error| Failure::from(anyhow::Error::from(error)).context("cannot remove the stored session"))?;
-    match ended {
+    match result {
         Ok(()) => terminal.note(&format!("logged out {}", login.user)),
         // The server rejected the credential, so the session has already ended.
         Err(failure) if failure.exit == Exit::Denied => terminal.note(&format!("logged out {}; the session had already ended", login.user)),
@@ -178,8 +179,8 @@ pub async fn logout(global: &GlobalArgs, terminal: Terminal) -> Result<(), Failu
 }
 
 pub fn format_role_binding(role: &RoleGrant) -> String {
-    let by = role.group.as_ref().map_or_else(String::new, |group| format!(" (group {group})"));
-    format!("{} in {}{by}", role.role, role.at)
+    let via_group = role.group.as_ref().map_or_else(String::new, |group| format!(" (group {group})"));
+    format!("{} in {}{via_group}", role.role, role.at)
 }
 
 pub async fn whoami(global: &GlobalArgs, terminal: Terminal) -> Result<(), Failure> {
@@ -190,8 +191,8 @@ pub async fn whoami(global: &GlobalArgs, terminal: Terminal) -> Result<(), Failu
         return Ok(());
     }
     let Some(user) = &me.user else {
-        let who = if session.client.is_root() { "root on the server's host" } else { "admin token" };
-        terminal.line(&format!("{who} (all permissions)"))?;
+        let identity = if session.client.is_root() { "root on the server's host" } else { "admin token" };
+        terminal.line(&format!("{identity} (all permissions)"))?;
         return Ok(());
     };
     terminal.line(&format!("{user} at {}", session.client.url()))?;

@@ -73,8 +73,8 @@ fn parse_tail(text: &str) -> Result<Tail, String> {
 }
 
 fn parse_since(text: &str) -> Result<String, String> {
-    let known = text.parse::<Span>().is_ok() || text.parse::<jiff::Timestamp>().is_ok();
-    if known { Ok(text.to_owned()) } else { Err("expected a duration such as 5m or 2h, or a time such as 2026-01-31T12:00:00Z".into()) }
+    let is_valid = text.parse::<Span>().is_ok() || text.parse::<jiff::Timestamp>().is_ok();
+    if is_valid { Ok(text.to_owned()) } else { Err("expected a duration such as 5m or 2h, or a time such as 2026-01-31T12:00:00Z".into()) }
 }
 
 /// Log query for one workload.
@@ -136,9 +136,9 @@ async fn resolve_targets(args: &Args, session: &Session) -> Result<Vec<(Workload
         return Ok(vec![(found.key, found.replica.map(|replica| replica.to_string()))]);
     }
     // In a project directory, default to that project's workloads if it has any.
-    let here = session.scope.intersect(&session.defaults);
-    let mut found = list_first_workloads(session, here.as_ref().unwrap_or(&session.scope)).await?;
-    if found.items.is_empty() && here.is_some_and(|here| here != session.scope) {
+    let default_scope = session.scope.intersect(&session.defaults);
+    let mut found = list_first_workloads(session, default_scope.as_ref().unwrap_or(&session.scope)).await?;
+    if found.items.is_empty() && default_scope.is_some_and(|default_scope| default_scope != session.scope) {
         found = list_first_workloads(session, &session.scope).await?;
     }
     match found.items.len() {
@@ -159,12 +159,12 @@ async fn list_first_workloads(session: &Session, scope: &Scope) -> Result<Page<W
 
 /// Prints the existing logs of all workloads, merged by time.
 async fn merge(client: &Client, log_queries: Vec<LogQuery>, printer: &mut Printer) -> Result<(), Failure> {
-    let alone = log_queries.len() == 1;
+    let is_single = log_queries.len() == 1;
     let mut heads: Vec<(LogRecord, WorkloadKey, JsonLines)> = Vec::new();
     for log_query in log_queries {
         let mut lines = match log_query.open(client).await {
             // When reading several workloads, skip those that have no replicas yet.
-            Err(failure) if !alone && failure.exit == Exit::NotFound => continue,
+            Err(failure) if !is_single && failure.exit == Exit::NotFound => continue,
             opened => opened?,
         };
         if let Some(first) = lines.next().await? {
@@ -246,11 +246,11 @@ async fn read_once(client: &Client, log_query: &LogQuery, cursor: &mut ResumeCur
         Err(failure) => return StreamEnd::Broken(failure),
     };
     cursor.begin_stream();
-    let mut any = false;
+    let mut received_lines = false;
     loop {
         match lines.next::<LogRecord>().await {
             Ok(Some(record)) => {
-                any = true;
+                received_lines = true;
                 if cursor.is_new(&record) && records.send(Ok((log_query.key.clone(), record))).await.is_err() {
                     return StreamEnd::Done;
                 }
@@ -259,7 +259,7 @@ async fn read_once(client: &Client, log_query: &LogQuery, cursor: &mut ResumeCur
             Ok(None) => {
                 return StreamEnd::BrokenAfterLines(Failure::new(Exit::Unreachable, format!("the log stream of {} ended", log_query.key)));
             }
-            Err(failure) if any => return StreamEnd::BrokenAfterLines(failure),
+            Err(failure) if received_lines => return StreamEnd::BrokenAfterLines(failure),
             Err(failure) => return StreamEnd::Broken(failure),
         }
     }
@@ -290,8 +290,8 @@ impl ResumeCursor {
         if self.at != Some(record.at) {
             *self = ResumeCursor { at: Some(record.at), ..ResumeCursor::default() };
         }
-        if let Some(left) = self.expected_repeats.get_mut(&line).filter(|left| **left > 0) {
-            *left -= 1;
+        if let Some(remaining) = self.expected_repeats.get_mut(&line).filter(|remaining| **remaining > 0) {
+            *remaining -= 1;
             return false;
         }
         *self.seen.entry(line).or_default() += 1;
@@ -383,12 +383,12 @@ mod tests {
         assert!(cursor.is_new(&record(1, "a")));
         assert!(cursor.is_new(&record(2, "b")));
         assert!(cursor.is_new(&record(2, "c")));
-        assert!(cursor.is_new(&record(2, "b")), "printed twice in one moment");
+        assert!(cursor.is_new(&record(2, "b")), "a line repeated within one millisecond is new");
         cursor.begin_stream();
         for text in ["b", "c", "b"] {
-            assert!(!cursor.is_new(&record(2, text)), "{text} comes again");
+            assert!(!cursor.is_new(&record(2, text)), "{text} must be skipped when the resumed stream repeats it");
         }
-        assert!(cursor.is_new(&record(2, "b")), "and a third time");
+        assert!(cursor.is_new(&record(2, "b")), "a third occurrence was not seen before, so it is new");
         assert!(cursor.is_new(&record(3, "b")));
     }
 

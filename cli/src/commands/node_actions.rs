@@ -42,8 +42,14 @@ pub struct DrainArgs {
     wait: WaitArgs,
 }
 
-async fn post_node_action(session: &Session, node: &Name, verb: &str, body: &impl serde::Serialize, what: &str) -> Result<Node, Failure> {
-    Ok(session.client.post::<Node>(&format!("/v1/nodes/{node}:{verb}"), body, what).await?.value)
+async fn post_node_action(
+    session: &Session,
+    node: &Name,
+    action: &str,
+    body: &impl serde::Serialize,
+    headline: &str,
+) -> Result<Node, Failure> {
+    Ok(session.client.post::<Node>(&format!("/v1/nodes/{node}:{action}"), body, headline).await?.value)
 }
 
 fn print_result(session: &Session, node: &Node, message: &str) -> Result<(), Failure> {
@@ -56,12 +62,12 @@ fn print_result(session: &Session, node: &Node, message: &str) -> Result<(), Fai
 }
 
 pub async fn cordon(session: &Session, node: &Name, on: bool) -> Result<(), Failure> {
-    let (verb, message) = if on {
+    let (action, message) = if on {
         ("cordon", "is cordoned; no new replicas will be scheduled on it")
     } else {
         ("uncordon", "is uncordoned and accepts new replicas")
     };
-    let row = post_node_action(session, node, verb, &serde_json::json!({}), &format!("cannot {verb} the node")).await?;
+    let row = post_node_action(session, node, action, &serde_json::json!({}), &format!("cannot {action} the node")).await?;
     print_result(session, &row, message)
 }
 
@@ -147,8 +153,8 @@ pub async fn show(session: &Session, node: &Name) -> Result<(), Failure> {
             (None, None) => format!("draining since {}", local_time(drain.started_at)),
         };
         terminal.line(&format!("{:<8} {state}", "drain"))?;
-        for left in &drain.left {
-            terminal.line(&format!("{:<8} {}: {}", "", escape_control(&left.copy), escape_control(&left.why)))?;
+        for remaining in &drain.left {
+            terminal.line(&format!("{:<8} {}: {}", "", escape_control(&remaining.copy), escape_control(&remaining.why)))?;
         }
     }
     Ok(())
@@ -188,21 +194,21 @@ async fn wait_until_drained(session: &Session, mut row: Node, limit: Duration) -
             let message = format!("drained in {}", format_elapsed(at.since(drain.started_at)));
             return print_result(session, &row, &message);
         }
-        let left = match drain.left.as_slice() {
+        let status = match drain.left.as_slice() {
             [] => "finishing the drain".to_owned(),
             [first, ..] => format!("{} left; {}: {}", pluralize(drain.left.len() as u64, "replica", "replicas"), first.copy, first.why),
         };
-        if left != last_status {
-            session.terminal.note(&escape_control(&left));
-            last_status = left.clone();
+        if status != last_status {
+            session.terminal.note(&escape_control(&status));
+            last_status = status.clone();
         }
-        notice.report(&escape_control(&format!("waiting for {} to drain: {left}", row.name)));
+        notice.report(&escape_control(&format!("waiting for {} to drain: {status}", row.name)));
         if started.elapsed() >= limit {
             let failure = Failure::new(
                 Exit::TimedOut,
                 format!("timed out after {}s waiting for {} to drain; the drain continues", limit.as_secs(), row.name),
             );
-            return Err(failure.because(left).hint(resume));
+            return Err(failure.because(status).hint(resume));
         }
         tokio::select! {
             () = tokio::time::sleep(POLL_INTERVAL.min(limit)) => {}
@@ -228,14 +234,14 @@ async fn preview(session: &Session, node: &Name, keep_daemons: bool) -> Result<(
         terminal.note(&format!("{node} has no replicas; it would drain immediately"));
         return Ok(());
     }
-    let fate = |copy: &optimus_common::api::v1::DrainPreviewEntry| match (copy.fate.as_str(), &copy.to, &copy.reason) {
+    let outcome = |entry: &optimus_common::api::v1::DrainPreviewEntry| match (entry.fate.as_str(), &entry.to, &entry.reason) {
         ("moves", Some(to), _) => format!("moves to {}", escape_control(to)),
         ("waits", _, Some(reason)) => format!("waits: {}", escape_control(&reason.message)),
         ("finishes", ..) => "finishes its run".to_owned(),
         ("stops_last", ..) => "stops last".to_owned(),
         (other, ..) => escape_control(other),
     };
-    terminal.table(&["REPLICA", "OUTCOME"], preview.copies.iter().map(|copy| vec![copy.copy.clone(), fate(copy)]).collect())?;
+    terminal.table(&["REPLICA", "OUTCOME"], preview.copies.iter().map(|entry| vec![entry.copy.clone(), outcome(entry)]).collect())?;
     terminal.note(&format!("the drain would take at most {}; nothing was changed", pluralize(preview.waves.into(), "wave", "waves")));
     Ok(())
 }

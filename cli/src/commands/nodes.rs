@@ -118,7 +118,7 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
         Some(NodesCommand::Uncordon { node }) => node_actions::cordon(&session, node, false).await,
         Some(NodesCommand::Drain(args)) => node_actions::drain(&session, args).await,
         Some(NodesCommand::Rm { node, yes }) => remove(&session, node, *yes).await,
-        Some(NodesCommand::JoinToken { what: Some(what), .. }) => run_join_token_command(&session, what).await,
+        Some(NodesCommand::JoinToken { what: Some(command), .. }) => run_join_token_command(&session, command).await,
         Some(NodesCommand::JoinToken { what: None, ttl, uses }) => {
             create_join_token(&session, JoinTokenRequest { ttl: *ttl, uses: *uses, role: Role::Agent }).await
         }
@@ -126,9 +126,9 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
 }
 
 async fn list(session: Session) -> Result<(), Failure> {
-    let (terminal, what) = (session.terminal, "cannot list the nodes");
-    let (session, _) = session.with_stale_fallback(what).await?;
-    let nodes: Page<Node> = session.client.list("/v1/nodes", &[], what).await?;
+    let (terminal, headline) = (session.terminal, "cannot list the nodes");
+    let (session, _) = session.with_stale_fallback(headline).await?;
+    let nodes: Page<Node> = session.client.list("/v1/nodes", &[], headline).await?;
     if terminal.json {
         terminal.json_document(&nodes)?;
         return Ok(());
@@ -180,9 +180,9 @@ async fn remove(session: &Session, node: &Name, yes: bool) -> Result<(), Failure
     let warning = format!("This will permanently remove node {node}, revoke its certificate and reschedule its replicas.");
     confirm_if_interactive(&terminal, yes, &warning)?;
     let path = format!("/v1/nodes/{node}");
-    let answer = session.client.delete::<ActionResponse>(&path, "cannot remove the node").await?.value;
+    let response = session.client.delete::<ActionResponse>(&path, "cannot remove the node").await?.value;
     if terminal.json {
-        terminal.json_document(&answer)?;
+        terminal.json_document(&response)?;
         return Ok(());
     }
     terminal.note(&format!(
@@ -191,9 +191,9 @@ async fn remove(session: &Session, node: &Name, yes: bool) -> Result<(), Failure
     Ok(())
 }
 
-async fn run_join_token_command(session: &Session, what: &JoinTokenCommand) -> Result<(), Failure> {
+async fn run_join_token_command(session: &Session, command: &JoinTokenCommand) -> Result<(), Failure> {
     let terminal = session.terminal;
-    if let JoinTokenCommand::Rm { id, yes } = what {
+    if let JoinTokenCommand::Rm { id, yes } = command {
         let id = TokenId(id.resolve(&session.client, "join-tokens").await?);
         let warning = format!("This will permanently revoke join token {}. No more hosts will be able to join with it.", id.short());
         confirm_if_interactive(&terminal, *yes, &warning)?;
@@ -221,21 +221,21 @@ async fn run_join_token_command(session: &Session, what: &JoinTokenCommand) -> R
 
 async fn create_join_token(session: &Session, request: JoinTokenRequest) -> Result<(), Failure> {
     let terminal = session.terminal;
-    let answer = session.client.post::<JoinTokenResponse>("/v1/join-tokens", &request, "cannot create a join token").await?.value;
+    let response = session.client.post::<JoinTokenResponse>("/v1/join-tokens", &request, "cannot create a join token").await?.value;
     if terminal.json {
-        terminal.json_document(&answer)?;
+        terminal.json_document(&response)?;
         return Ok(());
     }
-    terminal.line(&answer.token)?;
+    terminal.line(&response.token)?;
     terminal.note(&format!(
         "valid for {} until {}\n  hint: save it to a file on the node and run `optimus agent --join-file FILE`",
-        pluralize(answer.uses.into(), "agent", "agents"),
-        local_time(answer.expires_at)
+        pluralize(response.uses.into(), "agent", "agents"),
+        local_time(response.expires_at)
     ));
     let is_loopback = |server: &String| {
         server.rsplit_once(':').is_some_and(|(host, _)| matches!(host, "localhost" | "[::1]") || host.starts_with("127."))
     };
-    if JoinToken::decode(&answer.token).is_ok_and(|token| token.servers.iter().all(is_loopback)) {
+    if JoinToken::decode(&response.token).is_ok_and(|token| token.servers.iter().all(is_loopback)) {
         terminal.note("the token contains only loopback addresses, so remote agents cannot use it\n  hint: run the server with --agent-listen 0.0.0.0:7601 --advertise ADDRESS:7601");
     }
     Ok(())

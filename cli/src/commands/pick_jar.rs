@@ -15,7 +15,7 @@ pub struct Args {
 }
 
 pub fn run(args: &Args) -> Result<(), Failure> {
-    let failed = |why: String| Failure::new(Exit::Failed, "cannot select the executable jar").because(why);
+    let failed = |cause: String| Failure::new(Exit::Failed, "cannot select the executable jar").because(cause);
     let jar = jar::runnable(&args.dir).map_err(|error| {
         let failure = failed(error.to_string());
         match std::error::Error::source(&error) {

@@ -50,7 +50,7 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
     let plan = session.client.post::<PlanResponse>("/v1/plan", &request, "cannot plan the deploy").await?.value;
     let file = PlanFile { plan, source: request.source };
     if let Some(path) = &args.out {
-        let failed = |why: String| Failure::new(Exit::Failed, format!("cannot write the plan to {}", path.display())).because(why);
+        let failed = |cause: String| Failure::new(Exit::Failed, format!("cannot write the plan to {}", path.display())).because(cause);
         let text = serde_json::to_vec_pretty(&file).map_err(|error| failed(error.to_string()))?;
         fs::write(path, text).map_err(|error| failed(error.to_string()))?;
     }
@@ -81,11 +81,11 @@ pub fn print_workload_plan(workload: &PlannedWorkload, terminal: &Terminal) -> R
         return Ok(());
     }
     let replicas = |n: &u32| pluralize(u64::from(*n), "replica", "replicas");
-    let mut what = vec![format!("release {release}, {strategy}")];
-    what.extend((*placed > 0).then(|| format!("places {}", replicas(placed))));
-    what.extend((*stopped > 0).then(|| format!("stops {}", replicas(stopped))));
-    what.extend((*in_place > 0).then(|| format!("changes {} in place", replicas(in_place))));
-    terminal.line(&format!("{} {key}: {}", paint.bold(&action), what.join("; ")))?;
+    let mut summary = vec![format!("release {release}, {strategy}")];
+    summary.extend((*placed > 0).then(|| format!("places {}", replicas(placed))));
+    summary.extend((*stopped > 0).then(|| format!("stops {}", replicas(stopped))));
+    summary.extend((*in_place > 0).then(|| format!("changes {} in place", replicas(in_place))));
+    terminal.line(&format!("{} {key}: {}", paint.bold(&action), summary.join("; ")))?;
     env::print_changes(terminal, changes)?;
     for step in moves.iter().take(MOVES_SHOWN) {
         let node = step.node_name.clone().unwrap_or_else(|| step.node.to_string());

@@ -65,9 +65,9 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
             let warning =
                 format!("This will delete the settings of pool {pool}. Its nodes will stay in the pool and use the default layout.");
             confirm_if_interactive(&terminal, *yes, &warning)?;
-            let answer = session.client.delete::<RemoveResponse>(&path(pool), "cannot reset the pool").await?.value;
+            let response = session.client.delete::<RemoveResponse>(&path(pool), "cannot reset the pool").await?.value;
             if terminal.json {
-                terminal.json_document(&answer)?;
+                terminal.json_document(&response)?;
                 return Ok(());
             }
             terminal.note(&format!("reset the settings of pool {pool}; its nodes stay in the pool"));

@@ -65,34 +65,34 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
     };
     let workloads = workloads.iter().map(name).collect::<Result<Vec<_>, _>>()?;
     let request = PromoteRequest { from: from.clone(), workloads, release: *release, if_plan: None };
-    let (path, what) = (format!("/v1/projects/{project}/envs/{to}:promote"), format!("cannot promote from {from} to {to}"));
+    let (path, headline) = (format!("/v1/projects/{project}/envs/{to}:promote"), format!("cannot promote from {from} to {to}"));
     let query = if *dry_run { vec![("dry_run", "true".to_owned())] } else { vec![] };
-    let answer = session.client.post_query::<PromoteResponse>(&path, &query, &request, &what).await?;
-    for warning in &answer.value.warnings {
+    let response = session.client.post_query::<PromoteResponse>(&path, &query, &request, &headline).await?;
+    for warning in &response.value.warnings {
         terminal.note(&format!("{} {}", terminal.stderr_paint().busy("warning:"), escape_control(warning)));
     }
     if *dry_run {
-        return print_dry_run(&terminal, &answer.value);
+        return print_dry_run(&terminal, &response.value);
     }
-    let PromoteResponse { releases, deployments, unchanged, index, .. } = answer.value;
+    let PromoteResponse { releases, deployments, unchanged, index, .. } = response.value;
     for (name, origin) in &releases {
         if let Some(key) = unchanged.iter().find(|key| key.workload == *name) {
             terminal.note(&format!("{key}: already runs release {} from {}", origin.release, origin.environment));
         }
     }
     let started = DeployResponse { deployments, unchanged, index, ..DeployResponse::default() };
-    deploy::follow_and_report(&session, started, wait.limit(), answer.request_id.as_deref()).await
+    deploy::follow_and_report(&session, started, wait.limit(), response.request_id.as_deref()).await
 }
 
-fn print_dry_run(terminal: &Terminal, answer: &PromoteResponse) -> Result<(), Failure> {
+fn print_dry_run(terminal: &Terminal, response: &PromoteResponse) -> Result<(), Failure> {
     if terminal.json {
-        terminal.json_document(answer)?;
+        terminal.json_document(response)?;
         return Ok(());
     }
-    for (name, origin) in &answer.releases {
+    for (name, origin) in &response.releases {
         terminal.line(&format!("{name}: release {} from {}", origin.release, origin.environment))?;
     }
-    for workload in answer.plan.iter().flat_map(|plan| &plan.workloads) {
+    for workload in response.plan.iter().flat_map(|plan| &plan.workloads) {
         plan::print_workload_plan(workload, terminal)?;
     }
     terminal.note("dry run: nothing was promoted");

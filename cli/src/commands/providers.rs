@@ -89,8 +89,8 @@ impl SetArgs {
         };
         let require = self.require.iter().map(pair).collect::<Result<BTreeMap<_, _>, _>>()?;
         let ca_pem = self.ca_file.as_deref().map(read_ca).transpose()?;
-        let ask = || read_password(&format!("Client secret for {} at {}: ", self.client_id, self.issuer), &session.terminal);
-        let client_secret = if self.no_secret || self.acts_as.is_some() { None } else { Some(ask()?) };
+        let prompt_secret = || read_password(&format!("Client secret for {} at {}: ", self.client_id, self.issuer), &session.terminal);
+        let client_secret = if self.no_secret || self.acts_as.is_some() { None } else { Some(prompt_secret()?) };
         Ok(IdentityProviderRequest {
             label: self.label.clone(),
             issuer: self.issuer.clone(),
@@ -107,9 +107,9 @@ impl SetArgs {
 }
 
 fn describe_admission(provider: &IdentityProvider) -> String {
-    let only: Vec<String> = provider.require.iter().map(|(claim, value)| format!("{claim}={value}")).collect();
-    let only = if only.is_empty() { "all users".into() } else { only.join(", ") };
-    provider.acts_as.as_ref().map_or(only.clone(), |user| format!("programs acting as {user}: {only}"))
+    let requirements: Vec<String> = provider.require.iter().map(|(claim, value)| format!("{claim}={value}")).collect();
+    let requirements = if requirements.is_empty() { "all users".into() } else { requirements.join(", ") };
+    provider.acts_as.as_ref().map_or(requirements.clone(), |user| format!("programs acting as {user}: {requirements}"))
 }
 
 pub async fn run(session: &Session, what: &ProvidersCommand) -> Result<(), Failure> {
@@ -162,10 +162,10 @@ pub async fn run(session: &Session, what: &ProvidersCommand) -> Result<(), Failu
             }
             Ok(())
         }
-        ProvidersCommand::Set(set) => {
-            let path = format!("/v1/identity-providers/{}", set.name);
-            let what = format!("cannot set the identity provider {}", set.name);
-            let provider = client.put::<IdentityProvider>(&path, &set.request(session)?, &what).await?.value;
+        ProvidersCommand::Set(set_args) => {
+            let path = format!("/v1/identity-providers/{}", set_args.name);
+            let what = format!("cannot set the identity provider {}", set_args.name);
+            let provider = client.put::<IdentityProvider>(&path, &set_args.request(session)?, &what).await?.value;
             if terminal.json {
                 terminal.json_document(&provider)?;
                 return Ok(());

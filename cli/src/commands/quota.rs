@@ -81,12 +81,12 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
             let quota = session.client.get::<Quota>(&quota_path(scope)?, &[], "cannot read the quota").await?.value;
             show(&session, &quota)
         }
-        Some(QuotaCommand::Set(SetArgs { scope, cpu, memory, disk, copies, devices })) => {
-            if cpu.is_none() && memory.is_none() && disk.is_none() && copies.is_none() && devices.is_none() {
+        Some(QuotaCommand::Set(SetArgs { scope, cpu, memory, disk, copies: replicas, devices })) => {
+            if cpu.is_none() && memory.is_none() && disk.is_none() && replicas.is_none() && devices.is_none() {
                 return Err(Failure::new(Exit::Usage, "a quota needs at least one limit")
                     .hint(format!("optimus quota set {scope} --cpu 8 --memory 16G")));
             }
-            let limits = QuotaLimits { cpu: *cpu, memory: *memory, disk: *disk, copies: *copies, devices: *devices };
+            let limits = QuotaLimits { cpu: *cpu, memory: *memory, disk: *disk, copies: *replicas, devices: *devices };
             let quota = session.client.put::<Quota>(&quota_path(scope)?, &limits, "cannot set the quota").await?.value;
             show(&session, &quota)
         }
@@ -94,9 +94,9 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
             let path = quota_path(scope)?;
             let warning = format!("This will remove the quota of {scope}. Its limits will no longer be enforced.");
             confirm_if_interactive(&terminal, *yes, &warning)?;
-            let answer = session.client.delete::<RemoveResponse>(&path, "cannot remove the quota").await?.value;
+            let response = session.client.delete::<RemoveResponse>(&path, "cannot remove the quota").await?.value;
             if terminal.json {
-                terminal.json_document(&answer)?;
+                terminal.json_document(&response)?;
                 return Ok(());
             }
             terminal.note(&format!("removed the quota of {scope}"));
@@ -123,15 +123,15 @@ type ResourceUsage = (String, String, bool);
 
 /// Returns the usage of each resource, or `None` for a resource without a limit.
 fn usage_by_resource(quota: &Quota) -> [(&'static str, Option<ResourceUsage>); 5] {
-    let QuotaLimits { cpu, memory, disk, copies, devices } = quota.limits;
-    let QuotaUsed { cpu: cpu_used, memory: memory_used, disk: disk_used, copies: copies_used, devices: devices_used } = quota.used;
+    let QuotaLimits { cpu, memory, disk, copies: replicas, devices } = quota.limits;
+    let QuotaUsed { cpu: cpu_used, memory: memory_used, disk: disk_used, copies: replicas_used, devices: devices_used } = quota.used;
     let size = |limit: Option<Bytes>, used: Bytes| limit.map(|limit| (used.human(), limit.human(), used > limit));
     let number = |limit: Option<u32>, used: u64| limit.map(|limit| (used.to_string(), limit.to_string(), used > u64::from(limit)));
     [
         ("cpu", cpu.map(|limit| (cpu_used.to_string(), limit.to_string(), cpu_used > limit))),
         ("memory", size(memory, memory_used)),
         ("disk", size(disk, disk_used)),
-        ("replicas", number(copies, copies_used)),
+        ("replicas", number(replicas, replicas_used)),
         ("devices", number(devices, devices_used)),
     ]
 }
@@ -147,12 +147,12 @@ fn show(session: &Session, quota: &Quota) -> Result<(), Failure> {
         return Ok(());
     }
     terminal.line(&format!("{:<8} {}", "quota", format_scope(quota)))?;
-    for (what, limit) in usage_by_resource(quota) {
+    for (resource, limit) in usage_by_resource(quota) {
         let usage = match limit {
             Some((used, limit, over)) => format!("{used} of {limit} reserved{}", if over { " (over quota)" } else { "" }),
             None => continue,
         };
-        terminal.line(&format!("{what:<8} {usage}"))?;
+        terminal.line(&format!("{resource:<8} {usage}"))?;
     }
     Ok(())
 }

@@ -31,44 +31,44 @@ pub struct Args {
 
 pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result<(), Failure> {
     let session = Session::open(global, &ScopeArgs::default(), terminal)?;
-    let what = "cannot rebalance";
+    let headline = "cannot rebalance";
     let path = "/v1/rebalance";
     let Args { dry_run, auto, moves, every } = args;
     let changes_settings = auto.is_some() || moves.is_some() || every.is_some();
-    let answer = if changes_settings {
-        let now = session.client.get::<RebalanceResponse>(path, &[], what).await?.value.settings;
+    let response = if changes_settings {
+        let current = session.client.get::<RebalanceResponse>(path, &[], headline).await?.value.settings;
         let settings = RebalanceSettings {
-            automatic: auto.as_ref().map_or(now.automatic, |on| on == "on"),
-            moves: moves.unwrap_or(now.moves),
-            every: every.unwrap_or(now.every),
+            automatic: auto.as_ref().map_or(current.automatic, |on| on == "on"),
+            moves: moves.unwrap_or(current.moves),
+            every: every.unwrap_or(current.every),
         };
-        session.client.put::<RebalanceResponse>(path, &settings, what).await?.value
+        session.client.put::<RebalanceResponse>(path, &settings, headline).await?.value
     } else {
-        session.client.post::<RebalanceResponse>(path, &RebalanceRequest { dry_run: *dry_run }, what).await?.value
+        session.client.post::<RebalanceResponse>(path, &RebalanceRequest { dry_run: *dry_run }, headline).await?.value
     };
     if terminal.json {
-        terminal.json_document(&answer)?;
+        terminal.json_document(&response)?;
         return Ok(());
     }
-    let RebalanceSettings { automatic, moves, every } = answer.settings;
+    let RebalanceSettings { automatic, moves, every } = response.settings;
     if changes_settings {
-        let how = if automatic { "on" } else { "off" };
+        let state = if automatic { "on" } else { "off" };
         terminal.note(&format!(
-            "automatic rebalancing is {how}; the budget is {} every {every}",
+            "automatic rebalancing is {state}; the budget is {} every {every}",
             pluralize(moves.into(), "replica", "replicas")
         ));
         return Ok(());
     }
-    if answer.moves.is_empty() {
+    if response.moves.is_empty() {
         terminal.note("nothing to move: the nodes are balanced, or the budget for this interval is used up");
         return Ok(());
     }
-    let rows = answer.moves.iter().map(|m| vec![m.copy.clone(), escape_control(&m.from), escape_control(&m.to), m.why.clone()]).collect();
+    let rows = response.moves.iter().map(|m| vec![m.copy.clone(), escape_control(&m.from), escape_control(&m.to), m.why.clone()]).collect();
     terminal.table(&["REPLICA", "FROM", "TO", "REASON"], rows)?;
     if !dry_run {
         terminal.note(&format!(
             "moving {}; the scheduler may choose different target nodes",
-            pluralize(answer.moves.len() as u64, "replica", "replicas")
+            pluralize(response.moves.len() as u64, "replica", "replicas")
         ));
     }
     Ok(())

@@ -34,9 +34,9 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
     let key = resolve_workload(&session, &args.workload, "rm").await?;
     confirm_required(&terminal, args.yes, &warning(&key.to_string()))
         .map_err(|failure| Failure::new(failure.exit, format!("cancelled; {key} was not removed")))?;
-    let answer = session.client.delete::<ActionResponse>(&target::path(&key), &format!("cannot remove {key}")).await?;
+    let response = session.client.delete::<ActionResponse>(&target::path(&key), &format!("cannot remove {key}")).await?;
     if terminal.json {
-        terminal.json_document(&answer.value)?;
+        terminal.json_document(&response.value)?;
     }
     terminal.note(&format!("removed {key}; its replicas are stopping"));
     Ok(())

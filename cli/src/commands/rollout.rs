@@ -84,17 +84,17 @@ pub async fn rollback(args: &RollbackArgs, global: &GlobalArgs, terminal: Termin
     send_action("rollback", &args.args, args.to, global, terminal).await
 }
 
-async fn send_action(verb: &str, args: &Args, to: Option<u64>, global: &GlobalArgs, terminal: Terminal) -> Result<(), Failure> {
+async fn send_action(action: &str, args: &Args, to: Option<u64>, global: &GlobalArgs, terminal: Terminal) -> Result<(), Failure> {
     let session = Session::open(global, &args.scope, terminal)?;
-    let key = resolve_workload(&session, &args.workload, verb).await?;
-    let path = format!("{}:{verb}", target::path(&key));
+    let key = resolve_workload(&session, &args.workload, action).await?;
+    let path = format!("{}:{action}", target::path(&key));
     let request = DeploymentActionRequest { reason: args.reason.clone(), to };
-    let answer = session.client.post::<ActionResponse>(&path, &request, &format!("cannot {verb} {key}")).await?;
+    let response = session.client.post::<ActionResponse>(&path, &request, &format!("cannot {action} {key}")).await?;
     if terminal.json {
-        terminal.json_document(&answer.value)?;
+        terminal.json_document(&response.value)?;
     }
-    let is_new_rollback = answer.value.deployment.as_ref().is_some_and(|d| d.trigger == "rollback");
-    let message = match verb {
+    let is_new_rollback = response.value.deployment.as_ref().is_some_and(|d| d.trigger == "rollback");
+    let message = match action {
         "approve" => format!("approved the deployment of {key}"),
         "promote" => format!("promoted {key}"),
         "pause" => format!("paused the deployment of {key}; continue with `optimus resume {key}`"),
@@ -106,13 +106,13 @@ async fn send_action(verb: &str, args: &Args, to: Option<u64>, global: &GlobalAr
     };
     // Do not wait after a pause, which has no end, or for a deployment that is aborted or rolled back, which never
     // succeeds.
-    let can_succeed = matches!(verb, "approve" | "promote" | "resume" | "retry") || is_new_rollback;
-    if verb == "pause" || !can_succeed {
-        if !answer.value.changed {
+    let can_succeed = matches!(action, "approve" | "promote" | "resume" | "retry") || is_new_rollback;
+    if action == "pause" || !can_succeed {
+        if !response.value.changed {
             terminal.note("nothing to do: already in the requested state");
         }
         terminal.note(&message);
         return Ok(());
     }
-    session.finish_action(answer.value, &args.wait, &message, answer.request_id.as_deref()).await
+    session.finish_action(response.value, &args.wait, &message, response.request_id.as_deref()).await
 }

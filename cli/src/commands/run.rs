@@ -55,8 +55,8 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
     let payload = args.payload.as_ref().map(read_payload).transpose()?;
     let path = target::path(&key);
     let request = RunRequest { params, payload };
-    let answer = session.client.post::<RunResponse>(&format!("{path}:run"), &request, &format!("cannot run {key}")).await?;
-    let RunResponse { run, index, .. } = answer.value;
+    let response = session.client.post::<RunResponse>(&format!("{path}:run"), &request, &format!("cannot run {key}")).await?;
+    let RunResponse { run, index, .. } = response.value;
     let Some(limit) = args.wait.limit() else {
         if terminal.json {
             terminal.json_document(&run)?;
@@ -69,14 +69,14 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
     if terminal.json {
         terminal.json_document(&run)?;
     }
-    let ended = format!("run {} of {key} {}", run.number, describe_outcome(&run));
+    let summary = format!("run {} of {key} {}", run.number, describe_outcome(&run));
     match run.phase {
         RunPhase::Succeeded => {
-            terminal.note(&ended);
+            terminal.note(&summary);
             Ok(())
         }
         _ => {
-            let failure = Failure::new(Exit::Failed, ended);
+            let failure = Failure::new(Exit::Failed, summary);
             let reason = run.reason.as_ref().map(reason_text).unwrap_or_default();
             Err(failure.because(reason).hint(format!("optimus logs {key}")))
         }
@@ -102,7 +102,7 @@ fn read_payload(path: &PathBuf) -> Result<String, Failure> {
 /// Waits for a run to finish. Ctrl-C stops the wait, not the run.
 async fn wait_for_run(session: &Session, path: &str, mut run: JobRun, mut index: u64, limit: Duration) -> Result<JobRun, Failure> {
     let resume = format!("optimus runs {}", run.key);
-    let until = tokio::time::Instant::now() + limit;
+    let deadline = tokio::time::Instant::now() + limit;
     let interrupt = tokio::signal::ctrl_c();
     tokio::pin!(interrupt);
     let mut last_reason = None;
@@ -116,14 +116,14 @@ async fn wait_for_run(session: &Session, path: &str, mut run: JobRun, mut index:
         }
         let detail = reason.unwrap_or_else(|| format!("{}/{} replicas finished", run.copies_done, run.copies_wanted));
         let waiting = format!("run {} of {} is {}; {detail}", run.number, run.key, phase_label(run.phase));
-        let at = format!("{path}/runs/{}", run.number);
+        let run_path = format!("{path}/runs/{}", run.number);
         tokio::select! {
-            answer = heartbeat.during(&waiting, session.client.long_poll::<JobRun>(&at, index, "cannot follow the run")) => {
-                let answer = answer?;
-                index = answer.index.unwrap_or(index);
-                run = answer.value;
+            response = heartbeat.during(&waiting, session.client.long_poll::<JobRun>(&run_path, index, "cannot follow the run")) => {
+                let response = response?;
+                index = response.index.unwrap_or(index);
+                run = response.value;
             }
-            () = tokio::time::sleep_until(until) => {
+            () = tokio::time::sleep_until(deadline) => {
                 let failure = Failure::new(Exit::TimedOut, format!("timed out after {}s; run {} continues", limit.as_secs(), run.number));
                 return Err(failure.hint(resume));
             }
@@ -147,10 +147,10 @@ pub(super) fn phase_label(phase: RunPhase) -> &'static str {
 }
 
 fn describe_outcome(run: &JobRun) -> String {
-    let took = format_elapsed(run.ended_at.unwrap_or_else(now).since(run.started_at.unwrap_or(run.created_at)));
+    let duration = format_elapsed(run.ended_at.unwrap_or_else(now).since(run.started_at.unwrap_or(run.created_at)));
     match run.phase {
-        RunPhase::Succeeded => format!("succeeded in {took}"),
-        RunPhase::Failed => format!("failed after {took}"),
+        RunPhase::Succeeded => format!("succeeded in {duration}"),
+        RunPhase::Failed => format!("failed after {duration}"),
         other => format!("is {}", phase_label(other)),
     }
 }

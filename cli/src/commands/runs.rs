@@ -37,10 +37,10 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
     if let Some(number) = args.cancel {
         confirm_if_interactive(&terminal, args.yes, &format!("This will stop run {number} of {key}. A cancelled run cannot be resumed."))?;
         let at = format!("{path}/runs/{number}:cancel");
-        let answer =
+        let response =
             session.client.post::<RunResponse>(&at, &serde_json::json!({}), &format!("cannot cancel run {number} of {key}")).await?;
         if terminal.json {
-            terminal.json_document(&answer.value)?;
+            terminal.json_document(&response.value)?;
         }
         terminal.note(&format!("cancelled run {number} of {key}"));
         return Ok(());

@@ -43,16 +43,16 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
     let replicas = args.count.or(args.replicas);
     let request = ScaleRequest { copies: replicas, cpu: args.cpu, memory_request, memory_limit };
     let resizes = request.cpu.is_some() || memory_limit.is_some();
-    let answer = session.client.post::<ActionResponse>(&path, &request, &format!("cannot scale {key}")).await?;
+    let response = session.client.post::<ActionResponse>(&path, &request, &format!("cannot scale {key}")).await?;
     if terminal.json {
-        terminal.json_document(&answer.value)?;
+        terminal.json_document(&response.value)?;
     }
     let message = match replicas {
         Some(count) if !resizes => format!("scaled {key} to {}", pluralize(count.into(), "replica", "replicas")),
         _ => format!("updated the resources of {key}"),
     };
-    let no_deployment = answer.value.deployment.is_none();
-    session.finish_action(answer.value, &args.wait, &message, answer.request_id.as_deref()).await?;
+    let no_deployment = response.value.deployment.is_none();
+    session.finish_action(response.value, &args.wait, &message, response.request_id.as_deref()).await?;
     match (args.wait.limit().filter(|_| no_deployment), replicas) {
         // Scaling down creates no deployment, so wait for the excess replicas to stop.
         (Some(limit), Some(count)) => session.wait_until_scaled(&target::path(&key), count, limit, &format!("optimus ps {key}")).await,

@@ -99,9 +99,9 @@ enum SecretCommand {
 }
 
 pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result<(), Failure> {
-    let none = ScopeArgs::default();
+    let no_scope = ScopeArgs::default();
     let scope = match &args.what {
-        None => &none,
+        None => &no_scope,
         Some(
             SecretCommand::Ls { scope }
             | SecretCommand::Show { scope, .. }
@@ -134,9 +134,9 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
             let (name, path) = resolve_secret(&session, secret)?;
             let warning = format!("This will permanently delete secret {name} and all its versions.");
             confirm_if_interactive(&terminal, *yes, &warning)?;
-            let answer = session.client.delete::<RemoveResponse>(&path, &format!("cannot remove secret {name}")).await?.value;
+            let response = session.client.delete::<RemoveResponse>(&path, &format!("cannot remove secret {name}")).await?.value;
             if terminal.json {
-                terminal.json_document(&answer)?;
+                terminal.json_document(&response)?;
                 return Ok(());
             }
             terminal.note(&format!("removed secret {name} and all its versions"));
@@ -147,8 +147,8 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
 
 async fn set(session: &Session, name: &str, path: &str, value: SecretValue, restart: bool) -> Result<(), Failure> {
     let request = SecretRequest { value, restart };
-    let answer = session.client.put::<SecretResponse>(path, &request, &format!("cannot set secret {name}")).await?.value;
-    print_set_result(session, &answer)
+    let response = session.client.put::<SecretResponse>(path, &request, &format!("cannot set secret {name}")).await?.value;
+    print_set_result(session, &response)
 }
 
 /// Generates 32 random bytes as hex.
@@ -159,7 +159,7 @@ fn generate_random() -> SecretValue {
     for byte in bytes.iter() {
         let _ = write!(text, "{byte:02x}");
     }
-    SecretValue::new(text).expect("digits are text")
+    SecretValue::new(text).expect("hex digits are a valid secret value")
 }
 
 /// Resolves a secret name to its display name and API path.
@@ -175,15 +175,15 @@ fn resolve_secret(session: &Session, input: &str) -> Result<(String, String), Fa
         return Err(Failure::usage(format!("cannot determine the project and environment of secret `{}`", escape_control(input)))
             .hint("use `shop/prod/NAME`, pass --project and --env, or run this in the project's directory"));
     };
-    if let Some(why) = optimus_common::spec::secret_name_error(name) {
-        return Err(Failure::usage(why));
+    if let Some(cause) = optimus_common::spec::secret_name_error(name) {
+        return Err(Failure::usage(cause));
     }
     Ok((format!("{project}/{environment}/{name}"), format!("/v1/projects/{project}/envs/{environment}/secrets/{name}")))
 }
 
 /// Reads the value from the file, a prompt or standard input. A single trailing newline on standard input is dropped.
 fn read_value(name: &str, file: Option<&PathBuf>, terminal: &Terminal) -> Result<SecretValue, Failure> {
-    let bad = |why: String| Failure::usage(format!("cannot set secret {name}")).because(why);
+    let bad = |cause: String| Failure::usage(format!("cannot set secret {name}")).because(cause);
     let text = match file {
         Some(path) => read_bounded(std::fs::File::open(path).map_err(|e| bad(format!("{}: {e}", path.display())))?),
         None if terminal.stdin_tty => {
@@ -212,35 +212,35 @@ fn read_bounded(from: impl Read) -> Result<Zeroizing<String>, String> {
     Ok(Zeroizing::new(text.to_owned()))
 }
 
-fn print_set_result(session: &Session, answer: &SecretResponse) -> Result<(), Failure> {
-    let (terminal, secret) = (session.terminal, &answer.secret);
+fn print_set_result(session: &Session, response: &SecretResponse) -> Result<(), Failure> {
+    let (terminal, secret) = (session.terminal, &response.secret);
     if terminal.json {
-        terminal.json_document(answer)?;
+        terminal.json_document(response)?;
         return Ok(());
     }
     let name = format!("{}/{}/{}", secret.project, secret.environment, secret.name);
-    if answer.changed {
+    if response.changed {
         terminal.note(&format!("set secret {name} to version {}", secret.version));
     } else {
         terminal.note(&format!("secret {name} is unchanged (version {})", secret.version));
     }
     let names = |list: Vec<String>| list.join(", ");
-    if !answer.restarted.is_empty() {
-        terminal.note(&format!("restarting {}", names(answer.restarted.iter().map(Name::to_string).collect())));
+    if !response.restarted.is_empty() {
+        terminal.note(&format!("restarting {}", names(response.restarted.iter().map(Name::to_string).collect())));
     }
-    if !answer.refreshed.is_empty() {
+    if !response.refreshed.is_empty() {
         terminal.note(&format!(
             "updating the config files of {} without a restart",
-            names(answer.refreshed.iter().map(Name::to_string).collect())
+            names(response.refreshed.iter().map(Name::to_string).collect())
         ));
     }
-    let has_it = |workload: &Name| answer.restarted.contains(workload) || answer.refreshed.contains(workload);
-    let behind = secret.readers.iter().filter(|r| r.version.is_some_and(|v| v < secret.version) && !has_it(&r.workload));
-    let behind: Vec<String> = behind.map(|reader| reader.workload.to_string()).collect();
-    if let Some(first) = behind.first() {
+    let is_updated = |workload: &Name| response.restarted.contains(workload) || response.refreshed.contains(workload);
+    let outdated = secret.readers.iter().filter(|r| r.version.is_some_and(|v| v < secret.version) && !is_updated(&r.workload));
+    let outdated: Vec<String> = outdated.map(|reader| reader.workload.to_string()).collect();
+    if let Some(first) = outdated.first() {
         terminal.note(&format!(
             "an older version is still in use by {}\n  hint: optimus restart {}/{}/{first}",
-            names(behind.clone()),
+            names(outdated.clone()),
             secret.project,
             secret.environment
         ));

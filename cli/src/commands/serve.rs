@@ -39,14 +39,14 @@ struct Site {
 
 pub async fn run(args: Args, terminal: Terminal) -> Result<(), Failure> {
     let Args { dir, app, port } = args;
-    let failed = |why: std::io::Error| Failure::new(Exit::Failed, format!("cannot serve {}", dir.display())).because(why.to_string());
+    let failed = |error: std::io::Error| Failure::new(Exit::Failed, format!("cannot serve {}", dir.display())).because(error.to_string());
     let root = dir.canonicalize().map_err(failed)?;
     if !root.is_dir() {
         return Err(Failure::usage(format!("cannot serve {}", dir.display())).because("not a directory"));
     }
     let listener = tokio::net::TcpListener::bind(("0.0.0.0", port)).await.map_err(failed)?;
-    let at = listener.local_addr().map_err(failed)?;
-    terminal.note(&format!("serving {} on http://{at}", dir.display()));
+    let address = listener.local_addr().map_err(failed)?;
+    terminal.note(&format!("serving {} on http://{address}", dir.display()));
     let stop = async {
         let term = tokio::signal::unix::signal(tokio::signal::unix::SignalKind::terminate());
         let Ok(mut term) = term else { return std::future::pending().await };
@@ -90,17 +90,17 @@ async fn handle_request(State(site): State<Arc<Site>>, request: Request) -> Resp
 /// Returns whether a path has a component that starts with a dot, such as `.git` or `.env`. `.well-known` is allowed.
 fn is_hidden(path: &str) -> bool {
     // `ServeDir` percent-decodes the path before it splits it, so an encoded dot or slash counts as a plain one.
-    let plain = path.replace("%2e", ".").replace("%2E", ".").replace("%2f", "/").replace("%2F", "/");
-    plain.split(['/', '\\']).any(|part| part.starts_with('.') && part != ".well-known")
+    let decoded = path.replace("%2e", ".").replace("%2E", ".").replace("%2f", "/").replace("%2F", "/");
+    decoded.split(['/', '\\']).any(|part| part.starts_with('.') && part != ".well-known")
 }
 
 /// Copies the request without its body, optionally with another path.
 fn clone_request(request: &Request, path: Option<&str>) -> Request {
-    let mut other = Request::new(Body::empty());
-    *other.method_mut() = request.method().clone();
-    *other.headers_mut() = request.headers().clone();
-    *other.uri_mut() = path.and_then(|path| path.parse::<Uri>().ok()).unwrap_or_else(|| request.uri().clone());
-    other
+    let mut cloned = Request::new(Body::empty());
+    *cloned.method_mut() = request.method().clone();
+    *cloned.headers_mut() = request.headers().clone();
+    *cloned.uri_mut() = path.and_then(|path| path.parse::<Uri>().ok()).unwrap_or_else(|| request.uri().clone());
+    cloned
 }
 
 async fn serve_file(dir: &Path, request: Request) -> Response {

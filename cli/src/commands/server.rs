@@ -128,22 +128,23 @@ const ARCHIVE_KEEP_MIN: Span = archiver::BASE_EVERY;
 
 impl RecoveryArgs {
     fn options(self) -> Result<RecoveryOptions, Failure> {
-        let refused = |what: &str, error: CryptError| Failure::usage(format!("cannot use {what}")).because(error.to_string());
-        let short = |what: &str, given: Span, min: Span| Failure::usage(format!("{what} {given} is below the minimum of {min}"));
+        let invalid_recipient = |flag: &str, error: CryptError| Failure::usage(format!("cannot use {flag}")).because(error.to_string());
+        let too_short = |flag: &str, given: Span, min: Span| Failure::usage(format!("{flag} {given} is below the minimum of {min}"));
         let mut options = RecoveryOptions::default();
         if let Some(dir) = self.snapshot_dir {
             if self.snapshot_every < EVERY_MIN {
-                return Err(short("--snapshot-every", self.snapshot_every, EVERY_MIN));
+                return Err(too_short("--snapshot-every", self.snapshot_every, EVERY_MIN));
             }
-            let lock = EncryptionKey::new(&self.snapshot_recipients, None).map_err(|e| refused("--snapshot-recipient", e))?;
-            options.schedule = Some(ScheduleOptions { dir, lock, every: self.snapshot_every, keep: self.snapshot_keep.into() });
+            let key = EncryptionKey::new(&self.snapshot_recipients, None).map_err(|e| invalid_recipient("--snapshot-recipient", e))?;
+            options.schedule =
+                Some(ScheduleOptions { dir, encryption_key: key, every: self.snapshot_every, keep: self.snapshot_keep.into() });
         }
         if let Some(dir) = self.archive_dir {
             if self.archive_keep < ARCHIVE_KEEP_MIN {
-                return Err(short("--archive-keep", self.archive_keep, ARCHIVE_KEEP_MIN));
+                return Err(too_short("--archive-keep", self.archive_keep, ARCHIVE_KEEP_MIN));
             }
-            let lock = EncryptionKey::new(&self.archive_recipients, None).map_err(|e| refused("--archive-recipient", e))?;
-            options.archive = Some(ArchiveOptions { dir, lock, keep: self.archive_keep });
+            let key = EncryptionKey::new(&self.archive_recipients, None).map_err(|e| invalid_recipient("--archive-recipient", e))?;
+            options.archive = Some(ArchiveOptions { dir, encryption_key: key, keep: self.archive_keep });
         }
         Ok(options)
     }
@@ -175,7 +176,17 @@ impl Args {
     }
 
     pub fn config(self) -> Result<ServerConfig, Failure> {
-        let Args { data_dir: dir, api_listen, agent_listen, advertise, allow_hosts, join, edge, rescue, root_key } = self;
+        let Args {
+            data_dir: dir,
+            api_listen,
+            agent_listen,
+            advertise,
+            allow_hosts,
+            join,
+            edge: http_args,
+            rescue: recovery_args,
+            root_key,
+        } = self;
         root_key.unlock()?;
         if agent_listen.ip().is_unspecified() && advertise.is_none() {
             return Err(Failure::usage(format!("--agent-listen {agent_listen} requires --advertise"))
@@ -190,8 +201,8 @@ impl Args {
             advertise,
             allow_hosts,
             join,
-            recovery: rescue.options()?,
-            http: edge.into_options(),
+            recovery: recovery_args.options()?,
+            http: http_args.into_options(),
         })
     }
 }
@@ -222,7 +233,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn advertised_addresses_can_be_connected_to() {
+    fn advertised_address_must_be_connectable() {
         for good in ["10.0.0.5:7601", "[2001:db8::1]:7601", "server-1.example.com:7601"] {
             assert!(parse_host_port(good).is_ok(), "{good}");
         }

@@ -27,9 +27,9 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
     let session = Session::open(global, &args.scope, terminal)?;
     let (path, name) = session.resolve_replica(&args.copy).await?;
     let (request, signal) = (SignalRequest { signal: args.signal }, args.signal.name());
-    let answer = session.client.post::<ActionResponse>(&format!("{path}:signal"), &request, &format!("cannot signal {name}")).await?;
+    let response = session.client.post::<ActionResponse>(&format!("{path}:signal"), &request, &format!("cannot signal {name}")).await?;
     if terminal.json {
-        terminal.json_document(&answer.value)?;
+        terminal.json_document(&response.value)?;
     }
     terminal.note(&format!("sent SIG{signal} to {name}"));
     Ok(())

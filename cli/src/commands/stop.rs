@@ -26,12 +26,12 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
     let session = Session::open(global, &args.scope, terminal)?;
     let key = resolve_workload(&session, &args.workload, "stop").await?;
     let path = target::path(&key);
-    let answer =
+    let response =
         session.client.post::<ActionResponse>(&format!("{path}:stop"), &serde_json::json!({}), &format!("cannot stop {key}")).await?;
     if terminal.json {
-        terminal.json_document(&answer.value)?;
+        terminal.json_document(&response.value)?;
     }
-    let ActionResponse { changed, .. } = answer.value;
+    let ActionResponse { changed, .. } = response.value;
     if !changed {
         terminal.note(&format!("nothing to do: {key} was already stopped"));
     }

@@ -55,22 +55,22 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
     let mut bundle = Map::new();
     bundle.insert("made".into(), json!({ "at": now(), "by": format!("optimus {}", env!("CARGO_PKG_VERSION")) }));
     let mut missing = Vec::new();
-    for (name, path, narrow) in SECTIONS {
-        let mut query = if narrow { session.scope.query() } else { vec![] };
-        if narrow || path == "/v1/nodes" || path == "/v1/pools" {
+    for (name, path, is_scoped) in SECTIONS {
+        let mut query = if is_scoped { session.scope.query() } else { vec![] };
+        if is_scoped || path == "/v1/nodes" || path == "/v1/pools" {
             query.push(("page_size", ROWS_MAX.to_string()));
         }
-        let mut part = match session.client.get::<Value>(path, &query, &format!("cannot read {name}")).await {
-            Ok(answer) => answer.value,
+        let mut section = match session.client.get::<Value>(path, &query, &format!("cannot read {name}")).await {
+            Ok(response) => response.value,
             // Record the error and continue: it may be the very problem under investigation.
             Err(failure) => {
                 missing.push(name);
-                let why: Vec<String> = std::iter::once(failure.summary).chain(failure.causes).collect();
-                json!({ "missing": why })
+                let causes: Vec<String> = std::iter::once(failure.summary).chain(failure.causes).collect();
+                json!({ "missing": causes })
             }
         };
-        redact(&mut part);
-        bundle.insert(name.into(), part);
+        redact(&mut section);
+        bundle.insert(name.into(), section);
     }
     if missing.len() == SECTIONS.len() {
         return Err(Failure::new(Exit::Unreachable, "cannot create a support bundle")
@@ -101,21 +101,21 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
 fn redact(value: &mut Value) {
     match value {
         Value::Object(fields) => {
-            for (key, below) in fields.iter_mut() {
-                match below {
+            for (key, child) in fields.iter_mut() {
+                match child {
                     Value::Object(values) if REDACTED_KEYS.contains(&key.as_str()) => {
                         values.values_mut().for_each(|value| *value = MASK.into())
                     }
                     Value::Null => {}
-                    below if REDACTED_KEYS.contains(&key.as_str()) => *below = MASK.into(),
-                    below => redact(below),
+                    child if REDACTED_KEYS.contains(&key.as_str()) => *child = MASK.into(),
+                    child => redact(child),
                 }
             }
         }
         Value::Array(items) => items.iter_mut().for_each(redact),
         Value::String(text) => {
-            if let Some(plain) = redact_url_credentials(text) {
-                *text = plain;
+            if let Some(redacted) = redact_url_credentials(text) {
+                *text = redacted;
             }
         }
         _ => {}
@@ -124,22 +124,22 @@ fn redact(value: &mut Value) {
 
 /// Masks the credentials in URLs such as `postgres://ana:secret@db/shop`. Returns `None` if there are none.
 fn redact_url_credentials(text: &str) -> Option<String> {
-    let mut plain = String::with_capacity(text.len());
+    let mut redacted = String::with_capacity(text.len());
     let mut rest = text;
     while let Some((before, after)) = rest.split_once("://") {
-        plain.push_str(before);
-        plain.push_str("://");
+        redacted.push_str(before);
+        redacted.push_str("://");
         let end = after.find(|c: char| c == '/' || c == '"' || c == '\'' || c.is_whitespace()).unwrap_or(after.len());
         rest = match after[..end].rfind('@') {
             Some(at) => {
-                plain.push_str(MASK);
+                redacted.push_str(MASK);
                 &after[at..]
             }
             None => after,
         };
     }
-    plain.push_str(rest);
-    (plain != text).then_some(plain)
+    redacted.push_str(rest);
+    (redacted != text).then_some(redacted)
 }
 
 #[cfg(test)]

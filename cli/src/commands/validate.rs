@@ -27,23 +27,23 @@ pub struct Args {
 pub fn run(args: &Args, terminal: &Terminal) -> Result<(), Failure> {
     let source = ProjectFile::read(&args.path)?;
     let first = source.parse(args.environment.as_ref(), None)?;
-    let mut all = vec![first];
+    let mut projects = vec![first];
     if args.environment.is_none() {
-        for environment in all[0].environments.clone() {
-            if environment != all[0].spec.environment {
-                all.push(source.parse(Some(&environment), None)?);
+        for environment in projects[0].environments.clone() {
+            if environment != projects[0].spec.environment {
+                projects.push(source.parse(Some(&environment), None)?);
             }
         }
     }
     let mut warned: Vec<String> = Vec::new();
-    for warning in all.iter().flat_map(|parsed| &parsed.warnings).map(ToString::to_string) {
+    for warning in projects.iter().flat_map(|parsed| &parsed.warnings).map(ToString::to_string) {
         if !warned.contains(&warning) {
             terminal.note(&format!("{} {warning}", terminal.stderr_paint().busy("warning:")));
             warned.push(warning);
         }
     }
     if terminal.json {
-        match all.as_slice() {
+        match projects.as_slice() {
             [one] => terminal.json_document(&one.spec)?,
             several => {
                 terminal.json_document(&serde_json::json!({ "items": several.iter().map(|parsed| &parsed.spec).collect::<Vec<_>>() }))?
@@ -52,7 +52,7 @@ pub fn run(args: &Args, terminal: &Terminal) -> Result<(), Failure> {
         return Ok(());
     }
     let mut rows = Vec::new();
-    for parsed in &all {
+    for parsed in &projects {
         for (workload, spec) in &parsed.spec.workloads {
             let resources = &spec.resources;
             rows.push(vec![

@@ -24,18 +24,18 @@ pub struct Args {
 }
 
 pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result<(), Failure> {
-    let ours = env!("CARGO_PKG_VERSION");
+    let client_version = env!("CARGO_PKG_VERSION");
     let server = if args.client { Err(None) } else { fetch_server_version(global, terminal).await.map_err(Some) };
     if terminal.json {
-        terminal.json_document(&serde_json::json!({ "version": ours, "server": server.as_ref().ok() }))?;
+        terminal.json_document(&serde_json::json!({ "version": client_version, "server": server.as_ref().ok() }))?;
         return Ok(());
     }
-    terminal.line(&format!("optimus {ours}"))?;
+    terminal.line(&format!("optimus {client_version}"))?;
     match server {
         Ok(server) => {
             let cluster = server.cluster.map(|cluster| format!(", cluster {cluster}")).unwrap_or_default();
             terminal.line(&format!("server  {} (api {}{cluster})", server.version, server.api.join(", ")))?;
-            if parse_version(ours) < parse_version(&server.min_client) {
+            if parse_version(client_version) < parse_version(&server.min_client) {
                 terminal.note(&format!(
                     "this client is too old: the server requires version {} or later; upgrade the client",
                     server.min_client
@@ -55,9 +55,9 @@ fn parse_version(version: &str) -> Vec<u64> {
 
 async fn fetch_server_version(global: &GlobalArgs, terminal: Terminal) -> Result<Version, Failure> {
     let session = Session::open(global, &ScopeArgs::default(), terminal)?;
-    let asked = session.client.get::<Version>("/v1/version", &[], "cannot get the server version");
-    match tokio::time::timeout(SERVER_TIMEOUT, asked).await {
-        Ok(answer) => Ok(answer?.value),
+    let request = session.client.get::<Version>("/v1/version", &[], "cannot get the server version");
+    match tokio::time::timeout(SERVER_TIMEOUT, request).await {
+        Ok(response) => Ok(response?.value),
         Err(_) => Err(crate::ui::error::unreachable(session.client.url(), format!("no response within {}s", SERVER_TIMEOUT.as_secs()))),
     }
 }

@@ -64,8 +64,8 @@ enum VolumeCommand {
 }
 
 pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result<(), Failure> {
-    let none = ScopeArgs::default();
-    let scope = if let Some(VolumeCommand::Ls { scope, .. }) = &args.what { scope } else { &none };
+    let no_scope = ScopeArgs::default();
+    let scope = if let Some(VolumeCommand::Ls { scope, .. }) = &args.what { scope } else { &no_scope };
     if let Some(VolumeCommand::Rm { volume, files, yes }) = &args.what {
         let warning = match files {
             true => format!("This will permanently delete volume {volume} and all its files."),
@@ -118,9 +118,9 @@ async fn remove(session: &Session, volume: &str, files: bool) -> Result<(), Fail
     let terminal = session.terminal;
     let path = volume_path(volume)?;
     let query: Vec<(&str, String)> = files.then(|| ("files", "true".to_owned())).into_iter().collect();
-    let answer = session.client.delete_query::<RemoveResponse>(&path, &query, &format!("cannot remove volume {volume}")).await?.value;
+    let response = session.client.delete_query::<RemoveResponse>(&path, &query, &format!("cannot remove volume {volume}")).await?.value;
     if terminal.json {
-        terminal.json_document(&answer)?;
+        terminal.json_document(&response)?;
         return Ok(());
     }
     let rest = if files { " and deleted its files" } else { "; its files stay on the node" };

@@ -31,15 +31,16 @@ enum WalCommand {
 
 pub fn run(args: &Args) -> Result<(), Failure> {
     let WalCommand::Push { file } = &args.what;
-    let failed =
-        |why: String| Failure::new(Exit::Failed, format!("cannot archive {}", escape_control(&file.display().to_string()))).because(why);
+    let failed = |cause: String| {
+        Failure::new(Exit::Failed, format!("cannot archive {}", escape_control(&file.display().to_string()))).because(cause)
+    };
     let socket = std::env::var_os(SOCKET_VARIABLE).map(PathBuf::from).ok_or_else(|| {
         failed(format!("{SOCKET_VARIABLE} is not set"))
             .hint("run this inside a replica whose project file sets backup = { continuous = \"postgres\" }")
     })?;
     match push(&socket, file).map_err(|error| failed(error.to_string()))? {
         WalResponse::Kept | WalResponse::There | WalResponse::Unneeded => Ok(()),
-        WalResponse::Refused { why } => Err(failed(escape_control(&why))),
+        WalResponse::Refused { why: cause } => Err(failed(escape_control(&cause))),
         WalResponse::Send { .. } => Err(failed("the agent requested the segment twice".into())),
     }
 }

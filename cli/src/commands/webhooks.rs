@@ -113,8 +113,8 @@ fn format_delivery_status(hook: &Webhook, terminal: Terminal) -> String {
 
 async fn show(session: &Session, name: &Name) -> Result<(), Failure> {
     let terminal = session.terminal;
-    let what = format!("cannot read the webhook {name}");
-    let hook = session.client.get::<Webhook>(&format!("/v1/webhooks/{name}"), &[], &what).await?.value;
+    let headline = format!("cannot read the webhook {name}");
+    let hook = session.client.get::<Webhook>(&format!("/v1/webhooks/{name}"), &[], &headline).await?.value;
     if terminal.json {
         terminal.json_document(&hook)?;
         return Ok(());
@@ -129,27 +129,27 @@ async fn show(session: &Session, name: &Name) -> Result<(), Failure> {
     ] {
         terminal.line(&format!("{key:<8} {value}"))?;
     }
-    if let Some(why) = &hook.failing_why {
-        terminal.line(&format!("{:<8} {}", "error", escape_control(why)))?;
+    if let Some(cause) = &hook.failing_why {
+        terminal.line(&format!("{:<8} {}", "error", escape_control(cause)))?;
     }
     Ok(())
 }
 
 async fn set(session: &Session, name: &Name, text: bool, filter: Option<String>, sign: bool) -> Result<(), Failure> {
     let terminal = session.terminal;
-    let what = format!("cannot set the webhook {name}");
+    let headline = format!("cannot set the webhook {name}");
     let url = read_password(&format!("URL for webhook {name}: "), &terminal)?;
     let secret = if sign {
         let mut bytes = Zeroizing::new([0u8; SECRET_BYTES]);
         HostEnv::new().entropy.fill(bytes.as_mut_slice());
         let text = format!("whsec_{}", STANDARD.encode(bytes.as_slice()));
-        Some(SecretValue::new(text).map_err(|error| Failure::new(Exit::Failed, &what).because(error.to_string()))?)
+        Some(SecretValue::new(text).map_err(|error| Failure::new(Exit::Failed, &headline).because(error.to_string()))?)
     } else {
         None
     };
     let form = if text { WebhookFormat::Text } else { WebhookFormat::Json };
     let request = WebhookRequest { url, form, filter, secret: secret.clone() };
-    let hook = session.client.put::<Webhook>(&format!("/v1/webhooks/{name}"), &request, &what).await?.value;
+    let hook = session.client.put::<Webhook>(&format!("/v1/webhooks/{name}"), &request, &headline).await?.value;
     if let Some(secret) = &secret {
         terminal.line(secret.reveal())?;
     } else if terminal.json {
@@ -171,6 +171,6 @@ async fn test(session: &Session, name: &Name) -> Result<(), Failure> {
             session.terminal.note(&format!("webhook {name} accepted the test event"));
             Ok(())
         }
-        Some(why) => Err(Failure::new(Exit::Failed, format!("cannot deliver the test event to webhook {name}")).because(why)),
+        Some(cause) => Err(Failure::new(Exit::Failed, format!("cannot deliver the test event to webhook {name}")).because(cause)),
     }
 }

@@ -44,7 +44,7 @@ pub async fn dev(config: DevConfig) -> anyhow::Result<()> {
     init_logging("warn")?;
     let DevConfig { dirs, data_dir, api_listen, agent_listen, ports, keep, terminal } = config;
     let env = HostEnv::new();
-    let ours = DevData::open(&data_dir)?;
+    let dev_data = DevData::open(&data_dir)?;
     let server_config = optimus_server::ServerConfig {
         data_dir: data_dir.join("server"),
         api_listen,
@@ -57,7 +57,7 @@ pub async fn dev(config: DevConfig) -> anyhow::Result<()> {
         http: optimus_server::HttpOptions { local_webhooks: true, sources: Some(Sources::new(UploadedSourceReader)), ..Default::default() },
     };
     let server = Server::start(server_config, env.clone()).await?;
-    let before = context::current();
+    let previous_context = context::current();
     let context = admin_context(&server);
     context::write_context("dev", &context)?;
     context::set_current("dev")?;
@@ -77,11 +77,11 @@ pub async fn dev(config: DevConfig) -> anyhow::Result<()> {
 
     let mut stop_requested = std::pin::pin!(shutdown_signal());
     let deployed = deploy_paths(&session, &dirs, Some(DEPLOY_DEADLINE));
-    let mut ended = None;
+    let mut outcome = None;
     if !dirs.is_empty() {
         tokio::select! {
-            result = &mut stop_requested => ended = Some(result),
-            why = server.fatal() => ended = Some(Err(anyhow::anyhow!("fatal server error: {why}"))),
+            result = &mut stop_requested => outcome = Some(result),
+            cause = server.fatal() => outcome = Some(Err(anyhow::anyhow!("fatal server error: {cause}"))),
             deployed = deployed => match deployed {
                 Ok(()) => {
                     terminal.note(&next_steps(&dirs));
@@ -93,11 +93,11 @@ pub async fn dev(config: DevConfig) -> anyhow::Result<()> {
             }
         }
     }
-    let ended = match ended {
-        Some(ended) => ended,
+    let outcome = match outcome {
+        Some(outcome) => outcome,
         None => tokio::select! {
             result = stop_requested => result,
-            why = server.fatal() => Err(anyhow::anyhow!("fatal server error: {why}")),
+            cause = server.fatal() => Err(anyhow::anyhow!("fatal server error: {cause}")),
             never = sync_context_ca(&server) => match never {},
         },
     };
@@ -115,18 +115,18 @@ pub async fn dev(config: DevConfig) -> anyhow::Result<()> {
             in_time = notice.during("waiting for workloads to stop", Box::pin(agent.stop_all(STOP_DEADLINE))) => if !in_time {
                 terminal.note("some workloads did not stop in time and were killed");
             },
-            again = shutdown_signal() => {
-                again?;
+            second_signal = shutdown_signal() => {
+                second_signal?;
                 bail!("workloads are still running; `optimus dev --data-dir {}` reattaches to them", data_dir.display());
             }
         }
         shutdown.cancel();
         let _ = link.await;
         server.stop().await;
-        ours.remove();
-        context::remove_context("dev", before.as_deref())?;
+        dev_data.remove();
+        context::remove_context("dev", previous_context.as_deref())?;
     }
-    ended
+    outcome
 }
 
 async fn dev_agent(
@@ -173,18 +173,18 @@ struct DevData {
     created: bool,
 }
 
-const DEV_PARTS: [&str; 2] = ["server", "agent"];
+const DEV_SUBDIRS: [&str; 2] = ["server", "agent"];
 
 impl DevData {
     fn open(dir: &Path) -> anyhow::Result<Self> {
-        let made = !dir.exists();
+        let is_new = !dir.exists();
         std::fs::create_dir_all(dir).with_context(|| format!("failed to create {}", dir.display()))?;
-        Ok(DevData { dir: dir.to_owned(), created: made })
+        Ok(DevData { dir: dir.to_owned(), created: is_new })
     }
 
     fn remove(self) {
-        for part in DEV_PARTS {
-            let path = self.dir.join(part);
+        for subdir in DEV_SUBDIRS {
+            let path = self.dir.join(subdir);
             if let Err(error) = std::fs::remove_dir_all(&path)
                 && error.kind() != std::io::ErrorKind::NotFound
             {

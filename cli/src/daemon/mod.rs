@@ -69,17 +69,17 @@ pub async fn server(config: ServerConfig) -> anyhow::Result<()> {
     println!("  credentials  {} (read by the CLI)", credentials.display());
     println!("next: `optimus nodes join-token`, then `optimus agent --join TOKEN` on each host");
     println!("      `optimus console` prints a single-use login link for the web console");
-    let ended = tokio::select! {
+    let outcome = tokio::select! {
         result = shutdown_signal() => result,
-        why = server.fatal() => Err(anyhow::anyhow!("fatal server error: {why}")),
+        cause = server.fatal() => Err(anyhow::anyhow!("fatal server error: {cause}")),
         never = sync_context_ca(&server) => match never {},
-        news = server.left() => {
-            println!("{news}; its data directory may be removed");
+        message = server.left() => {
+            println!("{message}; its data directory may be removed");
             Ok(())
         }
     };
     server.stop().await;
-    ended
+    outcome
 }
 
 /// Runs `optimus agent`: the agent of this host. Its workloads outlive it.
@@ -120,11 +120,11 @@ pub async fn agent(config: AgentConfig) -> anyhow::Result<()> {
     println!("  data         {}", config.data_dir.display());
     let shutdown = CancellationToken::new();
     let link = tokio::spawn(link::run(identity, agent.handlers(), env, shutdown.child_token()));
-    let ended = shutdown_signal().await;
+    let outcome = shutdown_signal().await;
     shutdown.cancel();
     let _ = link.await;
     agent.detach().await;
-    ended
+    outcome
 }
 
 /// Returns the container engine socket from `OPTIMUS_CONTAINER_ENGINE`, for a non-standard location.
@@ -135,8 +135,9 @@ fn container_engine() -> Option<PathBuf> {
 /// Creates the agent's data directory, which workloads running as other users must traverse, and its private identity
 /// directory.
 fn create_agent_dirs(dir: &Path) -> anyhow::Result<()> {
-    let made = std::fs::DirBuilder::new().recursive(true).mode(0o711).create(dir);
-    made.and_then(|()| optimus_host::files::create_private_dir(&dir.join("identity")))
+    let created = std::fs::DirBuilder::new().recursive(true).mode(0o711).create(dir);
+    created
+        .and_then(|()| optimus_host::files::create_private_dir(&dir.join("identity")))
         .with_context(|| format!("failed to create {}", dir.display()))
 }
 
@@ -157,17 +158,17 @@ fn warn_unenforced(terminal: &Terminal, facts: &NodeFingerprint) {
 
 /// Keeps the CA certificates in the context written at startup up to date while this server runs.
 async fn sync_context_ca(server: &Server) -> std::convert::Infallible {
-    let ours = admin_context(server);
-    let mut known = ours.ca_pem;
+    let admin = admin_context(server);
+    let mut stored_pem = admin.ca_pem;
     loop {
         tokio::time::sleep(CA_POLL_INTERVAL).await;
         let ca_pem = server.identity.ca_pem();
-        if ca_pem == known {
+        if ca_pem == stored_pem {
             continue;
         }
-        let mine = |context: &Context| context.url == ours.url && context.token == ours.token;
-        match context::ContextStore::open().and_then(|store| store.update_ca(mine, &ca_pem)) {
-            Ok(()) => known = ca_pem,
+        let is_admin_context = |context: &Context| context.url == admin.url && context.token == admin.token;
+        match context::ContextStore::open().and_then(|store| store.update_ca(is_admin_context, &ca_pem)) {
+            Ok(()) => stored_pem = ca_pem,
             Err(error) => tracing::warn!(%error, "failed to update the CA certificates in the CLI context; retrying"),
         }
     }
@@ -205,10 +206,10 @@ fn local_address_towards(servers: &[String]) -> String {
 
 /// Returns the path of `optimus-runner`, next to this binary.
 fn runner_path() -> anyhow::Result<PathBuf> {
-    let own = std::env::current_exe().context("failed to find the path of this binary")?;
-    let runner = own.with_file_name("optimus-runner");
+    let current_binary = std::env::current_exe().context("failed to find the path of this binary")?;
+    let runner = current_binary.with_file_name("optimus-runner");
     if !runner.exists() {
-        bail!("{} is missing; install it in the same directory as {}", runner.display(), own.display());
+        bail!("{} is missing; install it in the same directory as {}", runner.display(), current_binary.display());
     }
     Ok(runner)
 }

@@ -39,8 +39,8 @@ pub struct ProjectFile {
 
 impl ProjectFile {
     /// Creates a project file from text in memory.
-    pub fn new(shown: String, text: String, base_dir: PathBuf) -> Self {
-        ProjectFile { display_name: shown, text, base_dir, detected: None, containers: true }
+    pub fn new(display: String, text: String, base_dir: PathBuf) -> Self {
+        ProjectFile { display_name: display, text, base_dir, detected: None, containers: true }
     }
 
     /// Reads the file at `path`, or the `optimus.toml` in that directory. If the directory has none but holds a
@@ -56,8 +56,8 @@ impl ProjectFile {
         {
             return Ok(found);
         }
-        let shown = file.strip_prefix("./").unwrap_or(&file).display().to_string();
-        let fail = |why: String| Failure::new(Exit::Usage, format!("cannot read {shown}")).because(why);
+        let display = file.strip_prefix("./").unwrap_or(&file).display().to_string();
+        let fail = |cause: String| Failure::new(Exit::Usage, format!("cannot read {display}")).because(cause);
         let opened = fs::File::open(&file).map_err(|error| {
             let failure = fail(error.to_string());
             match error.kind() {
@@ -75,12 +75,12 @@ impl ProjectFile {
         let text = String::from_utf8(bytes).map_err(|_| fail("it is not UTF-8 text".into()))?;
         let folder = file.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
         let base_dir = folder.canonicalize().map_err(|error| fail(error.to_string()))?;
-        Ok(ProjectFile::new(shown, text, base_dir))
+        Ok(ProjectFile::new(display, text, base_dir))
     }
 
     /// Generates a project file for a directory. Returns `None` if no project is recognised.
     fn from_detection(dir: &Path, containers: bool) -> Result<Option<Self>, Failure> {
-        let failed = |why: String| Failure::usage(format!("cannot detect how to build and run {}", dir.display())).because(why);
+        let failed = |cause: String| Failure::usage(format!("cannot detect how to build and run {}", dir.display())).because(cause);
         match detect::detect(&Directory(dir.to_owned()), &Options { containers, ..Options::default() }) {
             Ok(found) => {
                 let base_dir = dir.canonicalize().map_err(|error| failed(error.to_string()))?;
@@ -108,11 +108,11 @@ impl ProjectFile {
 
     /// Returns the variant for a cluster without containers, or `None` if the project cannot be built another way.
     pub fn without_containers(&self) -> Option<Self> {
-        let other = match &self.detected {
+        let variant = match &self.detected {
             Some(_) => ProjectFile::from_detection(&self.base_dir, false).ok()??,
             None => self.clone(),
         };
-        Some(ProjectFile { display_name: self.display_name.clone(), containers: false, ..other })
+        Some(ProjectFile { display_name: self.display_name.clone(), containers: false, ..variant })
     }
 
     /// Validates the file for one environment and detects how to build its workloads.
@@ -129,8 +129,8 @@ impl ProjectFile {
                 Ok(found) => detect::complete(spec, source, found),
                 Err(_) if source.has_explicit_steps() => {}
                 Err(error) => {
-                    let what = format!("cannot detect how to build {name} from {}", source.dir.display());
-                    return Err(Failure::usage(what).because(error.message).hint(error.hint));
+                    let headline = format!("cannot detect how to build {name} from {}", source.dir.display());
+                    return Err(Failure::usage(headline).because(error.message).hint(error.hint));
                 }
             }
         }
@@ -142,14 +142,15 @@ impl ProjectFile {
         for spec in parsed.spec.workloads.values_mut() {
             for file in spec.inside.files.values_mut().filter(|file| file.is_unread()) {
                 let path = file.source.clone().unwrap_or_default();
-                let failed =
-                    |why: String| Failure::usage(format!("cannot use template {path} referenced by {}", self.display_name)).because(why);
+                let failed = |cause: String| {
+                    Failure::usage(format!("cannot use template {path} referenced by {}", self.display_name)).because(cause)
+                };
                 // Resolve symlinks first: one could point to any file that is readable on this machine.
-                let whole = self.base_dir.join(&path).canonicalize().map_err(|error| failed(error.to_string()))?;
-                if !whole.starts_with(&self.base_dir) {
+                let resolved = self.base_dir.join(&path).canonicalize().map_err(|error| failed(error.to_string()))?;
+                if !resolved.starts_with(&self.base_dir) {
                     return Err(failed(format!("it is outside of {}", self.base_dir.display())));
                 }
-                let bytes = optimus_host::files::read_bounded(&whole, spec::TEMPLATE_MAX).map_err(|error| failed(error.to_string()))?;
+                let bytes = optimus_host::files::read_bounded(&resolved, spec::TEMPLATE_MAX).map_err(|error| failed(error.to_string()))?;
                 let text = String::from_utf8(bytes).map_err(|_| failed("it is not UTF-8 text".into()))?;
                 if text.is_empty() {
                     return Err(failed("it is empty".into()));
@@ -189,9 +190,9 @@ pub fn project_name_from_dir(folder: &Path) -> Option<Name> {
 
 /// Returns the project and environment of the project file in the working directory, if it exists and is valid.
 pub fn current_dir_scope() -> Scope {
-    let here = Path::new(FILE_NAME);
+    let file = Path::new(FILE_NAME);
     let parsed =
-        here.is_file().then(|| ProjectFile::read(here)).and_then(Result::ok).and_then(|source| source.parse_declared(None, None).ok());
+        file.is_file().then(|| ProjectFile::read(file)).and_then(Result::ok).and_then(|source| source.parse_declared(None, None).ok());
     parsed.map_or_else(Scope::default, |parsed| Scope { project: Some(parsed.spec.project), environment: Some(parsed.spec.environment) })
 }
 

@@ -109,34 +109,34 @@ fn project_file_for_image(image: &str, name: &Name, project: &Name, port: Option
 
 /// Returns whether `text` is safe to pass to git as a ref.
 fn is_safe_ref(text: &str) -> bool {
-    let plain = |c: char| c.is_ascii_alphanumeric() || "._/-".contains(c);
-    !text.is_empty() && text.len() <= 256 && !text.starts_with('-') && !text.contains("..") && text.chars().all(plain)
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || "._/-".contains(c);
+    !text.is_empty() && text.len() <= 256 && !text.starts_with('-') && !text.contains("..") && text.chars().all(is_allowed)
 }
 
 /// Returns the URL without its credentials, for display.
 fn display_url(url: &str) -> String {
-    let plain = match url.split_once("://") {
+    let stripped = match url.split_once("://") {
         Some((scheme, rest)) if rest.split('/').next().is_some_and(|host| host.contains('@')) => {
             format!("{scheme}://{}", rest.split_once('@').map_or(rest, |(_, rest)| rest))
         }
         _ => url.to_owned(),
     };
-    escape_control(&plain)
+    escape_control(&stripped)
 }
 
 fn checkout(url: &str, reference: Option<&str>, path: &Path, terminal: &Terminal) -> Result<RemoteSource, Failure> {
-    let shown = display_url(url);
-    let what = format!("cannot deploy from {shown}");
-    let failed = |why: String| Failure::new(Exit::Failed, &what).because(why);
+    let public_url = display_url(url);
+    let headline = format!("cannot deploy from {public_url}");
+    let failed = |cause: String| Failure::new(Exit::Failed, &headline).because(cause);
     if url.is_empty() || url.starts_with('-') {
-        return Err(Failure::usage(what).because("invalid repository URL"));
+        return Err(Failure::usage(headline).because("invalid repository URL"));
     }
     let reference = reference.unwrap_or("HEAD");
     if !is_safe_ref(reference) {
-        return Err(Failure::usage(what).because(format!("`{}` is not a valid branch, tag or commit", escape_control(reference))));
+        return Err(Failure::usage(headline).because(format!("`{}` is not a valid branch, tag or commit", escape_control(reference))));
     }
     if path.is_absolute() || path.components().any(|part| part == std::path::Component::ParentDir) {
-        return Err(Failure::usage(what).because(format!("{} is not a directory inside the repository", path.display())));
+        return Err(Failure::usage(headline).because(format!("{} is not a directory inside the repository", path.display())));
     }
     let temp_dir = tempfile::tempdir().map_err(|error| failed(error.to_string()))?;
     // Name the directory after the repository, because it determines the default project name.
@@ -145,7 +145,7 @@ fn checkout(url: &str, reference: Option<&str>, path: &Path, terminal: &Terminal
     std::fs::create_dir(&dir).map_err(|error| failed(error.to_string()))?;
     // A local repository path is relative to the user's working directory.
     let url = if url.contains(':') { url.into() } else { std::path::absolute(url).map_err(|e| failed(e.to_string()))?.into_os_string() };
-    let (notice, waiting) = (RefCell::new(WaitNotice::start()), format!("waiting for git to fetch {shown}"));
+    let (notice, waiting) = (RefCell::new(WaitNotice::start()), format!("waiting for git to fetch {public_url}"));
     let git = |args: &[&std::ffi::OsStr]| {
         let mut command = Command::new("git");
         command
@@ -158,45 +158,47 @@ fn checkout(url: &str, reference: Option<&str>, path: &Path, terminal: &Terminal
         if !terminal.stdin_tty {
             command.env("GIT_TERMINAL_PROMPT", "0").stdin(Stdio::null());
         }
-        let ran = notice.borrow_mut().during_blocking(&waiting, || command.stderr(Stdio::piped()).output()).map_err(|error| match error
-            .kind()
-        {
-            std::io::ErrorKind::NotFound => failed("git is not installed".into()).hint("install it: apt install git"),
-            _ => failed(error.to_string()),
-        })?;
-        if !ran.status.success() {
-            let stderr = String::from_utf8_lossy(&ran.stderr);
+        let result =
+            notice.borrow_mut().during_blocking(&waiting, || command.stderr(Stdio::piped()).output()).map_err(|error| {
+                match error.kind() {
+                    std::io::ErrorKind::NotFound => failed("git is not installed".into()).hint("install it: apt install git"),
+                    _ => failed(error.to_string()),
+                }
+            })?;
+        if !result.status.success() {
+            let stderr = String::from_utf8_lossy(&result.stderr);
             let stderr: Vec<String> = stderr.lines().rev().filter(|line| !line.trim().is_empty()).take(3).map(escape_control).collect();
             return Err(failed(stderr.into_iter().rev().collect::<Vec<_>>().join("; ")));
         }
-        Ok(String::from_utf8_lossy(&ran.stdout).trim().to_owned())
+        Ok(String::from_utf8_lossy(&result.stdout).trim().to_owned())
     };
-    let words = |words: &[&'static str]| words.iter().map(|word| std::ffi::OsStr::new(*word)).collect::<Vec<_>>();
-    git(&words(&["init", "--quiet", "--template="]))?;
+    let os_args = |os_args: &[&'static str]| os_args.iter().map(|word| std::ffi::OsStr::new(*word)).collect::<Vec<_>>();
+    git(&os_args(&["init", "--quiet", "--template="]))?;
     let fetch = |depth: &[&'static str], reference: &str| {
-        let mut args = words(&["fetch", "--quiet", "--no-tags"]);
-        args.extend(words(depth));
+        let mut args = os_args(&["fetch", "--quiet", "--no-tags"]);
+        args.extend(os_args(depth));
         args.extend([std::ffi::OsStr::new("--"), url.as_os_str(), std::ffi::OsStr::new(reference)]);
         git(&args)
     };
-    let mut found = "FETCH_HEAD";
+    let mut revision = "FETCH_HEAD";
     if let Err(failure) = fetch(&["--depth=1"], reference) {
         // Some servers refuse a shallow fetch of a commit, so fetch the full history.
         let is_commit = (7..=64).contains(&reference.len()) && reference.bytes().all(|b| b.is_ascii_hexdigit());
         if !is_commit || fetch(&[], "+refs/heads/*:refs/remotes/origin/*").is_err() {
             return Err(failure);
         }
-        found = reference;
+        revision = reference;
     }
-    git(&[words(&["checkout", "--quiet", "--detach"]), vec![std::ffi::OsStr::new(found)]].concat())?;
+    git(&[os_args(&["checkout", "--quiet", "--detach"]), vec![std::ffi::OsStr::new(revision)]].concat())?;
     if dir.join(".gitmodules").exists() {
-        git(&words(&["submodule", "--quiet", "update", "--init", "--recursive", "--depth=1"]))?;
+        git(&os_args(&["submodule", "--quiet", "update", "--init", "--recursive", "--depth=1"]))?;
     }
-    let commit = git(&words(&["rev-parse", "HEAD"]))?;
-    terminal.note(&format!("{shown} at {}", &commit[..commit.len().min(12)]));
+    let commit = git(&os_args(&["rev-parse", "HEAD"]))?;
+    terminal.note(&format!("{public_url} at {}", &commit[..commit.len().min(12)]));
     let mut source = ProjectFile::read(&dir.join(path))?;
-    let inside = source.display_name.replace(&dir.display().to_string(), "");
-    source.display_name = format!("{shown}{}", if inside.starts_with('/') { inside } else { format!(": {inside}") });
+    let relative_name = source.display_name.replace(&dir.display().to_string(), "");
+    source.display_name =
+        format!("{public_url}{}", if relative_name.starts_with('/') { relative_name } else { format!(": {relative_name}") });
     Ok(RemoteSource { source, commit: Some(commit), _checkout: Some(temp_dir) })
 }
 
@@ -222,10 +224,10 @@ mod tests {
 
     #[test]
     fn unsafe_refs_are_rejected_and_urls_hide_credentials() {
-        for (text, good) in
+        for (text, is_safe) in
             [("main", true), ("v1.2", true), ("feature/x-1", true), ("--upload-pack=x", false), ("a..b", false), ("a b", false)]
         {
-            assert_eq!(is_safe_ref(text), good, "{text}");
+            assert_eq!(is_safe_ref(text), is_safe, "{text}");
         }
         assert_eq!(display_url("https://ana:s3cret@git.example/a.git"), "https://git.example/a.git");
         assert_eq!(display_url("git@git.example:a.git"), "git@git.example:a.git");

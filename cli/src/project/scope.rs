@@ -29,8 +29,8 @@ impl Scope {
 
     /// Returns the intersection of two scopes, or `None` if they are disjoint.
     pub fn intersect(&self, other: &Scope) -> Option<Scope> {
-        let apart = |a: &Option<Name>, b: &Option<Name>| a.as_ref().zip(b.as_ref()).is_some_and(|(a, b)| a != b);
-        let disjoint = apart(&self.project, &other.project) || apart(&self.environment, &other.environment);
+        let conflict = |a: &Option<Name>, b: &Option<Name>| a.as_ref().zip(b.as_ref()).is_some_and(|(a, b)| a != b);
+        let disjoint = conflict(&self.project, &other.project) || conflict(&self.environment, &other.environment);
         (!disjoint).then(|| self.or(other))
     }
 

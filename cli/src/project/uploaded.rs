@@ -27,8 +27,8 @@ struct UploadedDir<'f> {
 }
 
 impl UploadedDir<'_> {
-    fn path(&self, below: &str) -> String {
-        [&*self.prefix, below].into_iter().filter(|part| !part.is_empty()).collect::<Vec<_>>().join("/")
+    fn path(&self, relative: &str) -> String {
+        [&*self.prefix, relative].into_iter().filter(|part| !part.is_empty()).collect::<Vec<_>>().join("/")
     }
 }
 
@@ -36,16 +36,16 @@ impl Listing for UploadedDir<'_> {
     fn list(&self, dir: &str) -> io::Result<Vec<Entry>> {
         let dir = self.path(dir);
         let start = if dir.is_empty() { String::new() } else { format!("{dir}/") };
-        let below = self.files.range(start.clone()..).take_while(|(path, _)| path.starts_with(&start));
-        let names = below.filter_map(|(path, file)| {
+        let relative = self.files.range(start.clone()..).take_while(|(path, _)| path.starts_with(&start));
+        let names = relative.filter_map(|(path, file)| {
             let name = path.strip_prefix(&start).filter(|name| !name.is_empty() && !name.contains('/'))?;
             Some(Entry { name: name.to_owned(), is_dir: file.is_none() })
         });
         Ok(names.collect())
     }
 
-    fn read(&self, path: &str, most: usize) -> io::Result<Option<Vec<u8>>> {
-        Ok(self.files.get(&self.path(path)).and_then(Option::as_ref).map(|bytes| bytes[..bytes.len().min(most)].to_vec()))
+    fn read(&self, path: &str, limit: usize) -> io::Result<Option<Vec<u8>>> {
+        Ok(self.files.get(&self.path(path)).and_then(Option::as_ref).map(|bytes| bytes[..bytes.len().min(limit)].to_vec()))
     }
 }
 
@@ -54,23 +54,23 @@ fn unreadable(detail: impl Into<String>, hint: impl Into<String>) -> SourceAnaly
 }
 
 impl SourceAnalyzer for UploadedSourceReader {
-    fn read(&self, bundle: File, asked: &ReadFileRequest, containers: bool) -> Result<ReadFileResponse, SourceAnalysisError> {
-        let digest = asked.files.ok_or_else(|| unreadable("no directory was specified", "upload a directory first"))?;
+    fn read(&self, bundle: File, read_request: &ReadFileRequest, containers: bool) -> Result<ReadFileResponse, SourceAnalysisError> {
+        let digest = read_request.files.ok_or_else(|| unreadable("no directory was specified", "upload a directory first"))?;
         let files = read_contents(bundle, UPLOADED_MAX, FILES_MAX)
             .map_err(|error| unreadable(error.to_string(), "for a larger directory, run `optimus deploy` in it"))?;
-        let (text, found) = match asked.source.trim() {
+        let (text, found) = match read_request.source.trim() {
             "" => {
                 let found =
                     detect::detect(&UploadedDir { files: &files, prefix: String::new() }, &Options { containers, ..Options::default() })
                         .map_err(|error| unreadable(error.message, error.hint))?;
-                (detect::project_file(&asked.project, &found), Some(found.title))
+                (detect::project_file(&read_request.project, &found), Some(found.title))
             }
-            _ => (asked.source.clone(), None),
+            _ => (read_request.source.clone(), None),
         };
         let context = ParseContext {
-            default_project: Some(asked.project.clone()),
+            default_project: Some(read_request.project.clone()),
             base_dir: BASE.into(),
-            environment: Some(asked.environment.clone()),
+            environment: Some(read_request.environment.clone()),
         };
         let mut parsed = spec::parse_toml("optimus.toml", &text, &context).map_err(|errors| SourceAnalysisError {
             detail: errors.to_string().trim_end().to_owned(),
@@ -78,13 +78,14 @@ impl SourceAnalyzer for UploadedSourceReader {
             errors: errors.field_errors(),
         })?;
         detect_builds(&mut parsed, &files, containers)?;
-        let ParsedProject { spec: mut project, warnings, inherited: unsaid, sources, environments: _ } = parsed;
+        let ParsedProject { spec: mut project, warnings, inherited: inherited_fields, sources, environments: _ } = parsed;
         for (name, workload) in &mut project.workloads {
             let built = sources.get(name).map(|source| source.dir.as_path());
             attach_artifact(workload, built, digest)
-                .map_err(|why| unreadable(format!("{name}: {why}"), "run `optimus deploy` in the directory instead"))?;
+                .map_err(|cause| unreadable(format!("{name}: {cause}"), "run `optimus deploy` in the directory instead"))?;
         }
-        let request = DeployRequest { spec: project, source: Some(text.clone()), if_revision: None, if_plan: None, unsaid };
+        let request =
+            DeployRequest { spec: project, source: Some(text.clone()), if_revision: None, if_plan: None, unsaid: inherited_fields };
         Ok(ReadFileResponse { request, warnings, source: Some(text), found })
     }
 }
@@ -98,8 +99,8 @@ fn detect_builds(
     for (name, source) in &parsed.sources {
         let Some(workload) = parsed.spec.workloads.get_mut(name).filter(|_| source.detect) else { continue };
         let language = workload.build.as_ref().and_then(|plan| plan.language.clone());
-        let at = source.dir.strip_prefix(BASE).ok().and_then(Path::to_str).unwrap_or_default().to_owned();
-        match detect::detect(&UploadedDir { files, prefix: at }, &Options { language, containers }) {
+        let subdir = source.dir.strip_prefix(BASE).ok().and_then(Path::to_str).unwrap_or_default().to_owned();
+        match detect::detect(&UploadedDir { files, prefix: subdir }, &Options { language, containers }) {
             Ok(found) => detect::complete(workload, source, found),
             Err(_) if source.has_explicit_steps() => {}
             Err(error) => return Err(unreadable(format!("cannot detect how to build {name}: {}", error.message), error.hint)),
@@ -121,11 +122,11 @@ fn attach_artifact(workload: &mut WorkloadSpec, built: Option<&Path>, digest: Di
     if workload.driver != Driver::Process {
         return Ok(());
     }
-    let Some(below) = workload.dir.as_deref().and_then(|dir| Path::new(dir).strip_prefix(BASE).ok()?.to_str().map(str::to_owned)) else {
+    let Some(relative) = workload.dir.as_deref().and_then(|dir| Path::new(dir).strip_prefix(BASE).ok()?.to_str().map(str::to_owned)) else {
         return Ok(());
     };
     workload.artifact = Some(digest);
-    workload.dir = Some(below).filter(|below| !below.is_empty());
+    workload.dir = Some(relative).filter(|relative| !relative.is_empty());
     Ok(())
 }
 
@@ -159,35 +160,35 @@ mod tests {
     #[test]
     fn folder_without_project_file_is_detected() {
         let app = "import os\nfrom flask import Flask\napp = Flask(__name__)\napp.run(port=int(os.environ['PORT']))\n";
-        let answer = read(&[("app.py", app), ("requirements.txt", "flask\n")], "").unwrap();
-        assert_eq!(answer.found.as_deref(), Some("Python with Flask"));
-        let (name, spec) = answer.request.spec.workloads.first_key_value().unwrap();
+        let response = read(&[("app.py", app), ("requirements.txt", "flask\n")], "").unwrap();
+        assert_eq!(response.found.as_deref(), Some("Python with Flask"));
+        let (name, spec) = response.request.spec.workloads.first_key_value().unwrap();
         assert_eq!((name.as_str(), spec.artifact.is_some(), spec.build.is_some(), spec.dir.as_deref()), ("shop", true, true, None));
         // The generated text is a valid project file and yields the same spec.
-        let again = read(&[("app.py", app), ("requirements.txt", "flask\n")], answer.source.as_deref().unwrap()).unwrap();
-        assert_eq!((again.request.spec, again.found), (answer.request.spec, None));
+        let reread = read(&[("app.py", app), ("requirements.txt", "flask\n")], response.source.as_deref().unwrap()).unwrap();
+        assert_eq!((reread.request.spec, reread.found), (response.request.spec, None));
     }
 
     #[test]
-    fn a_build_without_caches_does_every_step() {
+    fn build_without_caches_runs_every_step() {
         let files = [("requirements.txt", "flask\n"), ("app.py", "print(1)\n")];
         let plan = |caches: &str| {
-            let answer = read(&files, &format!("name = \"web\"\nrun = \"python app.py\"\nbuild = {{ {caches} }}\n")).unwrap();
-            answer.request.spec.workloads[&Name::new("web").unwrap()].build.clone().unwrap()
+            let response = read(&files, &format!("name = \"web\"\nrun = \"python app.py\"\nbuild = {{ {caches} }}\n")).unwrap();
+            response.request.spec.workloads[&Name::new("web").unwrap()].build.clone().unwrap()
         };
-        let (usual, anew) = (plan("timeout = \"5m\""), plan("caches = false"));
-        assert!(usual.caches.len() == 2 && usual.steps.iter().all(|step| step.fills.is_some()), "{usual:?}");
-        assert!(anew.caches.is_empty() && anew.steps.iter().all(|step| step.fills.is_none()), "{anew:?}");
-        assert_eq!(anew.steps.len(), usual.steps.len());
+        let (cached, uncached) = (plan("timeout = \"5m\""), plan("caches = false"));
+        assert!(cached.caches.len() == 2 && cached.steps.iter().all(|step| step.fills.is_some()), "{cached:?}");
+        assert!(uncached.caches.is_empty() && uncached.steps.iter().all(|step| step.fills.is_none()), "{uncached:?}");
+        assert_eq!(uncached.steps.len(), cached.steps.len());
     }
 
     #[test]
-    fn workloads_run_in_their_directories_of_the_folder() {
+    fn workloads_run_in_their_subdirectories_of_the_upload() {
         let source = "[service.api]\nrun = \"./serve\"\ndir = \"api\"\n[service.db]\nimage = \"postgres:17\"\n";
-        let answer = read(&[("api/serve", "#!/bin/sh\n")], source).unwrap();
-        let of = |name: &str| &answer.request.spec.workloads[&Name::new(name).unwrap()];
-        assert_eq!((of("api").dir.as_deref(), of("api").artifact.is_some()), (Some("api"), true));
-        assert_eq!(of("db").artifact, None);
+        let response = read(&[("api/serve", "#!/bin/sh\n")], source).unwrap();
+        let workload = |name: &str| &response.request.spec.workloads[&Name::new(name).unwrap()];
+        assert_eq!((workload("api").dir.as_deref(), workload("api").artifact.is_some()), (Some("api"), true));
+        assert_eq!(workload("db").artifact, None);
     }
 
     #[test]

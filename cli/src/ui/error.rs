@@ -54,11 +54,11 @@ pub struct Failure {
 }
 
 impl Failure {
-    pub fn new(exit: Exit, what: impl Into<String>) -> Self {
+    pub fn new(exit: Exit, headline: impl Into<String>) -> Self {
         Failure {
             exit,
             code: None,
-            summary: what.into(),
+            summary: headline.into(),
             causes: Vec::new(),
             hint: None,
             request_id: None,
@@ -76,8 +76,8 @@ impl Failure {
         self.remote_status.unwrap_or(self.exit as u8)
     }
 
-    pub fn usage(what: impl Into<String>) -> Self {
-        Failure::new(Exit::Usage, what)
+    pub fn usage(headline: impl Into<String>) -> Self {
+        Failure::new(Exit::Usage, headline)
     }
 
     /// Exits with `exit` and prints nothing, because the outcome was already reported or the output is closed.
@@ -90,8 +90,8 @@ impl Failure {
     }
 
     #[must_use]
-    pub fn because(mut self, why: impl Into<String>) -> Self {
-        self.causes.push(why.into());
+    pub fn because(mut self, cause: impl Into<String>) -> Self {
+        self.causes.push(cause.into());
         self
     }
 
@@ -109,14 +109,14 @@ impl Failure {
 
     /// Sets the operation that failed, which an API error does not know. The previous summary becomes the first cause.
     #[must_use]
-    pub fn context(mut self, what: impl Into<String>) -> Self {
-        let inner = std::mem::replace(&mut self.summary, what.into());
+    pub fn context(mut self, headline: impl Into<String>) -> Self {
+        let inner = std::mem::replace(&mut self.summary, headline.into());
         self.causes.insert(0, inner);
         self
     }
 
     /// Converts a problem document from the server.
-    pub fn from_problem(problem: Problem, what: impl Into<String>) -> Self {
+    pub fn from_problem(problem: Problem, headline: impl Into<String>) -> Self {
         let exit = match problem.status {
             401 | 403 => Exit::Denied,
             404 | 410 => Exit::NotFound,
@@ -125,12 +125,16 @@ impl Failure {
             503 => Exit::Unreachable,
             _ => Exit::Failed,
         };
-        let mut failure = Failure::new(exit, what);
+        let mut failure = Failure::new(exit, headline);
         failure.causes.push(if problem.detail.is_empty() { problem.title } else { problem.detail });
-        for fault in problem.errors {
-            failure.causes.push(if fault.pointer.is_empty() { fault.message } else { format!("{}: {}", fault.pointer, fault.message) });
+        for field_error in problem.errors {
+            failure.causes.push(if field_error.pointer.is_empty() {
+                field_error.message
+            } else {
+                format!("{}: {}", field_error.pointer, field_error.message)
+            });
         }
-        let about = optimus_common::reason::CODES.iter().find(|known| known.code == problem.code).map(|known| known.about.to_owned());
+        let about = optimus_common::reason::CODES.iter().find(|entry| entry.code == problem.code).map(|entry| entry.about.to_owned());
         failure.hint = problem.hint.filter(|hint| !hint.is_empty()).or(about);
         failure.code = Some(problem.code).filter(|code| !code.is_empty());
         failure.request_id = Some(problem.request_id).filter(|id| !id.is_empty());
@@ -147,8 +151,8 @@ impl Failure {
         };
         // Writing to a String cannot fail.
         let _ = writeln!(text, "{}", wrap(&format!("{} {}", paint.error(&head), paint.bold(&escape_control(&self.summary))), width));
-        for why in &self.causes {
-            let _ = writeln!(text, "{}", labelled(paint.dim("why:"), why));
+        for cause in &self.causes {
+            let _ = writeln!(text, "{}", labelled(paint.dim("why:"), cause));
         }
         for line in &self.detail {
             let _ = writeln!(text, "  {line}");
@@ -187,10 +191,10 @@ pub fn escape_control(text: &str) -> String {
 }
 
 /// Returns the candidate closest to a mistyped word, if one is close enough.
-pub fn closest_match<'a>(word: &str, known: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
+pub fn closest_match<'a>(word: &str, candidates: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
     let word = word.to_lowercase();
     let length = word.chars().count();
-    known
+    candidates
         .into_iter()
         .map(|candidate| (strsim::damerau_levenshtein(&word, &candidate.to_lowercase()), candidate))
         // Up to a third of the letters may be wrong, but never all of them.
@@ -219,9 +223,9 @@ impl From<anyhow::Error> for Failure {
 }
 
 /// Builds the error for a server at `url` that does not respond.
-pub fn unreachable(url: &str, why: String) -> Failure {
+pub fn unreachable(url: &str, cause: String) -> Failure {
     Failure::new(Exit::Unreachable, format!("cannot reach the server at {url}"))
-        .because(why)
+        .because(cause)
         .with_code(&code::UNREACHABLE)
         .hint("start a server with `optimus dev` or `optimus server`, or select another cluster with `--context NAME`")
 }

@@ -31,30 +31,30 @@ pub struct Paint(pub bool);
 const REPLICA_COLOURS: [&str; 6] = ["36", "33", "32", "35", "34", "96"];
 
 impl Paint {
-    fn with(self, style: &str, text: &str) -> String {
+    fn apply_style(self, style: &str, text: &str) -> String {
         if self.0 { format!("\x1b[{style}m{text}\x1b[0m") } else { text.to_owned() }
     }
     pub fn bold(self, text: &str) -> String {
-        self.with("1", text)
+        self.apply_style("1", text)
     }
     pub fn dim(self, text: &str) -> String {
-        self.with("2", text)
+        self.apply_style("2", text)
     }
     pub fn error(self, text: &str) -> String {
-        self.with("1;31", text)
+        self.apply_style("1;31", text)
     }
     pub fn bad(self, text: &str) -> String {
-        self.with("31", text)
+        self.apply_style("31", text)
     }
     pub fn good(self, text: &str) -> String {
-        self.with("32", text)
+        self.apply_style("32", text)
     }
     pub fn busy(self, text: &str) -> String {
-        self.with("33", text)
+        self.apply_style("33", text)
     }
     /// Applies the colour of the `n`th replica seen.
     pub fn replica(self, n: usize, text: &str) -> String {
-        self.with(REPLICA_COLOURS[n % REPLICA_COLOURS.len()], text)
+        self.apply_style(REPLICA_COLOURS[n % REPLICA_COLOURS.len()], text)
     }
 }
 
@@ -74,10 +74,10 @@ pub struct Terminal {
 impl Terminal {
     pub fn detect(choice: ColorChoice, json: bool) -> Self {
         let (stdout_tty, stderr_tty) = (io::stdout().is_terminal(), io::stderr().is_terminal());
-        let set = |name: &str| std::env::var_os(name).is_some_and(|value| !value.is_empty());
+        let is_set = |name: &str| std::env::var_os(name).is_some_and(|value| !value.is_empty());
         let dumb = std::env::var_os("TERM").is_some_and(|term| term == "dumb");
-        let forced = set("CLICOLOR_FORCE") && std::env::var_os("CLICOLOR_FORCE").is_some_and(|value| value != "0");
-        let decide = |tty: bool| use_colour(choice, tty && !dumb, set("NO_COLOR"), forced);
+        let forced = is_set("CLICOLOR_FORCE") && std::env::var_os("CLICOLOR_FORCE").is_some_and(|value| value != "0");
+        let decide = |tty: bool| use_colour(choice, tty && !dumb, is_set("NO_COLOR"), forced);
         Terminal {
             json,
             wide: false,
@@ -211,8 +211,8 @@ pub fn clock_time(at: Timestamp) -> String {
 }
 
 /// Formats a count with its singular or plural noun: `1 node`, `3 nodes`.
-pub fn pluralize(n: u64, one: &str, many: &str) -> String {
-    format!("{n} {}", if n == 1 { one } else { many })
+pub fn pluralize(n: u64, singular: &str, plural: &str) -> String {
+    format!("{n} {}", if n == 1 { singular } else { plural })
 }
 
 #[cfg(test)]

@@ -35,13 +35,13 @@ impl EchoGuard {
         if unsafe { libc::tcgetattr(fd, &mut settings) } != 0 {
             return Err(io::Error::last_os_error());
         }
-        let before = EchoGuard(settings);
+        let guard = EchoGuard(settings);
         settings.c_lflag &= !libc::ECHO;
         // SAFETY: as above.
         if unsafe { libc::tcsetattr(fd, libc::TCSAFLUSH, &settings) } != 0 {
             return Err(io::Error::last_os_error());
         }
-        Ok(before)
+        Ok(guard)
     }
 }
 

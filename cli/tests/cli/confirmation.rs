@@ -39,14 +39,14 @@ fn accepting_api() -> FakeApi {
 #[test]
 fn a_declined_command_sends_nothing() {
     let fake = accepting_api();
-    let world = TestEnv::with(&fake);
+    let cli = TestEnv::with(&fake);
     for (command, object) in IRREVERSIBLE {
         let args: Vec<&str> = command.split(' ').map(|word| if word == "ID" { ID } else { word }).collect();
-        let out = world.run_on_a_terminal(&args, "n\n").expect(1).out;
+        let out = cli.run_on_a_terminal(&args, "n\n").expect(1).out;
         assert!(out.contains("This will ") && out.contains(object) && out.contains("[y/N]"), "{command}: {out}");
         assert!(fake.requests().is_empty(), "{command}: {:?}", fake.requests());
     }
-    assert!(world.run(&["context"]).expect(0).out.contains("fake"));
+    assert!(cli.run(&["context"]).expect(0).out.contains("fake"));
 }
 
 #[test]
@@ -55,16 +55,16 @@ fn removal_proceeds_when_confirmed_with_yes_or_in_a_pipe() {
         [(["nodes", "rm", "host-7"], "/v1/nodes/host-7"), (["secret", "rm", "shop/prod/KEY"], "/v1/projects/shop/envs/prod/secrets/KEY")]
     {
         let fake = accepting_api();
-        let world = TestEnv::with(&fake);
+        let cli = TestEnv::with(&fake);
         let deletions = || fake.requests_to("DELETE", path).len();
 
-        let out = world.run_on_a_terminal(&args, "y\n").expect(0).out;
+        let out = cli.run_on_a_terminal(&args, "y\n").expect(0).out;
         assert!(out.contains("[y/N]") && deletions() == 1, "{out}");
 
-        let out = world.run_on_a_terminal(&[args.as_slice(), &["--yes"]].concat(), "").expect(0).out;
+        let out = cli.run_on_a_terminal(&[args.as_slice(), &["--yes"]].concat(), "").expect(0).out;
         assert!(!out.contains("This will") && deletions() == 2, "{out}");
 
-        let ran = world.run(&args).expect(0);
+        let ran = cli.run(&args).expect(0);
         assert!(!ran.err.contains("This will") && deletions() == 3, "{ran:?}");
     }
 }

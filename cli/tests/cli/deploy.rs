@@ -18,19 +18,19 @@ const FILE: &str = "project = \"shop\"\nname = \"web\"\nrun = \"python3 app.py\"
 const ID: &str = "00000000-0000-0000-0000-000000000001";
 const SHORT_ID: &str = "00000001";
 
-fn world(fake: &FakeApi) -> TestEnv {
-    let world = TestEnv::with(fake);
-    world.write("work/optimus.toml", FILE);
-    world
+fn project_env(fake: &FakeApi) -> TestEnv {
+    let cli = TestEnv::with(fake);
+    cli.write("work/optimus.toml", FILE);
+    cli
 }
 
-/// Starts an API whose deployment of `shop/dev/web` is `now(n)` at the `n`th poll, counted from 0.
+/// Starts an API whose deployment of `shop/dev/web` is `deployment_at(n)` at the `n`th poll, counted from 0.
 fn api(
-    now: impl Fn(usize) -> Deployment + Send + Sync + 'static,
-    copies: impl Fn(usize) -> Vec<Allocation> + Send + Sync + 'static,
+    deployment_at: impl Fn(usize) -> Deployment + Send + Sync + 'static,
+    replicas_at: impl Fn(usize) -> Vec<Allocation> + Send + Sync + 'static,
 ) -> FakeApi {
     let poll_count = AtomicUsize::new(0);
-    FakeApi::start(move |seen| match (seen.method.as_str(), seen.path()) {
+    FakeApi::start(move |request| match (request.method.as_str(), request.path()) {
         ("POST", "/v1/deploy") => Reply::json(DeployResponse {
             deployments: vec![deployment(1, "shop/dev/web", DeploymentPhase::Starting, 0)],
             unchanged: vec![],
@@ -39,9 +39,9 @@ fn api(
         }),
         ("GET", path) if path == format!("/v1/deployments/{ID}") => {
             let poll = poll_count.fetch_add(1, Ordering::SeqCst);
-            Reply::json(now(poll)).header("optimus-index", 11 + poll)
+            Reply::json(deployment_at(poll)).header("optimus-index", 11 + poll)
         }
-        ("GET", path) if path.ends_with("/allocations") => Reply::json(page(copies(poll_count.load(Ordering::SeqCst)))),
+        ("GET", path) if path.ends_with("/allocations") => Reply::json(page(replicas_at(poll_count.load(Ordering::SeqCst)))),
         ("GET", path) if path.ends_with("/logs") => {
             let record = |text: &str| {
                 serde_json::to_string(&LogRecord { at: Timestamp(1), copy: "web-0".into(), stream: "stderr".into(), text: text.into() })
@@ -50,7 +50,7 @@ fn api(
             Reply::lines(&[&record("reading the settings"), &record("fatal: no database")])
         }
         ("GET", path) if path.ends_with("/workloads/web") => Reply::json(workload("shop/dev/web")),
-        _ => Reply::problem(404, "OPT-1104", &seen.target),
+        _ => Reply::problem(404, "OPT-1104", &request.target),
     })
 }
 
@@ -82,23 +82,23 @@ fn failed(phase: DeploymentPhase, from: Option<u64>) -> Deployment {
 }
 
 fn broken_replica() -> Allocation {
-    let mut copy = allocation("shop/dev/web", 0, Phase::Running, false);
-    copy.reason = reason(&not_ready());
-    copy
+    let mut replica = allocation("shop/dev/web", 0, Phase::Running, false);
+    replica.reason = reason(&not_ready());
+    replica
 }
 
 #[test]
 fn a_deploy_waits_and_prints_the_endpoints() {
     let fake = succeeding();
-    let ran = world(&fake).run(&["deploy"]).expect(0);
-    assert_eq!(ran.out, "shop/dev/web http://127.0.0.1:20000\nshop/dev/web http://127.0.0.1:20001\n");
+    let output = project_env(&fake).run(&["deploy"]).expect(0);
+    assert_eq!(output.out, "shop/dev/web http://127.0.0.1:20000\nshop/dev/web http://127.0.0.1:20001\n");
     assert!(
-        ran.err.contains("web-0 ready on host-1") && ran.err.contains("deployed shop/dev/web release 2: 2 replicas ready in 2.1s"),
+        output.err.contains("web-0 ready on host-1") && output.err.contains("deployed shop/dev/web release 2: 2 replicas ready in 2.1s"),
         "{}",
-        ran.err
+        output.err
     );
     // Output is timestamped lines, with nothing redrawn.
-    assert!(!ran.err.contains('\x1b') && !ran.err.contains('\r'), "{:?}", ran.err);
+    assert!(!output.err.contains('\x1b') && !output.err.contains('\r'), "{:?}", output.err);
     let post = &fake.requests_to("POST", "/v1/deploy")[0];
     assert_eq!(post.body["project"], "shop");
     assert_eq!(post.body["source"], FILE);
@@ -112,34 +112,34 @@ fn a_deploy_waits_and_prints_the_endpoints() {
 #[test]
 fn terminal_shows_a_live_line_for_each_workload() {
     let fake = succeeding();
-    let ran = world(&fake).run_on_a_terminal(&["deploy"], "").expect(0);
-    assert!(ran.out.contains("shop/dev/web release 2: 0/2 ready") && ran.out.contains('\x1b'), "{:?}", ran.out);
-    assert!(ran.out.contains("shop/dev/web release 2: 2 replicas ready in 2.1s"), "{:?}", ran.out);
-    assert!(!ran.out.contains("on host-1"), "replicas have no lines of their own: {:?}", ran.out);
+    let output = project_env(&fake).run_on_a_terminal(&["deploy"], "").expect(0);
+    assert!(output.out.contains("shop/dev/web release 2: 0/2 ready") && output.out.contains('\x1b'), "{:?}", output.out);
+    assert!(output.out.contains("shop/dev/web release 2: 2 replicas ready in 2.1s"), "{:?}", output.out);
+    assert!(!output.out.contains("on host-1"), "replicas have no lines of their own: {:?}", output.out);
 }
 
 #[test]
 fn json_output_has_the_final_deployment_state() {
     let fake = succeeding();
-    let answer = world(&fake).run(&["deploy", "--json"]).expect(0).json();
-    let answer: DeployResponse = serde_json::from_value(answer).unwrap();
-    assert_eq!(answer.deployments[0].phase, DeploymentPhase::Succeeded);
+    let response = project_env(&fake).run(&["deploy", "--json"]).expect(0).json();
+    let response: DeployResponse = serde_json::from_value(response).unwrap();
+    assert_eq!(response.deployments[0].phase, DeploymentPhase::Succeeded);
 }
 
 #[test]
 fn failed_first_deployment_is_reported_in_full() {
     let fake = api(|_| failed(DeploymentPhase::Failed, None), |_| vec![broken_replica()]);
-    let ran = world(&fake).run(&["deploy"]).expect(6);
-    assert!(ran.out.is_empty(), "{}", ran.out);
-    let error = &ran.err[ran.err.find("error[").unwrap()..];
+    let output = project_env(&fake).run(&["deploy"]).expect(6);
+    assert!(output.out.is_empty(), "{}", output.out);
+    let error = &output.err[output.err.find("error[").unwrap()..];
     assert!(error.starts_with("error[OPT-2201]: deployment of shop/dev/web release 2 failed\n  why: no progress for 30s; web-0: GET /healthz not passing: status 500; the process is listening on 8000, PORT is 20000\n"), "{error}");
     assert!(error.contains("last lines of web-0:\n    web-0 | reading the settings\n    web-0 | fatal: no database\n"), "{error}");
     assert!(error.contains("hint: The process is running but its readiness check is failing"), "{error}");
     assert!(error.contains("optimus explain OPT-2201  (request req-42)"), "{error}");
     assert!(
-        fake.requests()
-            .iter()
-            .any(|seen| seen.path().ends_with("/logs") && seen.target.contains("copy=web-0") && seen.target.contains("tail=20"))
+        fake.requests().iter().any(|request| request.path().ends_with("/logs")
+            && request.target.contains("copy=web-0")
+            && request.target.contains("tail=20"))
     );
 }
 
@@ -157,11 +157,15 @@ fn rollback_exits_6_with_the_failed_replicas_logs() {
             if poll < 2 { vec![broken] } else { vec![] }
         },
     );
-    let ran = world(&fake).run(&["deploy"]).expect(6);
-    assert!(ran.err.contains("failed and was rolled back to release 1"), "{}", ran.err);
-    assert!(!ran.err.contains("line 9\n") && ran.err.contains("web-0 | line 10\n") && ran.err.contains("web-0 | line 29\n"), "{}", ran.err);
+    let output = project_env(&fake).run(&["deploy"]).expect(6);
+    assert!(output.err.contains("failed and was rolled back to release 1"), "{}", output.err);
+    assert!(
+        !output.err.contains("line 9\n") && output.err.contains("web-0 | line 10\n") && output.err.contains("web-0 | line 29\n"),
+        "{}",
+        output.err
+    );
     // The name refers to the old release's replica again, so no logs are fetched.
-    assert!(!fake.requests().iter().any(|seen| seen.path().ends_with("/logs")));
+    assert!(!fake.requests().iter().any(|request| request.path().ends_with("/logs")));
 }
 
 #[test]
@@ -181,23 +185,23 @@ fn failing_command_is_reported_with_its_exit_status() {
         },
         |_| vec![broken_replica()],
     );
-    let ran = world(&fake).run(&["deploy"]).expect(6);
-    assert!(ran.err.contains("crash loop: 4 restarts") && ran.err.contains("exited with status 1 after 2s"), "{}", ran.err);
+    let output = project_env(&fake).run(&["deploy"]).expect(6);
+    assert!(output.err.contains("crash loop: 4 restarts") && output.err.contains("exited with status 1 after 2s"), "{}", output.err);
 }
 
 #[test]
 fn a_superseded_deployment_is_a_conflict() {
     let fake = api(|_| deployment(1, "shop/dev/web", DeploymentPhase::Superseded, 0), |_| vec![]);
-    let ran = world(&fake).run(&["deploy"]).expect(5);
-    assert!(ran.err.contains("was superseded"), "{}", ran.err);
+    let output = project_env(&fake).run(&["deploy"]).expect(5);
+    assert!(output.err.contains("was superseded"), "{}", output.err);
 }
 
 #[test]
 fn timeout_stops_waiting_but_not_the_deployment() {
     let fake = api(|_| deployment(1, "shop/dev/web", DeploymentPhase::Starting, 1), |_| vec![]);
-    let ran = world(&fake).run(&["deploy", "--timeout", "1s"]).expect(7);
-    assert!(ran.err.contains("timed out after 1s; the deployment continues"), "{}", ran.err);
-    assert!(ran.err.contains(&format!("optimus deploy --resume {SHORT_ID}")), "{}", ran.err);
+    let output = project_env(&fake).run(&["deploy", "--timeout", "1s"]).expect(7);
+    assert!(output.err.contains("timed out after 1s; the deployment continues"), "{}", output.err);
+    assert!(output.err.contains(&format!("optimus deploy --resume {SHORT_ID}")), "{}", output.err);
 }
 
 #[test]
@@ -205,7 +209,7 @@ fn resume_follows_without_deploying() {
     let fake = succeeding();
     let ran = TestEnv::with(&fake).run(&["deploy", "--resume", ID]).expect(0);
     assert!(ran.out.contains("shop/dev/web http://127.0.0.1:20000"), "{ran:?}");
-    assert!(fake.requests().iter().all(|seen| seen.method == "GET"));
+    assert!(fake.requests().iter().all(|request| request.method == "GET"));
     TestEnv::with(&fake).run(&["deploy", "--resume", "not-an-id"]).expect(2);
     TestEnv::with(&fake).run(&["deploy", "--resume", "00000000-0000-0000-0000-000000000002"]).expect(3);
 }
@@ -216,8 +220,8 @@ fn ctrl_c_detaches() {
         |_| deployment(1, "shop/dev/web", DeploymentPhase::Starting, 1),
         |_| vec![allocation("shop/dev/web", 0, Phase::Starting, false)],
     );
-    let world = world(&fake);
-    let mut child = world.command(&["deploy"]).stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
+    let cli = project_env(&fake);
+    let mut child = cli.command(&["deploy"]).stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
     let mut read = std::io::BufReader::new(child.stderr.take().unwrap());
     let mut text = String::new();
     while !text.contains("web-0 starting") {
@@ -232,16 +236,16 @@ fn ctrl_c_detaches() {
 #[test]
 fn no_wait_returns_at_once() {
     let fake = api(|_| deployment(1, "shop/dev/web", DeploymentPhase::Starting, 1), |_| vec![]);
-    let ran = world(&fake).run(&["deploy", "--no-wait"]).expect(0);
-    assert_eq!(ran.out, format!("shop/dev/web {ID}\n"));
+    let output = project_env(&fake).run(&["deploy", "--no-wait"]).expect(0);
+    assert_eq!(output.out, format!("shop/dev/web {ID}\n"));
     assert_eq!(fake.requests().len(), 1);
 }
 
 #[test]
 fn a_plan_is_deployed_with_the_text_of_its_file() {
-    let fake = FakeApi::start(|seen| match (seen.method.as_str(), seen.path()) {
+    let fake = FakeApi::start(|request| match (request.method.as_str(), request.path()) {
         ("POST", "/v1/plan") => {
-            let spec = json!({"project": "shop", "environment": "dev", "workloads": seen.body["workloads"]});
+            let spec = json!({"project": "shop", "environment": "dev", "workloads": request.body["workloads"]});
             Reply::json(json!({"index": 7, "digest": "d1", "workloads": [], "spec": spec}))
         }
         ("POST", "/v1/deploy") => Reply::json(DeployResponse {
@@ -250,11 +254,11 @@ fn a_plan_is_deployed_with_the_text_of_its_file() {
             index: 10,
             ..DeployResponse::default()
         }),
-        _ => Reply::problem(404, "OPT-1104", &seen.target),
+        _ => Reply::problem(404, "OPT-1104", &request.target),
     });
-    let world = world(&fake);
-    world.run(&["plan", "--out", "plan.json"]).expect(0);
-    world.run(&["deploy", "--plan", "plan.json", "--no-wait"]).expect(0);
+    let cli = project_env(&fake);
+    cli.run(&["plan", "--out", "plan.json"]).expect(0);
+    cli.run(&["deploy", "--plan", "plan.json", "--no-wait"]).expect(0);
     let post = &fake.requests_to("POST", "/v1/deploy")[0];
     assert_eq!((&post.body["source"], &post.body["if_plan"]), (&json!(FILE), &json!("d1")));
     assert_eq!(post.body["workloads"]["web"]["copies"], 2);
@@ -263,7 +267,7 @@ fn a_plan_is_deployed_with_the_text_of_its_file() {
 #[test]
 fn brief_server_outage_is_tolerated() {
     static POLLS: AtomicUsize = AtomicUsize::new(0);
-    let fake = FakeApi::start(|seen: &RecordedRequest| match (seen.method.as_str(), seen.path()) {
+    let fake = FakeApi::start(|request: &RecordedRequest| match (request.method.as_str(), request.path()) {
         ("POST", _) => Reply::json(DeployResponse {
             deployments: vec![deployment(1, "shop/dev/web", DeploymentPhase::Starting, 0)],
             unchanged: vec![],
@@ -277,13 +281,13 @@ fn brief_server_outage_is_tolerated() {
         ("GET", path) if path.ends_with("/allocations") => Reply::json(page(vec![allocation("shop/dev/web", 0, Phase::Running, true)])),
         _ => Reply::json(workload("shop/dev/web")).after(Duration::from_millis(1)),
     });
-    let ran = world(&fake).run(&["deploy"]).expect(0);
-    assert!(ran.err.contains("cannot reach the server, retrying: no leader"), "{}", ran.err);
+    let output = project_env(&fake).run(&["deploy"]).expect(0);
+    assert!(output.err.contains("cannot reach the server, retrying: no leader"), "{}", output.err);
 }
 
 #[test]
 fn unchanged_file_follows_the_deployment_in_progress() {
-    let fake = FakeApi::start(|seen| match (seen.method.as_str(), seen.path()) {
+    let fake = FakeApi::start(|request| match (request.method.as_str(), request.path()) {
         ("POST", _) => Reply::json(DeployResponse {
             deployments: vec![],
             unchanged: vec![key("shop/dev/web")],
@@ -297,8 +301,12 @@ fn unchanged_file_follows_the_deployment_in_progress() {
             ..workload("shop/dev/web")
         }),
     });
-    let ran = world(&fake).run(&["deploy"]).expect(0);
-    assert!(ran.err.contains("shop/dev/web: already up to date") && ran.err.contains("release 2: 2 replicas ready"), "{}", ran.err);
+    let output = project_env(&fake).run(&["deploy"]).expect(0);
+    assert!(
+        output.err.contains("shop/dev/web: already up to date") && output.err.contains("release 2: 2 replicas ready"),
+        "{}",
+        output.err
+    );
 }
 
 #[test]
@@ -308,73 +316,74 @@ fn rejected_deploy_lists_every_error() {
             "retryable": false, "errors": [{"pointer": "/workloads/web/copies", "message": "at most 1000"}, {"pointer": "/workloads/web/run", "message": "must not be empty"}]});
         Reply::problem(422, "OPT-1001", "").with_body(body)
     });
-    let ran = world(&fake).run(&["deploy"]).expect(2);
+    let output = project_env(&fake).run(&["deploy"]).expect(2);
     assert!(
-        ran.err.contains("why: 2 fields: breaks a rule")
-            && ran.err.contains("/workloads/web/copies: at most 1000")
-            && ran.err.contains("/workloads/web/run"),
+        output.err.contains("why: 2 fields: breaks a rule")
+            && output.err.contains("/workloads/web/copies: at most 1000")
+            && output.err.contains("/workloads/web/run"),
         "{}",
-        ran.err
+        output.err
     );
 }
 
 #[test]
 fn a_dry_run_names_the_differences_and_deploys_nothing() {
-    let fake = FakeApi::start(|seen| match (seen.method.as_str(), seen.path()) {
-        ("POST", "/v1/deploy") if seen.target.contains("dry_run=true") => Reply::json(DeployResponse {
+    let fake = FakeApi::start(|request| match (request.method.as_str(), request.path()) {
+        ("POST", "/v1/deploy") if request.target.contains("dry_run=true") => Reply::json(DeployResponse {
             deployments: vec![deployment(1, "shop/dev/web", DeploymentPhase::Starting, 0)],
             unchanged: vec![],
             index: 10,
             ..DeployResponse::default()
         }),
         ("GET", path) if path.ends_with("/workloads/web") => {
-            let mut held = serde_json::to_value(workload("shop/dev/web")).unwrap();
-            held["copies_wanted"] = json!(5); // scaled since
-            held["spec"]["run"] = json!({"argv": ["python3", "old.py"]});
-            Reply::json(held)
+            let mut deployed = serde_json::to_value(workload("shop/dev/web")).unwrap();
+            deployed["copies_wanted"] = json!(5); // scaled since
+            deployed["spec"]["run"] = json!({"argv": ["python3", "old.py"]});
+            Reply::json(deployed)
         }
-        _ => Reply::problem(404, "OPT-1104", &seen.target),
+        _ => Reply::problem(404, "OPT-1104", &request.target),
     });
-    let world = world(&fake);
-    let ran = world.run(&["deploy", "--dry-run"]).expect(0);
+    let cli = project_env(&fake);
+    let output = cli.run(&["deploy", "--dry-run"]).expect(0);
     assert!(
-        ran.out.contains("changed shop/dev/web") && ran.out.contains("run.argv: [\"python3\",\"old.py\"] -> [\"python3\",\"app.py\"]"),
+        output.out.contains("changed shop/dev/web")
+            && output.out.contains("run.argv: [\"python3\",\"old.py\"] -> [\"python3\",\"app.py\"]"),
         "{}",
-        ran.out
+        output.out
     );
-    assert!(ran.out.contains("copies: 5 -> 2"), "{}", ran.out);
-    assert!(ran.err.contains("nothing was deployed"), "{}", ran.err);
-    let json = world.run(&["deploy", "--dry-run", "--json"]).expect(0).json();
+    assert!(output.out.contains("copies: 5 -> 2"), "{}", output.out);
+    assert!(output.err.contains("nothing was deployed"), "{}", output.err);
+    let json = cli.run(&["deploy", "--dry-run", "--json"]).expect(0).json();
     assert_eq!(json["items"][0]["verdict"], "changed");
-    let ran = world.run(&["deploy", "--dry-run", "--project", "blog"]).expect(0);
-    assert!(ran.out.contains("blog/"), "{}", ran.out);
+    let output = cli.run(&["deploy", "--dry-run", "--project", "blog"]).expect(0);
+    assert!(output.out.contains("blog/"), "{}", output.out);
 }
 
 #[test]
 fn dockerfile_is_used_only_if_nodes_run_containers() {
     for (containers, driver) in [(true, "container"), (false, "process")] {
-        let fake = FakeApi::start(move |seen| match (seen.method.as_str(), seen.path()) {
+        let fake = FakeApi::start(move |request| match (request.method.as_str(), request.path()) {
             ("GET", "/v1/nodes") => {
-                let asks_for_containers = seen.target.contains("filter=");
+                let asks_for_containers = request.target.contains("filter=");
                 let nodes = if containers || !asks_for_containers { vec![json!({"name": "host-1"})] } else { vec![] };
                 Reply::json(json!({"items": nodes, "index": 1}))
             }
             ("POST", "/v1/deploy") => {
                 Reply::json(DeployResponse { deployments: vec![], unchanged: vec![], index: 10, ..DeployResponse::default() })
             }
-            _ => Reply::problem(404, "OPT-1104", &seen.target),
+            _ => Reply::problem(404, "OPT-1104", &request.target),
         });
-        let world = TestEnv::with(&fake);
-        world.write("work/Dockerfile", "FROM node:22\nEXPOSE 80\n");
-        world.write("work/server.js", "require('http').createServer(answer).listen(process.env.PORT)\n");
+        let cli = TestEnv::with(&fake);
+        cli.write("work/Dockerfile", "FROM node:22\nEXPOSE 80\n");
+        cli.write("work/server.js", "require('http').createServer(answer).listen(process.env.PORT)\n");
         // Test both without a project file and with one that leaves the build to detection.
         for file in [None, Some("name = \"work\"\nbuild = \"auto\"\nrun = \"node server.js\"\nport = \"auto\"\n")] {
             if let Some(text) = file {
-                world.write("work/optimus.toml", text);
+                cli.write("work/optimus.toml", text);
             }
-            let said = world.run(&["deploy", "--no-wait"]).expect(0).err;
-            let decided = if containers { " from Dockerfile;" } else { "Node.js from server.js;" };
-            assert_eq!(said.contains(decided), file.is_none(), "{said}");
+            let said = cli.run(&["deploy", "--no-wait"]).expect(0).err;
+            let detection_note = if containers { " from Dockerfile;" } else { "Node.js from server.js;" };
+            assert_eq!(said.contains(detection_note), file.is_none(), "{said}");
             let sent = fake.requests_to("POST", "/v1/deploy").pop().unwrap().body["workloads"]["work"].clone();
             assert!(sent["driver"] == driver || sent["driver"].get(driver).is_some(), "{driver}, {file:?}: {sent}");
         }

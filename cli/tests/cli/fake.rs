@@ -107,11 +107,11 @@ impl FakeApi {
         let (acceptor, ca_pem) = tls();
         let listener = runtime.block_on(TcpListener::bind("127.0.0.1:0")).unwrap();
         let address = listener.local_addr().unwrap();
-        let seen = Arc::new(Mutex::new(Vec::new()));
+        let recorded = Arc::new(Mutex::new(Vec::new()));
         let script: Arc<Script> = Arc::new(script);
         let router = {
-            let seen = seen.clone();
-            Router::new().fallback(move |request: Request<Body>| handle_request(script.clone(), seen.clone(), request))
+            let recorded = recorded.clone();
+            Router::new().fallback(move |request: Request<Body>| handle_request(script.clone(), recorded.clone(), request))
         };
         runtime.spawn(async move {
             loop {
@@ -125,7 +125,7 @@ impl FakeApi {
                 });
             }
         });
-        FakeApi { address, ca_pem, requests: seen, _runtime: runtime }
+        FakeApi { address, ca_pem, requests: recorded, _runtime: runtime }
     }
 
     pub fn url(&self) -> String {
@@ -138,7 +138,7 @@ impl FakeApi {
 
     /// Returns the requests with this method and path, ignoring the query.
     pub fn requests_to(&self, method: &str, path: &str) -> Vec<RecordedRequest> {
-        self.requests().into_iter().filter(|seen| seen.method == method && seen.path() == path).collect()
+        self.requests().into_iter().filter(|request| request.method == method && request.path() == path).collect()
     }
 }
 
@@ -162,34 +162,34 @@ fn tls() -> (TlsAcceptor, String) {
     (TlsAcceptor::from(Arc::new(config)), ca_certificate.pem())
 }
 
-async fn handle_request(script: Arc<Script>, all: Arc<Mutex<Vec<RecordedRequest>>>, request: Request<Body>) -> Response {
+async fn handle_request(script: Arc<Script>, log: Arc<Mutex<Vec<RecordedRequest>>>, request: Request<Body>) -> Response {
     let (parts, body) = request.into_parts();
     let bytes = axum::body::to_bytes(body, 1 << 20).await.unwrap();
-    let seen = RecordedRequest {
+    let recorded = RecordedRequest {
         method: parts.method.to_string(),
         target: parts.uri.path_and_query().unwrap().to_string(),
         headers: parts.headers,
         body: serde_json::from_slice(&bytes).unwrap_or(Value::Null),
     };
     // Report every artifact as already stored, since most tests are not about uploads.
-    if let Some(digest) = seen.path().strip_prefix("/v1/artifacts/") {
+    if let Some(digest) = recorded.path().strip_prefix("/v1/artifacts/") {
         let artifact = serde_json::json!({"digest": digest, "received": 1, "size": 1, "holders": [1], "holders_needed": 1, "stored": true});
         return Response::new(Body::from(artifact.to_string()));
     }
-    all.lock().unwrap().push(seen.clone());
-    let authorised = seen.header("authorization") == Some(&format!("Bearer {TOKEN}"));
-    let reply = if authorised { script(&seen) } else { Reply::problem(401, "OPT-1102", "the token is not known") };
+    log.lock().unwrap().push(recorded.clone());
+    let authorised = recorded.header("authorization") == Some(&format!("Bearer {TOKEN}"));
+    let reply = if authorised { script(&recorded) } else { Reply::problem(401, "OPT-1102", "the token is not known") };
     tokio::time::sleep(reply.delay).await;
     let mut response = Response::builder().status(reply.status);
     for (name, value) in reply.headers {
         response = response.header(name, value);
     }
-    let pieces = futures_util::stream::iter(reply.chunks.into_iter().map(|piece| Ok::<_, std::io::Error>(Bytes::from(piece))));
+    let chunk_stream = futures_util::stream::iter(reply.chunks.into_iter().map(|chunk| Ok::<_, std::io::Error>(Bytes::from(chunk))));
     let body = if reply.hang {
         use futures_util::StreamExt;
-        Body::from_stream(pieces.chain(futures_util::stream::pending()))
+        Body::from_stream(chunk_stream.chain(futures_util::stream::pending()))
     } else {
-        Body::from_stream(pieces)
+        Body::from_stream(chunk_stream)
     };
     response.body(body).unwrap()
 }

@@ -51,9 +51,9 @@ impl TestEnv {
 
     /// Creates an environment with a context for `fake`.
     pub fn with(fake: &FakeApi) -> Self {
-        let world = TestEnv::new();
-        world.context("fake", &fake.url(), &fake.ca_pem, TOKEN);
-        world
+        let test_env = TestEnv::new();
+        test_env.context("fake", &fake.url(), &fake.ca_pem, TOKEN);
+        test_env
     }
 
     pub fn context(&self, name: &str, url: &str, ca_pem: &str, token: &str) {
@@ -94,19 +94,19 @@ impl TestEnv {
     }
 
     pub fn run_on_a_terminal_of_width(&self, args: &[&str], typed: &str, columns: u16) -> CliOutput {
-        let (mut near, far) = open_pty(columns);
-        near.write_all(typed.as_bytes()).unwrap();
+        let (mut pty_master, pty_slave) = open_pty(columns);
+        pty_master.write_all(typed.as_bytes()).unwrap();
         let mut command = self.command(args);
-        let stdio = || Stdio::from(far.try_clone().unwrap());
+        let stdio = || Stdio::from(pty_slave.try_clone().unwrap());
         command.env("TERM", "xterm").stdin(stdio()).stdout(stdio()).stderr(stdio());
         let mut child = command.spawn().unwrap();
         drop(command);
-        drop(far);
+        drop(pty_slave);
         // The read fails once the last writer has closed.
         let reader = std::thread::spawn(move || {
-            let (mut all, mut piece) = (Vec::new(), [0; 4096]);
-            while let Ok(n @ 1..) = near.read(&mut piece) {
-                all.extend_from_slice(&piece[..n]);
+            let (mut all, mut chunk) = (Vec::new(), [0; 4096]);
+            while let Ok(n @ 1..) = pty_master.read(&mut chunk) {
+                all.extend_from_slice(&chunk[..n]);
             }
             String::from_utf8_lossy(&all).into_owned()
         });
@@ -145,14 +145,14 @@ pub fn wait(child: &mut std::process::Child) -> i32 {
 
 /// Opens a pseudo-terminal and returns our end and the child's end.
 fn open_pty(columns: u16) -> (std::fs::File, OwnedFd) {
-    let (mut near, mut far) = (0, 0);
+    let (mut pty_master, mut pty_slave) = (0, 0);
     let size = libc::winsize { ws_row: 40, ws_col: columns, ws_xpixel: 0, ws_ypixel: 0 };
     // SAFETY: both pointers refer to live integers, the size is copied, and name and termios may be null.
-    let opened = unsafe { libc::openpty(&mut near, &mut far, std::ptr::null_mut(), std::ptr::null(), &size) };
+    let opened = unsafe { libc::openpty(&mut pty_master, &mut pty_slave, std::ptr::null_mut(), std::ptr::null(), &size) };
     assert_eq!(opened, 0, "openpty failed");
     // SAFETY: openpty returned both descriptors, and nothing else owns them.
-    let (near, far) = unsafe { (OwnedFd::from_raw_fd(near), OwnedFd::from_raw_fd(far)) };
-    (std::fs::File::from(near), far)
+    let (pty_master, pty_slave) = unsafe { (OwnedFd::from_raw_fd(pty_master), OwnedFd::from_raw_fd(pty_slave)) };
+    (std::fs::File::from(pty_master), pty_slave)
 }
 
 pub fn name(text: &str) -> Name {
@@ -203,10 +203,10 @@ pub fn page<T: serde::Serialize>(items: Vec<T>) -> Value {
     json!({ "items": items, "index": 7 })
 }
 
-pub fn deployment(n: u128, of: &str, phase: DeploymentPhase, ready: u32) -> Deployment {
+pub fn deployment(n: u128, workload_key: &str, phase: DeploymentPhase, ready: u32) -> Deployment {
     Deployment {
         id: DeploymentId(id(n)),
-        key: key(of),
+        key: key(workload_key),
         release: 2,
         from_release: None,
         phase,
@@ -233,11 +233,11 @@ pub fn deployment(n: u128, of: &str, phase: DeploymentPhase, ready: u32) -> Depl
     }
 }
 
-pub fn allocation(of: &str, index: u32, phase: Phase, ready: bool) -> Allocation {
+pub fn allocation(workload_key: &str, index: u32, phase: Phase, ready: bool) -> Allocation {
     Allocation {
         id: AllocId(id(1000 + u128::from(index))),
-        key: key(of),
-        name: format!("{}-{index}", key(of).workload),
+        key: key(workload_key),
+        name: format!("{}-{index}", key(workload_key).workload),
         index,
         release: 2,
         node: Some(NodeId(id(1))),

@@ -19,9 +19,9 @@ const MESSAGE: &str = "the readiness check failed three times in a row because t
 
 /// A cluster whose `status` and `ps` tables are wider than 120 columns.
 fn cluster() -> FakeApi {
-    FakeApi::start(|seen| {
+    FakeApi::start(|request| {
         let reason = Some(ReasonView { message: MESSAGE.into(), ..ReasonView::from(&Reason::CommandNotFound { command: "app".into() }) });
-        match seen.path() {
+        match request.path() {
             "/v1/status" => Reply::json(ClusterStatus {
                 cluster: ClusterId(id(5)),
                 index: 7,
@@ -68,10 +68,10 @@ fn without_colour(line: &str) -> String {
 #[test]
 fn tables_fit_the_terminal_and_keep_names_whole() {
     let fake = cluster();
-    let world = TestEnv::with(&fake);
+    let cli = TestEnv::with(&fake);
     for columns in [80, 100, 120] {
         for (command, names) in [("status", [WORKLOAD].as_slice()), ("ps", &["checkout-api-0", NODE])] {
-            let out = world.run_on_a_terminal_of_width(&[command], "", columns).expect(0).out;
+            let out = cli.run_on_a_terminal_of_width(&[command], "", columns).expect(0).out;
             assert!(out.contains('\x1b'), "no colour: {out}");
             let is_header = |line: &str| !line.is_empty() && !line.contains(char::is_lowercase);
             let lines: Vec<String> = out.lines().map(without_colour).skip_while(|line| !is_header(line)).collect();
@@ -90,8 +90,8 @@ fn tables_fit_the_terminal_and_keep_names_whole() {
 #[test]
 fn wide_and_pipes_show_everything() {
     let fake = cluster();
-    let world = TestEnv::with(&fake);
-    for ran in [world.run_on_a_terminal_of_width(&["ps", "--wide"], "", 80).expect(0), world.run(&["ps"]).expect(0)] {
+    let cli = TestEnv::with(&fake);
+    for ran in [cli.run_on_a_terminal_of_width(&["ps", "--wide"], "", 80).expect(0), cli.run(&["ps"]).expect(0)] {
         let is_complete = |line: &str| ["checkout-api-0", NODE, "127.0.0.1:20000", MESSAGE].iter().all(|cell| line.contains(cell));
         assert!(ran.out.lines().any(is_complete), "{ran:?}");
         assert!(!ran.out.contains("--wide") && !ran.err.contains("--wide"), "{ran:?}");
@@ -100,26 +100,26 @@ fn wide_and_pipes_show_everything() {
 
 #[test]
 fn top_level_help_is_grouped_and_fits_80_columns() {
-    let world = TestEnv::new();
-    let help = world.run(&["--help"]).expect(0).out;
+    let cli = TestEnv::new();
+    let help = cli.run(&["--help"]).expect(0).out;
     let sections = ["\nUsage: optimus", "\nGet started:\n", "\nDeploy:\n", "\nDebug:\n", "\nOptions:\n", "\nExamples:\n"];
     assert!(sections.map(|section| help.find(section).unwrap_or_else(|| panic!("no {section:?}: {help}"))).is_sorted(), "{help}");
     for line in help.lines() {
         assert!(line.chars().count() <= 80 && !line.contains('\x1b'), "{line:?}");
     }
-    assert_eq!(world.run(&["help"]).expect(0).out, help);
-    assert_eq!(world.run(&["help", "secrets", "list"]).expect(0).out, world.run(&["help", "secret", "ls"]).out);
+    assert_eq!(cli.run(&["help"]).expect(0).out, help);
+    assert_eq!(cli.run(&["help", "secrets", "list"]).expect(0).out, cli.run(&["help", "secret", "ls"]).out);
 }
 
 #[test]
 fn internal_commands_work_but_are_never_offered() {
-    let world = TestEnv::new();
-    let (help, completion) = (world.run(&["--help"]).out, world.run(&["completion", "fish"]).out);
+    let cli = TestEnv::new();
+    let (help, completion) = (cli.run(&["--help"]).out, cli.run(&["completion", "fish"]).out);
     assert!(completion.contains("-a \"deploy\""), "{completion}");
     for (name, typo) in [("wal", "wall"), ("serve", "serv"), ("backup-worker", "backup-workr"), ("pick-jar", "pick-ja")] {
-        world.run(&[name, "--help"]).expect(0);
+        cli.run(&[name, "--help"]).expect(0);
         assert!(!help.contains(&format!("\n  {name} ")) && !completion.contains(&format!("-a \"{name}\"")), "{name} is listed");
-        let errors = world.run(&[typo]).expect(2).err + &world.run(&["help", typo]).expect(2).err;
+        let errors = cli.run(&[typo]).expect(2).err + &cli.run(&["help", typo]).expect(2).err;
         assert!(!errors.contains(&format!("'{name}'")) && !errors.contains(&format!("help {name}`")), "{errors}");
     }
 }
@@ -128,8 +128,8 @@ fn internal_commands_work_but_are_never_offered() {
 fn slow_request_reports_what_it_is_waiting_for() {
     // The server never responds, so without a notice the first line would be the timeout error.
     let fake = FakeApi::start(|_| Reply::json(()).after(Duration::from_secs(3600)));
-    let world = TestEnv::with(&fake);
-    let mut child = world.command(&["jobs"]).stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
+    let cli = TestEnv::with(&fake);
+    let mut child = cli.command(&["jobs"]).stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
     let mut line = String::new();
     BufReader::new(child.stderr.take().unwrap()).read_line(&mut line).unwrap();
     child.kill().unwrap();

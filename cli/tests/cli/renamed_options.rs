@@ -4,7 +4,7 @@ use crate::harness::TestEnv;
 
 #[test]
 fn help_shows_the_standard_name_and_both_names_parse() {
-    let world = TestEnv::new();
+    let cli = TestEnv::new();
     for (command, standard, released) in [
         ("quota set", "--replicas=1", "--copies=1"),
         ("env set", "--max-replicas=1", "--max-copies=1"),
@@ -19,7 +19,7 @@ fn help_shows_the_standard_name_and_both_names_parse() {
         ("backup", "test-restore", "drill"),
         ("access", "rotate-signing-key", "replace-signing-key"),
     ] {
-        let help = |option: &str| world.run(&command.split(' ').chain([option, "--help"]).collect::<Vec<_>>()).expect(0).out;
+        let help = |option: &str| cli.run(&command.split(' ').chain([option, "--help"]).collect::<Vec<_>>()).expect(0).out;
         let text = help(standard);
         assert!(text.contains(standard.split('=').next().unwrap()), "{command}: {text}");
         assert_eq!(help(released), text, "{command} {released}");

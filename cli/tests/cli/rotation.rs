@@ -30,7 +30,7 @@ fn view(ca: u32, rotation: Option<&str>, ca_pem: &str) -> ClusterView {
 /// Starts a fake cluster that returns these views in order.
 fn cluster(views: Vec<ClusterView>) -> FakeApi {
     let polls = AtomicUsize::new(0);
-    FakeApi::start(move |seen| match (seen.method.as_str(), seen.path()) {
+    FakeApi::start(move |request| match (request.method.as_str(), request.path()) {
         ("GET", "/v1/cluster") => {
             let poll = polls.fetch_add(1, Ordering::Relaxed).min(views.len() - 1);
             Reply::json(views[poll].clone())
@@ -44,38 +44,38 @@ fn cluster(views: Vec<ClusterView>) -> FakeApi {
 fn rotation_is_started_and_watched_to_completion() {
     let fake =
         cluster(vec![view(0, None, ""), view(0, Some("announced; s2 lags"), ""), view(1, Some("signs"), ""), view(1, None, "the new CA")]);
-    let world = TestEnv::with(&fake);
-    let ran = world.run(&["cluster", "rotate-ca", "--watch", "--overlap", "2d"]).expect(0);
+    let cli = TestEnv::with(&fake);
+    let output = cli.run(&["cluster", "rotate-ca", "--watch", "--overlap", "2d"]).expect(0);
     assert!(
-        ran.err.contains("announced; s2 lags\nsigns\nrotation complete: CA 1 is in use, and the previous CA is no longer trusted"),
+        output.err.contains("announced; s2 lags\nsigns\nrotation complete: CA 1 is in use, and the previous CA is no longer trusted"),
         "{}",
-        ran.err
+        output.err
     );
-    let kept = world.run(&["cluster", "status"]);
-    assert_ne!(kept.code, 0, "the context knows the new CA alone, and the fake server is of another");
+    let status = cli.run(&["cluster", "status"]);
+    assert_ne!(status.code, 0, "the context must trust only the new CA, which did not sign the fake server's certificate");
 }
 
 #[test]
 fn watch_follows_a_running_rotation_and_fails_if_it_is_aborted() {
     let fake = cluster(vec![view(0, Some("announced"), ""), view(0, None, "")]);
-    let world = TestEnv::with(&fake);
-    let ran = world.run(&["cluster", "rotate-ca", "--watch"]).expect(1);
-    assert!(ran.err.contains("the CA rotation was aborted") && !ran.err.contains("started the CA rotation;"), "{}", ran.err);
+    let cli = TestEnv::with(&fake);
+    let output = cli.run(&["cluster", "rotate-ca", "--watch"]).expect(1);
+    assert!(output.err.contains("the CA rotation was aborted") && !output.err.contains("started the CA rotation;"), "{}", output.err);
 }
 
 #[test]
 fn flags_are_sent_to_the_server() {
     let fake = cluster(vec![view(0, None, "")]);
-    let world = TestEnv::with(&fake);
+    let cli = TestEnv::with(&fake);
     for (flags, body) in [
         (vec![], json!({ "force": false, "abort": false })),
         (vec!["--abort"], json!({ "force": false, "abort": true })),
         (vec!["--force"], json!({ "force": true, "abort": false })),
         (vec!["--overlap", "2d"], json!({ "force": false, "abort": false, "overlap": "2d" })),
     ] {
-        world.run(&[&["cluster", "rotate-ca"], flags.as_slice()].concat()).expect(0);
-        let seen = fake.requests();
-        assert_eq!(seen.last().unwrap().body, body);
+        cli.run(&[&["cluster", "rotate-ca"], flags.as_slice()].concat()).expect(0);
+        let request = fake.requests();
+        assert_eq!(request.last().unwrap().body, body);
     }
-    world.run(&["cluster", "rotate-ca", "--abort", "--force"]).expect(2);
+    cli.run(&["cluster", "rotate-ca", "--abort", "--force"]).expect(2);
 }

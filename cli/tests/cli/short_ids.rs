@@ -13,12 +13,12 @@ fn a_short_id_is_resolved_unless_it_is_ambiguous_or_unknown() {
         (["access", "sessions", "rm"], "/v1/sessions"),
         (["nodes", "join-token", "rm"], "/v1/join-tokens"),
     ] {
-        let fake = FakeApi::start(move |seen| match seen.method.as_str() {
+        let fake = FakeApi::start(move |request| match request.method.as_str() {
             "GET" => Reply::json(page([unique, twin, other_twin].map(|id| json!({"id": id})).to_vec())),
             _ => Reply::json(json!({"index": 7, "changed": true})),
         });
-        let world = TestEnv::with(&fake);
-        let remove = |text: &str| world.run(&[command.as_slice(), &[text]].concat());
+        let cli = TestEnv::with(&fake);
+        let remove = |text: &str| cli.run(&[command.as_slice(), &[text]].concat());
 
         let ambiguous = remove("bbbbbbbb").expect(2).err;
         assert!(ambiguous.contains(&twin.to_string()) && ambiguous.contains(&other_twin.to_string()), "{ambiguous}");
@@ -27,7 +27,8 @@ fn a_short_id_is_resolved_unless_it_is_ambiguous_or_unknown() {
         remove("aaaaaaaa").expect(0);
         remove(&twin.to_string()).expect(0);
 
-        let deleted: Vec<String> = fake.requests().into_iter().filter(|seen| seen.method == "DELETE").map(|seen| seen.target).collect();
+        let deleted: Vec<String> =
+            fake.requests().into_iter().filter(|request| request.method == "DELETE").map(|request| request.target).collect();
         assert_eq!(deleted, [format!("{path}/{unique}"), format!("{path}/{twin}")]);
     }
 }

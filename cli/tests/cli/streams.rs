@@ -11,8 +11,8 @@ use serde_json::Value;
 use crate::fake::{FakeApi, RecordedRequest, Reply};
 use crate::harness::*;
 
-fn record(at: u64, copy: &str, text: &str) -> String {
-    let record = LogRecord { at: Timestamp(1_700_000_000_000 + at), copy: copy.into(), stream: "stdout".into(), text: text.into() };
+fn record(at: u64, replica: &str, text: &str) -> String {
+    let record = LogRecord { at: Timestamp(1_700_000_000_000 + at), copy: replica.into(), stream: "stdout".into(), text: text.into() };
     serde_json::to_string(&record).unwrap()
 }
 
@@ -50,21 +50,21 @@ impl Drop for KillOnDrop {
 
 #[test]
 fn log_lines_are_prefixed_with_their_replica() {
-    let fake = FakeApi::start(|seen| match seen.path() {
+    let fake = FakeApi::start(|request| match request.path() {
         "/v1/workloads" => workloads(&["web"]),
         path if path == logs_of("web") => {
             Reply::lines(&[&record(1, "web-0", "first"), "", &record(2, "web-1", "second \x1b[2J"), "", &record(3, "web-0", "third")])
         }
-        _ => Reply::problem(404, "OPT-1104", &seen.target),
+        _ => Reply::problem(404, "OPT-1104", &request.target),
     });
-    let world = TestEnv::with(&fake);
-    let ran = world.run(&["logs", "web"]).expect(0);
-    assert_eq!(ran.out, "web-0 | first\nweb-1 | second \x1b[2J\nweb-0 | third\n");
+    let cli = TestEnv::with(&fake);
+    let output = cli.run(&["logs", "web"]).expect(0);
+    assert_eq!(output.out, "web-0 | first\nweb-1 | second \x1b[2J\nweb-0 | third\n");
     assert!(fake.requests_to("GET", &logs_of("web"))[0].target.contains("tail=100"));
-    let terminal = world.run_on_a_terminal(&["logs", "web"], "").expect(0);
+    let terminal = cli.run_on_a_terminal(&["logs", "web"], "").expect(0);
     assert!(terminal.out.contains("\x1b[36mweb-0 |\x1b[0m first") && terminal.out.contains("\x1b[33mweb-1 |\x1b[0m"), "{:?}", terminal.out);
     assert!(!terminal.out.contains("\x1b[2J"), "{:?}", terminal.out);
-    let json: Vec<Value> = world
+    let json: Vec<Value> = cli
         .run(&["logs", "web-0", "--json", "--since", "5m"])
         .expect(0)
         .out
@@ -78,34 +78,38 @@ fn log_lines_are_prefixed_with_their_replica() {
 
 #[test]
 fn several_workloads_are_merged_by_time() {
-    let fake = FakeApi::start(|seen| match seen.path() {
+    let fake = FakeApi::start(|request| match request.path() {
         "/v1/workloads" => workloads(&["web", "api"]),
         path if path == logs_of("web") => Reply::lines(&[&record(1, "web-0", "a"), &record(4, "web-0", "d")]),
         path if path == logs_of("api") => Reply::lines(&[&record(2, "api-0", "b"), &record(3, "api-0", "c"), &record(5, "api-0", "e")]),
-        _ => Reply::problem(404, "OPT-1104", &seen.target),
+        _ => Reply::problem(404, "OPT-1104", &request.target),
     });
-    let ran = TestEnv::with(&fake).run(&["logs"]).expect(0);
-    assert_eq!(ran.out, "dev/web-0 | a\ndev/api-0 | b\ndev/api-0 | c\ndev/web-0 | d\ndev/api-0 | e\n");
+    let output = TestEnv::with(&fake).run(&["logs"]).expect(0);
+    assert_eq!(output.out, "dev/web-0 | a\ndev/api-0 | b\ndev/api-0 | c\ndev/web-0 | d\ndev/api-0 | e\n");
 }
 
 #[test]
 fn follow_resumes_an_interrupted_stream() {
     static OPENED: AtomicUsize = AtomicUsize::new(0);
-    let fake = FakeApi::start(|seen| match seen.path() {
+    let fake = FakeApi::start(|request| match request.path() {
         "/v1/workloads" => workloads(&["web"]),
         _ if OPENED.fetch_add(1, Ordering::SeqCst) == 0 => Reply::lines(&[&record(1, "web-0", "one"), &record(2, "web-0", "two")]),
         _ => Reply::lines(&[&record(2, "web-0", "two"), &record(3, "web-0", "three")]).hanging(),
     });
-    let world = TestEnv::with(&fake);
-    let mut child = KillOnDrop(world.command(&["logs", "-f", "web"]).stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap());
+    let cli = TestEnv::with(&fake);
+    let mut child = KillOnDrop(cli.command(&["logs", "-f", "web"]).stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap());
     let mut read = std::io::BufReader::new(child.0.stdout.take().unwrap());
     let mut text = String::new();
     while !text.contains("three") {
         assert!(std::io::BufRead::read_line(&mut read, &mut text).unwrap() > 0, "ended early: {text}");
     }
     assert_eq!(text, "web-0 | one\nweb-0 | two\nweb-0 | three\n");
-    let again: Vec<RecordedRequest> = fake.requests_to("GET", &logs_of("web"));
-    assert!(again[1].target.contains("since=2023-11-14T22") && !again[1].target.contains("tail="), "{}", again[1].target);
+    let log_requests: Vec<RecordedRequest> = fake.requests_to("GET", &logs_of("web"));
+    assert!(
+        log_requests[1].target.contains("since=2023-11-14T22") && !log_requests[1].target.contains("tail="),
+        "{}",
+        log_requests[1].target
+    );
     interrupt(&child.0);
     assert_eq!(wait(&mut child.0), 130);
 }
@@ -119,12 +123,12 @@ pub fn interrupt(child: &std::process::Child) {
 #[test]
 fn a_closed_pipe_ends_quietly() {
     let long = record(1, "web-0", &"x".repeat(1000));
-    let fake = FakeApi::start(move |seen| match seen.path() {
+    let fake = FakeApi::start(move |request| match request.path() {
         "/v1/workloads" => workloads(&["web"]),
         _ => Reply::lines(&vec![long.as_str(); 2000]),
     });
-    let world = TestEnv::with(&fake);
-    let mut child = KillOnDrop(world.command(&["logs", "web"]).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap());
+    let cli = TestEnv::with(&fake);
+    let mut child = KillOnDrop(cli.command(&["logs", "web"]).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap());
     drop(child.0.stdout.take());
     assert_eq!(wait(&mut child.0), 0);
     let mut err = String::new();
@@ -134,29 +138,29 @@ fn a_closed_pipe_ends_quietly() {
 
 #[test]
 fn missing_replica_is_exit_code_3() {
-    let fake = FakeApi::start(|seen| match seen.path() {
+    let fake = FakeApi::start(|request| match request.path() {
         "/v1/workloads" => workloads(&["web"]),
         _ => Reply::problem(404, "OPT-1104", "workload shop/dev/web has no copy `web-9`"),
     });
-    let ran = TestEnv::with(&fake).run(&["logs", "web-9"]).expect(3);
-    assert!(ran.err.contains("has no copy `web-9`"), "{}", ran.err);
+    let output = TestEnv::with(&fake).run(&["logs", "web-9"]).expect(3);
+    assert!(output.err.contains("has no copy `web-9`"), "{}", output.err);
 }
 
 #[test]
 fn events_are_printed_and_followed_without_duplicates() {
     static OPENED: AtomicUsize = AtomicUsize::new(0);
-    let fake = FakeApi::start(|seen| match seen.target.contains("follow=true") {
+    let fake = FakeApi::start(|request| match request.target.contains("follow=true") {
         false => Reply::lines(&[&event(3, 0), &event(4, 0)]),
         true if OPENED.fetch_add(1, Ordering::SeqCst) == 0 => Reply::lines(&[&event(5, 0), "", &event(6, 0)]),
         true => Reply::lines(&[&event(6, 0), &event(6, 1), &event(7, 0)]).hanging(),
     });
-    let world = TestEnv::with(&fake);
-    let ran = world.run(&["events", "--since", "2"]).expect(0);
-    assert!(ran.out.contains("shop/dev/web-0") && ran.out.contains("event 4.0") && ran.out.lines().count() == 3, "{}", ran.out);
-    assert!(ran.out.starts_with("TIME "), "{}", ran.out);
+    let cli = TestEnv::with(&fake);
+    let output = cli.run(&["events", "--since", "2"]).expect(0);
+    assert!(output.out.contains("shop/dev/web-0") && output.out.contains("event 4.0") && output.out.lines().count() == 3, "{}", output.out);
+    assert!(output.out.starts_with("TIME "), "{}", output.out);
     let asked = &fake.requests_to("GET", "/v1/events")[0];
     assert!(asked.target.contains("since=2") && asked.header("accept") == Some("application/x-ndjson"), "{asked:?}");
-    let mut child = KillOnDrop(world.command(&["events", "-f", "--json"]).stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap());
+    let mut child = KillOnDrop(cli.command(&["events", "-f", "--json"]).stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap());
     let mut read = std::io::BufReader::new(child.0.stdout.take().unwrap());
     let mut positions = Vec::new();
     while positions.last() != Some(&(7, 0)) {
@@ -176,6 +180,6 @@ fn events_are_printed_and_followed_without_duplicates() {
 #[test]
 fn expired_events_are_an_error() {
     let fake = FakeApi::start(|_| Reply::problem(410, "OPT-1104", "events after index 1 are no longer all kept"));
-    let ran = TestEnv::with(&fake).run(&["events", "-f", "--since", "1"]).expect(3);
-    assert!(ran.err.contains("no longer all kept"), "{}", ran.err);
+    let output = TestEnv::with(&fake).run(&["events", "-f", "--since", "1"]).expect(3);
+    assert!(output.err.contains("no longer all kept"), "{}", output.err);
 }

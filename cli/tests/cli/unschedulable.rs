@@ -24,7 +24,7 @@ fn api(workloads: Vec<Workload>) -> FakeApi {
         permanent: n == 0,
         detail: InfeasibleReason::Memory { asked: Bytes(64 << 30), free: Bytes(22 << 30) },
     };
-    FakeApi::start(move |seen| match seen.path() {
+    FakeApi::start(move |request| match request.path() {
         "/v1/status" => Reply::json(json!({"cluster": ClusterId(id(5)), "index": 7, "leader": 1, "term": 1, "servers": 1, "nodes_up": 2,
             "nodes_down": 0, "workloads": 1, "copies_wanted": 2, "copies_ready": 0, "summary": "0 of 2 replicas are ready"})),
         "/v1/allocations" => Reply::json(page(Vec::<serde_json::Value>::new())),
@@ -68,9 +68,9 @@ fn status_shows_a_bounded_table_and_ignores_failed_requests() {
 #[test]
 fn status_explains_at_most_three_workloads() {
     let fake = api(["a", "b", "c", "d", "e"].map(pending).into());
-    let ran = TestEnv::with(&fake).run(&["status"]).expect(0);
-    assert_eq!(fake.requests().iter().filter(|seen| seen.path().ends_with(":explain")).count(), 3);
-    assert!(ran.err.contains("2 more workloads are unschedulable"), "{}", ran.err);
+    let output = TestEnv::with(&fake).run(&["status"]).expect(0);
+    assert_eq!(fake.requests().iter().filter(|request| request.path().ends_with(":explain")).count(), 3);
+    assert!(output.err.contains("2 more workloads are unschedulable"), "{}", output.err);
 }
 
 #[test]

@@ -37,18 +37,18 @@ fn workloads() -> Vec<Workload> {
     ]
 }
 
-fn api(seen: &RecordedRequest) -> Reply {
+fn api(request: &RecordedRequest) -> Reply {
     let replicas = || {
         let replica = allocation("shop/dev/web", 0, Phase::Running, true);
         vec![Allocation { id: AllocId(id(7)), release: 1, ..replica.clone() }, replica]
     };
-    match seen.path() {
+    match request.path() {
         "/v1/status" => Reply::json(json!({
             "cluster": id(5), "index": 7, "leader": 1, "term": 1, "servers": 1, "nodes_up": 1, "nodes_down": 0, "workloads": 6,
             "copies_wanted": 11, "copies_ready": 7, "summary": "blog/dev/web has 0 of 1",
         })),
         "/v1/workloads" => Reply::json(page(workloads())),
-        "/v1/deployments" if seen.target.contains("filter=phase+%3D") => Reply::json(page(vec![failed_build()])),
+        "/v1/deployments" if request.target.contains("filter=phase+%3D") => Reply::json(page(vec![failed_build()])),
         "/v1/deployments" => Reply::json(page(vec![failed_build(), rolled_back(), canary()])),
         "/v1/deploy" => Reply::json(DeployResponse {
             deployments: vec![canary(), rolled_back()],
@@ -58,7 +58,7 @@ fn api(seen: &RecordedRequest) -> Reply {
         path if path == format!("/v1/deployments/{}", canary().id) => Reply::json(canary()),
         path if path.ends_with("/allocations") => Reply::json(page(replicas())),
         path if path.ends_with("/workloads/docs") => Reply::json(workload("shop/dev/docs")),
-        _ => Reply::problem(404, "OPT-1104", &seen.target),
+        _ => Reply::problem(404, "OPT-1104", &request.target),
     }
 }
 
@@ -92,8 +92,8 @@ fn ps_labels_stable_and_canary_replicas() {
 #[test]
 fn ps_watch_prints_again() {
     let fake = FakeApi::start(api);
-    let world = TestEnv::with(&fake);
-    let mut child = world.command(&["ps", "-w"]).stdout(Stdio::piped()).spawn().unwrap();
+    let cli = TestEnv::with(&fake);
+    let mut child = cli.command(&["ps", "-w"]).stdout(Stdio::piped()).spawn().unwrap();
     let lines = BufReader::new(child.stdout.take().unwrap()).lines().map_while(Result::ok);
     let tables = lines.filter(|line| line.starts_with("REPLICA")).take(2).count();
     child.kill().unwrap();
@@ -104,21 +104,21 @@ fn ps_watch_prints_again() {
 #[test]
 fn deployments_are_filtered_by_workload_and_found_by_short_id() {
     let fake = FakeApi::start(api);
-    let world = TestEnv::with(&fake);
-    let out = world.run(&["deployments", "web"]).expect(0).out;
+    let cli = TestEnv::with(&fake);
+    let out = cli.run(&["deployments", "web"]).expect(0).out;
     assert!(fake.requests_to("GET", "/v1/deployments")[0].target.contains("workload=web"));
     assert!(out.contains(" 000000a1") && out.contains("1/1"), "{out}");
     assert!(!out.contains("2/2"), "finished deployments show no replica counts: {out}");
-    assert_eq!(world.run(&["deployments", "--json", "show", "000000a1"]).expect(0).json()["strategy"], "canary");
-    world.run(&["deployments", "show", "000000ff"]).expect(3);
+    assert_eq!(cli.run(&["deployments", "--json", "show", "000000a1"]).expect(0).json()["strategy"], "canary");
+    cli.run(&["deployments", "show", "000000ff"]).expect(3);
 }
 
 #[test]
 fn deploy_ends_with_every_workload_after_a_failure_and_a_timeout() {
     let fake = FakeApi::start(api);
-    let world = TestEnv::with(&fake);
-    world.write("work/optimus.toml", "project = \"shop\"\nname = \"web\"\nrun = \"python3 app.py\"\n");
-    let err = world.run(&["deploy", "--timeout", "1s"]).expect(7).err;
+    let cli = TestEnv::with(&fake);
+    cli.write("work/optimus.toml", "project = \"shop\"\nname = \"web\"\nrun = \"python3 app.py\"\n");
+    let err = cli.run(&["deploy", "--timeout", "1s"]).expect(7).err;
     assert!(err.contains("failed and was rolled back to release 1"), "{err}");
     let last: Vec<&str> = err.lines().rev().take(3).collect();
     for (line, start) in last.iter().zip(["in progress shop/dev/web", "unchanged   shop/dev/docs", "rolled back shop/dev/api"]) {
@@ -129,7 +129,7 @@ fn deploy_ends_with_every_workload_after_a_failure_and_a_timeout() {
 #[test]
 fn cancelling_a_run_asks_on_a_terminal() {
     let fake = FakeApi::start(api);
-    let ran = TestEnv::with(&fake).run_on_a_terminal(&["runs", "docs", "--cancel", "4"], "n\n").expect(1);
-    assert!(ran.out.contains("This will stop run 4 of shop/dev/docs"), "{}", ran.out);
-    assert!(fake.requests().iter().all(|seen| seen.method == "GET"));
+    let output = TestEnv::with(&fake).run_on_a_terminal(&["runs", "docs", "--cancel", "4"], "n\n").expect(1);
+    assert!(output.out.contains("This will stop run 4 of shop/dev/docs"), "{}", output.out);
+    assert!(fake.requests().iter().all(|request| request.method == "GET"));
 }

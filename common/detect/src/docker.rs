@@ -31,8 +31,8 @@ fn health(text: &str) -> Option<Health> {
     let found = HEALTHCHECK.captures_iter(&text[last_stage..]).last()?;
     let line = found.get(3)?.as_str().trim();
     let command = match serde_json::from_str::<Vec<String>>(line) {
-        Ok(words) if words.is_empty() => return None,
-        Ok(words) => CommandLine::Argv(words),
+        Ok(argv) if argv.is_empty() => return None,
+        Ok(argv) => CommandLine::Argv(argv),
         Err(_) => parse_line(line).ok()?,
     };
     let option = |name: &str| {

@@ -5,7 +5,7 @@ use std::sync::LazyLock;
 use regex::Regex;
 
 use super::tree::SourceTree;
-use super::{AtRun, DetectError, Draft, MORE_MEMORY, versions};
+use super::{AtRun, DetectError, Draft, FRAMEWORK_MEMORY, versions};
 
 /// Maximum number of projects examined in a solution.
 const PROJECTS_MAX: usize = 100;
@@ -38,15 +38,15 @@ impl Project {
 
     fn is_web(&self) -> bool {
         let sdk = self.sdk();
-        sdk.ends_with(".Web") || (sdk.ends_with(".Razor") && self.makes_program())
+        sdk.ends_with(".Web") || (sdk.ends_with(".Razor") && self.is_executable())
     }
 
-    fn makes_program(&self) -> bool {
+    fn is_executable(&self) -> bool {
         self.value("OutputType").is_some_and(|kind| kind.eq_ignore_ascii_case("exe"))
     }
 
-    fn runs(&self) -> bool {
-        self.is_web() || self.sdk().ends_with(".Worker") || self.makes_program()
+    fn is_runnable(&self) -> bool {
+        self.is_web() || self.sdk().ends_with(".Worker") || self.is_executable()
     }
 
     /// Returns the target frameworks, such as `net8.0;net9.0`, and whether the build must pick one. `TargetFrameworks`
@@ -102,11 +102,11 @@ pub(super) fn plan(tree: &SourceTree<'_>, draft: &mut Draft) -> Result<(), Detec
     if let Some(broken) = projects.iter().find(|p| roxmltree::Document::parse(&p.text).is_err()) {
         return Err(DetectError::new(format!("cannot parse {}: invalid XML", broken.path), "fix the file; run `dotnet build` for details"));
     }
-    let mut running: Vec<&Project> = projects.iter().filter(|p| p.is_web()).collect();
-    if running.is_empty() {
-        running = projects.iter().filter(|p| p.runs()).collect();
+    let mut runnable: Vec<&Project> = projects.iter().filter(|p| p.is_web()).collect();
+    if runnable.is_empty() {
+        runnable = projects.iter().filter(|p| p.is_runnable()).collect();
     }
-    let project = match running.as_slice() {
+    let project = match runnable.as_slice() {
         [one] => *one,
         [] => {
             return Err(DetectError::new(
@@ -129,8 +129,8 @@ pub(super) fn plan(tree: &SourceTree<'_>, draft: &mut Draft) -> Result<(), Detec
     };
     draft.title = if project.is_web() { "ASP.NET Core" } else { ".NET" }.into();
     let shared = Project { text: tree.text(SHARED).unwrap_or_default(), path: SHARED.into() };
-    let said = [project, &shared].into_iter().find_map(|file| Some((file.frameworks()?, file.path.as_str())));
-    let ((frameworks, choose), file) = said.unwrap_or_else(|| (Default::default(), project.path.as_str()));
+    let declared = [project, &shared].into_iter().find_map(|file| Some((file.frameworks()?, file.path.as_str())));
+    let ((frameworks, must_choose), file) = declared.unwrap_or_else(|| (Default::default(), project.path.as_str()));
     let frameworks = frameworks.split(';').map(str::trim).filter_map(|name| Some((name, version_of(name)?)));
     let newest = frameworks.max_by_key(|(_, version)| versions::numbers(version));
 
@@ -138,8 +138,8 @@ pub(super) fn plan(tree: &SourceTree<'_>, draft: &mut Draft) -> Result<(), Detec
     let sdk = SDK.captures(&global).and_then(|found| found.get(1)).map(|version| (version.as_str(), "global.json"));
     let managed = versions::from_version_manager(tree, &["dotnet", "dotnet-core"]);
     let managed = managed.as_ref().map(|(version, file)| (version.as_str(), *file));
-    let asked = newest.map(|(_, version)| (version, file)).into_iter().chain(sdk).chain(managed);
-    let (version, because) = asked.max_by_key(|(version, _)| versions::numbers(version)).unwrap_or(("", file));
+    let requested = newest.map(|(_, version)| (version, file)).into_iter().chain(sdk).chain(managed);
+    let (version, because) = requested.max_by_key(|(version, _)| versions::numbers(version)).unwrap_or(("", file));
     // A newer runtime also works if roll-forward is enabled.
     draft.tool("dotnet", versions::at_least(version), because, AtRun::Any);
     draft.run_env(&[("DOTNET_ROLL_FORWARD", "Major")]);
@@ -151,7 +151,7 @@ pub(super) fn plan(tree: &SourceTree<'_>, draft: &mut Draft) -> Result<(), Detec
         ("DOTNET_SKIP_WORKLOAD_INTEGRITY_CHECK", "true"),
     ]);
     let mut publish = vec!["dotnet", "publish", &project.path, "-c", "Release"];
-    if let Some((framework, _)) = newest.filter(|_| choose) {
+    if let Some((framework, _)) = newest.filter(|_| must_choose) {
         publish.extend(["-f", framework]);
     }
     publish.extend(["-o", "out"]);
@@ -163,14 +163,14 @@ pub(super) fn plan(tree: &SourceTree<'_>, draft: &mut Draft) -> Result<(), Detec
     let program = format!("{}.dll", project.name());
     let program = shell_words::quote(&program);
     if project.is_web() {
-        draft.memory = Some(MORE_MEMORY);
+        draft.memory = Some(FRAMEWORK_MEMORY);
         draft.run_env(&[("ASPNETCORE_ENVIRONMENT", "Production")]);
-        draft.serves(
+        draft.set_web_start(
             format!("cd out && ASPNETCORE_URLS=http://0.0.0.0:$PORT exec dotnet {program}"),
             format!("{} is a web project", project.path),
         );
     } else {
-        draft.starts(format!("cd out && exec dotnet {program}"), project.path.clone(), super::Port::None, "not a web project");
+        draft.set_start(format!("cd out && exec dotnet {program}"), project.path.clone(), super::Port::None, "not a web project");
     }
     Ok(())
 }

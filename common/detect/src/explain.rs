@@ -84,13 +84,13 @@ pub(super) fn in_order(found: &Detected) -> Vec<Decision> {
 /// Renders the output of `optimus init --explain`.
 pub fn explain(found: &Detected) -> String {
     let all = &found.decisions;
-    let wide = all.iter().map(|decision| decision.what.len()).max().unwrap_or(0);
+    let width = all.iter().map(|decision| decision.what.len()).max().unwrap_or(0);
     let mut text = format!("Detected {}.\n\n", found.title);
     for Decision { what, value, because, change } in all {
         let _ = writeln!(text, "{what:wide$}  {value}");
-        let _ = writeln!(text, "{:wide$}    because: {because}", "");
+        let _ = writeln!(text, "{:width$}    because: {because}", "");
         if let Some(change) = change {
-            let _ = writeln!(text, "{:wide$}    change:  {change}", "");
+            let _ = writeln!(text, "{:width$}    change:  {change}", "");
         }
     }
     if !found.notes.is_empty() {

@@ -53,8 +53,8 @@ pub(super) fn plan(tree: &SourceTree<'_>, draft: &mut Draft) -> Result<(), Detec
     let text = tree.text(manifest).unwrap_or_default();
     let module = tree.text("go.mod").and_then(|text| Some(MODULE.captures(&text)?[1].to_owned())).unwrap_or_default();
     // The module `example.com/shop/v2` is named shop.
-    let major = |part: &&str| !(part.starts_with('v') && part[1..].parse::<u32>().is_ok());
-    let own = module.split('/').rev().find(major).filter(|name| !name.is_empty()).unwrap_or("app").to_owned();
+    let is_not_major_suffix = |part: &&str| !(part.starts_with('v') && part[1..].parse::<u32>().is_ok());
+    let module_name = module.split('/').rev().find(is_not_major_suffix).filter(|name| !name.is_empty()).unwrap_or("app").to_owned();
 
     let mut dirs: Vec<String> = vec![String::new()];
     dirs.extend(tree.dirs("cmd").into_iter().map(|dir| format!("cmd/{dir}")));
@@ -72,15 +72,15 @@ pub(super) fn plan(tree: &SourceTree<'_>, draft: &mut Draft) -> Result<(), Detec
     }
     if found.is_empty() {
         // Not in a usual place: search the other directories that Go considers, breadth first.
-        let below = |dir: &str| tree.dirs(dir).into_iter().filter(|name| name != "testdata" && !name.starts_with('_'));
-        let mut others: VecDeque<String> = below("").collect();
+        let subdirs = |dir: &str| tree.dirs(dir).into_iter().filter(|name| name != "testdata" && !name.starts_with('_'));
+        let mut queue: VecDeque<String> = subdirs("").collect();
         for _ in 0..DIRS_MAX {
-            let Some(dir) = others.pop_front() else { break };
-            others.extend(below(&dir).map(|name| format!("{dir}/{name}")));
+            let Some(dir) = queue.pop_front() else { break };
+            queue.extend(subdirs(&dir).map(|name| format!("{dir}/{name}")));
             found.extend(main_package(tree, &dir).map(|source| (dir, source)));
         }
     }
-    let name_of = |dir: &str| dir.rsplit('/').next().filter(|name| !name.is_empty()).unwrap_or(&own).to_owned();
+    let name_of = |dir: &str| dir.rsplit('/').next().filter(|name| !name.is_empty()).unwrap_or(&module_name).to_owned();
     let chosen = match found.as_slice() {
         [] => {
             return Err(DetectError::new(
@@ -92,13 +92,17 @@ pub(super) fn plan(tree: &SourceTree<'_>, draft: &mut Draft) -> Result<(), Detec
         // A program at the root is the module's main one. Those below it are tools.
         [first, ..] if first.0.is_empty() => first,
         several => {
-            match several.iter().find(|(dir, _)| name_of(dir) == "web").or_else(|| several.iter().find(|(dir, _)| name_of(dir) == own)) {
+            match several
+                .iter()
+                .find(|(dir, _)| name_of(dir) == "web")
+                .or_else(|| several.iter().find(|(dir, _)| name_of(dir) == module_name))
+            {
                 Some(one) => one,
                 None => {
                     let all: Vec<&str> = several.iter().map(|(dir, _)| dir.as_str()).collect();
                     let first = all[0];
                     return Err(DetectError::new(
-                        format!("found multiple main packages, and none is named web or {own}: {}", all.join(", ")),
+                        format!("found multiple main packages, and none is named web or {module_name}: {}", all.join(", ")),
                         format!("choose one in an optimus.toml: `build = \"go build -o out/app ./{first}\"` and `run = \"out/app\"`"),
                     ));
                 }
@@ -135,6 +139,6 @@ pub(super) fn plan(tree: &SourceTree<'_>, draft: &mut Draft) -> Result<(), Detec
     {
         (port, because) = (Port::Given, format!("go.mod requires {framework}"));
     }
-    draft.starts(out, "the build output", port, because);
+    draft.set_start(out, "the build output", port, because);
     Ok(())
 }

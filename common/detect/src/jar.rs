@@ -32,8 +32,9 @@ pub fn runnable(dir: &Path) -> Result<PathBuf, JarError> {
         let path = entry.map_err(failed(dir))?.path();
         let name = path.file_name().and_then(|name| name.to_str()).unwrap_or("");
         let Some(stem) = name.strip_suffix(".jar") else { continue };
-        let beside = ["-plain", "-sources", "-javadoc", "-tests"].iter().any(|end| stem.ends_with(end)) || stem.starts_with("original-");
-        if !beside && found.len() < JARS_MAX && has_main_class(&path).map_err(failed(&path))? {
+        let is_auxiliary =
+            ["-plain", "-sources", "-javadoc", "-tests"].iter().any(|end| stem.ends_with(end)) || stem.starts_with("original-");
+        if !is_auxiliary && found.len() < JARS_MAX && has_main_class(&path).map_err(failed(&path))? {
             found.push(path);
         }
     }
@@ -69,7 +70,7 @@ mod tests {
     }
 
     #[test]
-    fn the_jar_with_a_main_class_is_the_one_that_runs() {
+    fn picks_the_only_jar_with_a_main_class() {
         let dir = tempfile::tempdir().unwrap();
         let at = |name: &str| dir.path().join(name);
         let main = "Manifest-Version: 1.0\r\nMain-Class: a.B\r\n";

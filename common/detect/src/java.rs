@@ -41,16 +41,16 @@ pub(super) fn plan(tree: &SourceTree<'_>, draft: &mut Draft) -> Result<(), Detec
 struct Framework {
     name: &'static str,
     /// Substrings that identify the framework among dependencies and plugins.
-    signs: &'static [&'static str],
+    markers: &'static [&'static str],
     port: &'static str,
 }
 
 static FRAMEWORKS: [Framework; 5] = [
-    Framework { name: "Spring Boot", signs: &["spring-boot", "springframework.boot"], port: "SERVER_PORT" },
-    Framework { name: "Quarkus", signs: &["quarkus"], port: "QUARKUS_HTTP_PORT" },
-    Framework { name: "Micronaut", signs: &["micronaut"], port: "MICRONAUT_SERVER_PORT" },
-    Framework { name: "Helidon", signs: &["helidon"], port: "SERVER_PORT" },
-    Framework { name: "Ktor", signs: &["ktor"], port: "PORT" },
+    Framework { name: "Spring Boot", markers: &["spring-boot", "springframework.boot"], port: "SERVER_PORT" },
+    Framework { name: "Quarkus", markers: &["quarkus"], port: "QUARKUS_HTTP_PORT" },
+    Framework { name: "Micronaut", markers: &["micronaut"], port: "MICRONAUT_SERVER_PORT" },
+    Framework { name: "Helidon", markers: &["helidon"], port: "SERVER_PORT" },
+    Framework { name: "Ktor", markers: &["ktor"], port: "PORT" },
 ];
 
 /// Infers the port of a program without a framework from its sources.
@@ -76,19 +76,19 @@ fn port_in_sources(tree: &SourceTree<'_>, manifest: &str) -> (Port, String) {
 
 /// Sets the start command for the built jar.
 fn start(tree: &SourceTree<'_>, draft: &mut Draft, manifest: &str, text: &str, jar: &str) {
-    let framework = FRAMEWORKS.iter().find(|framework| framework.signs.iter().any(|sign| text.contains(sign)));
+    let framework = FRAMEWORKS.iter().find(|framework| framework.markers.iter().any(|sign| text.contains(sign)));
     if let Some(framework) = framework {
         draft.title = format!("{} with {}", draft.title, framework.name);
     }
     let java = format!("java {HEAP} -jar {jar}");
     match framework {
         Some(framework) if framework.port != "PORT" => {
-            draft.serves(format!("{}=$PORT exec {java}", framework.port), format!("{manifest} uses {}", framework.name));
+            draft.set_web_start(format!("{}=$PORT exec {java}", framework.port), format!("{manifest} uses {}", framework.name));
         }
-        Some(framework) => draft.serves(java, format!("{manifest} uses {}", framework.name)),
+        Some(framework) => draft.set_web_start(java, format!("{manifest} uses {}", framework.name)),
         None => {
             let (port, because) = port_in_sources(tree, manifest);
-            draft.starts(java, "the build output", port, because);
+            draft.set_start(java, "the build output", port, because);
         }
     }
     if text.contains("spring-boot-starter-actuator")
@@ -124,12 +124,12 @@ fn maven(tree: &SourceTree<'_>, draft: &mut Draft) -> Result<(), DetectError> {
     let document = Document::parse(&text)
         .map_err(|error| DetectError::new(format!("cannot parse pom.xml: {error}"), "fix the file; run `mvn validate` for details"))?;
     let project = document.root_element();
-    let below = |node: Node<'_, '_>, name: &str| {
+    let child_text = |node: Node<'_, '_>, name: &str| {
         node.children().find(|n| n.tag_name().name() == name).and_then(|n| n.text()).map(|t| t.trim().to_owned())
     };
     let modules: Vec<String> =
         project.descendants().filter(|n| n.tag_name().name() == "module").filter_map(|n| n.text()).map(|t| t.trim().to_owned()).collect();
-    if below(project, "packaging").as_deref() == Some("pom") || !modules.is_empty() {
+    if child_text(project, "packaging").as_deref() == Some("pom") || !modules.is_empty() {
         return Err(DetectError::new(
             format!("pom.xml only aggregates modules: {}", modules.join(", ")),
             format!(
@@ -139,13 +139,14 @@ fn maven(tree: &SourceTree<'_>, draft: &mut Draft) -> Result<(), DetectError> {
         ));
     }
     draft.title = "Java".into();
-    let property = |name: &str| project.children().find(|n| n.tag_name().name() == "properties").and_then(|p| below(p, name));
-    let asked = ["maven.compiler.release", "java.version", "maven.compiler.target", "maven.compiler.source"].into_iter().find_map(property);
-    let (version, because) = version_from_files(tree).unwrap_or_else(|| (asked.as_deref().and_then(at_least), "pom.xml"));
+    let property = |name: &str| project.children().find(|n| n.tag_name().name() == "properties").and_then(|p| child_text(p, name));
+    let requested =
+        ["maven.compiler.release", "java.version", "maven.compiler.target", "maven.compiler.source"].into_iter().find_map(property);
+    let (version, because) = version_from_files(tree).unwrap_or_else(|| (requested.as_deref().and_then(at_least), "pom.xml"));
     draft.tool("java", version, because, AtRun::Any);
 
-    let wrapped = tree.has("mvnw") && tree.has(".mvn/wrapper/maven-wrapper.properties");
-    if wrapped {
+    let has_wrapper = tree.has("mvnw") && tree.has(".mvn/wrapper/maven-wrapper.properties");
+    if has_wrapper {
         // Run through sh, because the checkout may have lost the executable bit.
         draft.step("build", "mvnw", &["sh", "mvnw", "-B", "-DskipTests", "clean", "package"]);
         draft.cache("maven itself", ".m2/wrapper");
@@ -181,8 +182,8 @@ fn gradle(tree: &SourceTree<'_>, draft: &mut Draft) -> Result<(), DetectError> {
     let text: String =
         ["build.gradle", "build.gradle.kts", "gradle/libs.versions.toml"].iter().filter_map(|file| tree.text(file)).collect();
     draft.title = "Java".into();
-    let asked = GRADLE_JAVA.captures(&text).and_then(|found| at_least(&found[1]));
-    let (version, because) = version_from_files(tree).unwrap_or((asked, manifest));
+    let requested = GRADLE_JAVA.captures(&text).and_then(|found| at_least(&found[1]));
+    let (version, because) = version_from_files(tree).unwrap_or((requested, manifest));
     draft.tool("java", version, because, AtRun::Any);
     draft.cache("gradle and its jars", ".gradle");
     let mut gradle = |task: &str, skip: &[&str]| {
@@ -213,7 +214,7 @@ fn gradle(tree: &SourceTree<'_>, draft: &mut Draft) -> Result<(), DetectError> {
             Some(framework) => (Port::Given, format!("{manifest} uses {framework}")),
             None => port_in_sources(tree, manifest),
         };
-        draft.starts(run, format!("{manifest} uses the application plugin"), port, port_because);
+        draft.set_start(run, format!("{manifest} uses the application plugin"), port, port_because);
         return Ok(());
     }
     gradle("build", &["-x", "check"]);

@@ -41,7 +41,7 @@ use tree::SourceTree;
 pub use tree::{Directory, Entry, Listing};
 
 /// Memory for frameworks that exceed the default 128M on their first request.
-const MORE_MEMORY: &str = "192M..512M";
+const FRAMEWORK_MEMORY: &str = "192M..512M";
 
 /// Inputs to detection besides the directory.
 #[derive(Debug, Clone)]
@@ -191,10 +191,10 @@ struct Start {
 impl Draft {
     /// Adds a build step.
     fn step(&mut self, name: &str, because: &str, argv: &[&str]) {
-        self.step_that_fills(None, name, because, argv);
+        self.cached_step(None, name, because, argv);
     }
 
-    fn step_that_fills(&mut self, cache: Option<&str>, name: &str, because: &str, argv: &[&str]) {
+    fn cached_step(&mut self, cache: Option<&str>, name: &str, because: &str, argv: &[&str]) {
         let run = CommandLine::Argv(argv.iter().map(|word| (*word).to_owned()).collect());
         let value = explain::command_line(&run);
         self.build.steps.push(Step { name: name.into(), run, fills: cache.map(str::to_owned) });
@@ -225,11 +225,11 @@ impl Draft {
     }
 
     /// Sets a start command that serves requests on `$PORT`.
-    fn serves(&mut self, run: impl Into<String>, because: impl Into<String>) {
-        self.starts(run, because, Port::Given, "the port is passed in $PORT");
+    fn set_web_start(&mut self, run: impl Into<String>, because: impl Into<String>) {
+        self.set_start(run, because, Port::Given, "the port is passed in $PORT");
     }
 
-    fn starts(&mut self, run: impl Into<String>, because: impl Into<String>, port: Port, port_because: impl Into<String>) {
+    fn set_start(&mut self, run: impl Into<String>, because: impl Into<String>, port: Port, port_because: impl Into<String>) {
         let process = Process { run: Some(run.into()), port, ..Process::default() };
         self.start = Some(Start { process, because: because.into(), port_because: port_because.into() });
     }
@@ -261,17 +261,17 @@ fn detect_in(tree: &SourceTree<'_>, options: &Options) -> Result<Detected, Detec
     let procfile = procfile::read(tree)?;
     let asked = match &options.language {
         None => None,
-        Some(word) => Some(DETECTORS.iter().find(|kind| kind.id == word).ok_or_else(|| {
-            DetectError::new(format!("unknown language `{}`", word.escape_debug()), format!("valid values: {}", LANGUAGES.join(", ")))
+        Some(id_text) => Some(DETECTORS.iter().find(|kind| kind.id == id_text).ok_or_else(|| {
+            DetectError::new(format!("unknown language `{}`", id_text.escape_debug()), format!("valid values: {}", LANGUAGES.join(", ")))
         })?),
     };
     let candidates: Vec<(&Language, String)> = DETECTORS.iter().filter_map(|kind| Some((kind, (kind.marker_file)(tree)?))).collect();
     // With a Procfile, the Dockerfile is used only if no language can build the project.
-    let alone = candidates.iter().all(|(kind, _)| matches!(kind.id, "docker" | "static" | "shell"));
-    let counts = |kind: &Language| kind.id != "docker" || (options.containers && (procfile.is_none() || alone));
+    let no_buildable_language = candidates.iter().all(|(kind, _)| matches!(kind.id, "docker" | "static" | "shell"));
+    let is_eligible = |kind: &Language| kind.id != "docker" || (options.containers && (procfile.is_none() || no_buildable_language));
     let chosen = match asked {
         Some(kind) => Some((kind, candidates.iter().find(|(k, _)| k.id == kind.id).map_or("build.language".into(), |(_, f)| f.clone()))),
-        None => candidates.iter().find(|(kind, _)| counts(kind)).map(|(kind, file)| (*kind, file.clone())),
+        None => candidates.iter().find(|(kind, _)| is_eligible(kind)).map(|(kind, file)| (*kind, file.clone())),
     };
     // Python may be just a few scripts. Every other language needs its marker file.
     if let Some(kind) = asked.filter(|kind| kind.id != "python" && !candidates.iter().any(|(known, _)| known.id == kind.id)) {
@@ -304,15 +304,15 @@ fn detect_in(tree: &SourceTree<'_>, options: &Options) -> Result<Detected, Detec
     }
     let found = finish(draft, procfile)?;
     // An ignored Dockerfile would be chosen next time, unless the project file pins the language.
-    let aside = !options.containers && candidates.iter().any(|(kind, _)| kind.id == "docker");
-    let asked = options.language.clone().or_else(|| found.build.language.clone().filter(|_| aside));
+    let dockerfile_ignored = !options.containers && candidates.iter().any(|(kind, _)| kind.id == "docker");
+    let asked = options.language.clone().or_else(|| found.build.language.clone().filter(|_| dockerfile_ignored));
     Ok(Detected { asked, ..found })
 }
 
 /// Merges the language's draft with the Procfile.
 fn finish(mut draft: Draft, procfile: Option<procfile::Procfile>) -> Result<Detected, DetectError> {
     let mut processes = Vec::new();
-    let by_language = draft.start.take();
+    let language_start = draft.start.take();
     if let Some(procfile) = procfile {
         draft.notes.extend(procfile.notes);
         if let Some(line) = procfile.release {
@@ -330,13 +330,13 @@ fn finish(mut draft: Draft, procfile: Option<procfile::Procfile>) -> Result<Dete
             }
             // A container that ignores $PORT listens on the port that its image exposes.
             let inside =
-                by_language.as_ref().and_then(|start| start.process.inner_port).filter(|_| name == "web" && !run.contains("$PORT"));
+                language_start.as_ref().and_then(|start| start.process.inner_port).filter(|_| name == "web" && !run.contains("$PORT"));
             processes.push(Process { name: Some(name), run: Some(run), port, inner_port: inside, health: None });
         }
         if let [one] = processes.as_mut_slice() {
             one.name = None;
         }
-    } else if let Some(start) = by_language {
+    } else if let Some(start) = language_start {
         let Start { process, because, port_because } = start;
         let (value, change) = match &process.run {
             Some(run) => (run.clone(), format!("run = {}", project_toml::quoted(run))),
@@ -401,13 +401,13 @@ fn no_project_error(tree: &SourceTree<'_>) -> DetectError {
         ("pyproject.toml", "Python"),
         ("Dockerfile", "a Dockerfile"),
     ];
-    let mut below = Vec::new();
+    let mut subprojects = Vec::new();
     for dir in tree.dirs("").into_iter().take(DIRS_MAX) {
-        if let Some((_, what)) = SIGNS.iter().find(|(file, _)| tree.has(&format!("{dir}/{file}"))) {
-            below.push((dir, *what));
+        if let Some((_, language)) = SIGNS.iter().find(|(file, _)| tree.has(&format!("{dir}/{file}"))) {
+            subprojects.push((dir, *language));
         }
     }
-    match below.as_slice() {
+    match subprojects.as_slice() {
         [] => {
             let mut error = DetectError::new(
                 "cannot detect the project type",
@@ -416,12 +416,12 @@ fn no_project_error(tree: &SourceTree<'_>) -> DetectError {
             error.nothing = true;
             error
         }
-        [(dir, what)] => DetectError::new(
-            format!("no project found at the root, but {dir}/ contains {what}"),
+        [(dir, language)] => DetectError::new(
+            format!("no project found at the root, but {dir}/ contains {language}"),
             format!("deploy that directory: `optimus deploy {dir}`"),
         ),
         [(dir, _), ..] => {
-            let all: Vec<String> = below.iter().map(|(dir, what)| format!("{dir}/ ({what})")).collect();
+            let all: Vec<String> = subprojects.iter().map(|(dir, language)| format!("{dir}/ ({language})")).collect();
             DetectError::new(
                 format!("found multiple projects and none at the root: {}", all.join(", ")),
                 format!(
@@ -439,42 +439,42 @@ const DIRS_MAX: usize = 100;
 /// Fills in what a project file leaves to detection, keeping what the user wrote. If there are no steps, there is no
 /// build: the source runs as it is, on nodes with the required tools.
 pub fn complete(spec: &mut WorkloadSpec, source: &BuildSource, found: Detected) {
-    let Some(written) = &mut spec.build else { return };
-    let has = |field: &str| source.given.iter().any(|name| name == field);
+    let Some(plan) = &mut spec.build else { return };
+    let has = |field: &str| source.explicit_fields.iter().any(|name| name == field);
     let BuildPlan { language, tools, steps, dockerfile, path, env, caches, leave_out, network: _, timeout: _, cpu: _, memory: _, made: _ } =
         found.build;
-    written.language = written.language.take().or(language);
+    plan.language = plan.language.take().or(language);
     // A requested version replaces the detected one. The tool's other details are kept.
-    let asked = std::mem::replace(&mut written.tools, tools);
-    for tool in asked {
-        match written.tools.iter_mut().find(|known| known.name == tool.name) {
-            Some(known) => (known.version, known.why) = (tool.version, tool.why),
-            None => written.tools.push(tool),
+    let requested_tools = std::mem::replace(&mut plan.tools, tools);
+    for tool in requested_tools {
+        match plan.tools.iter_mut().find(|existing| existing.name == tool.name) {
+            Some(existing) => (existing.version, existing.why) = (tool.version, tool.why),
+            None => plan.tools.push(tool),
         }
     }
     // A user's own step is never skipped because of a cache.
     let own_steps = has("steps");
-    let anew = has("caches");
-    written.caches = caches.into_iter().filter(|cache| !anew && (!own_steps || cache.key.is_empty())).collect();
-    written.path = path;
+    let caches_overridden = has("caches");
+    plan.caches = caches.into_iter().filter(|cache| !caches_overridden && (!own_steps || cache.key.is_empty())).collect();
+    plan.path = path;
     for (key, value) in env {
-        written.env.entry(key).or_insert(value);
+        plan.env.entry(key).or_insert(value);
     }
     if !has("exclude") {
-        written.leave_out = leave_out;
+        plan.leave_out = leave_out;
     }
     if own_steps {
         return;
     }
     if steps.is_empty() && dockerfile.is_none() {
-        let needed = written.tools.iter().filter(|tool| tool.at_run != AtRun::No);
+        let needed = plan.tools.iter().filter(|tool| tool.at_run != AtRun::No);
         spec.placement.constraints.extend(needed.filter_map(Tool::constraint));
         spec.build = None;
         return;
     }
-    written.steps = steps.into_iter().map(|step| Step { fills: step.fills.filter(|_| !anew), ..step }).collect();
-    written.dockerfile = dockerfile;
-    if written.dockerfile.is_some() && spec.driver == Driver::Process {
+    plan.steps = steps.into_iter().map(|step| Step { fills: step.fills.filter(|_| !caches_overridden), ..step }).collect();
+    plan.dockerfile = dockerfile;
+    if plan.dockerfile.is_some() && spec.driver == Driver::Process {
         let mut container = Container::from_image(PLACEHOLDER_IMAGE);
         if let (Some(port), Some(inner)) = (spec.ports.first(), found.processes[0].inner_port) {
             container.ports.insert(port.name.to_string(), inner);

@@ -4,7 +4,7 @@
 use serde_json::Value;
 
 use super::tree::SourceTree;
-use super::{AtRun, DetectError, Draft, MORE_MEMORY, Port, port_of, site, versions};
+use super::{AtRun, DetectError, Draft, FRAMEWORK_MEMORY, Port, port_of, site, versions};
 
 /// A package manager: its lock files and its install commands with and without one.
 struct Manager {
@@ -123,14 +123,14 @@ pub(super) fn marker_file(tree: &SourceTree<'_>) -> Option<String> {
 
 pub(super) fn misspelt(tree: &SourceTree<'_>) -> Option<DetectError> {
     let lock = MANAGERS.iter().flat_map(|m| m.locks).find(|lock| tree.has(lock));
-    let near = tree
+    let similar = tree
         .files("")
         .into_iter()
         .find(|name| matches!(name.to_lowercase().as_str(), "package.json" | "packages.json" | "package.jsn" | "pacakge.json"));
-    match (near, lock) {
-        (Some(near), _) => Some(DetectError::new(
-            format!("`{near}` is ignored; the manifest must be named package.json"),
-            format!("rename it: mv {near} package.json"),
+    match (similar, lock) {
+        (Some(similar), _) => Some(DetectError::new(
+            format!("`{similar}` is ignored; the manifest must be named package.json"),
+            format!("rename it: mv {similar} package.json"),
         )),
         (None, Some(lock)) => {
             Some(DetectError::new(format!("found {lock}, but package.json is missing"), "add package.json to the source"))
@@ -182,8 +182,8 @@ fn version(tree: &SourceTree<'_>, package: Option<&Package>) -> (Option<String>,
     if let Some(text) = versions::from_version_manager(tree, &["nodejs", "node"]) {
         return (versions::pin(&text.0, 1), text.1.to_owned());
     }
-    let asked = package.and_then(|p| p.text("/engines/node"));
-    (asked.and_then(versions::range), if asked.is_some() { "engines in package.json" } else { "package.json" }.to_owned())
+    let requested = package.and_then(|p| p.text("/engines/node"));
+    (requested.and_then(versions::range), if requested.is_some() { "engines in package.json" } else { "package.json" }.to_owned())
 }
 
 /// Adds the steps that install dependencies and run the `build` script.
@@ -193,16 +193,16 @@ fn install_and_build(tree: &SourceTree<'_>, package: &Package, draft: &mut Draft
     draft.tool("node", node, &node_because, at_run);
     if manager.name != "npm" {
         let pinned = package.text("/packageManager").and_then(|text| versions::pin(text.split_once('@')?.1, 1));
-        let asked = || package.text(&format!("/engines/{}", manager.name)).and_then(versions::range);
-        draft.tool(manager.name, pinned.or_else(asked).or_else(|| version_from_lockfile(tree, manager)), &because, AtRun::No);
+        let requested = || package.text(&format!("/engines/{}", manager.name)).and_then(versions::range);
+        draft.tool(manager.name, pinned.or_else(requested).or_else(|| version_from_lockfile(tree, manager)), &because, AtRun::No);
     }
     let has = |kind: &str| package.json.get(kind).and_then(Value::as_object).is_some_and(|all| !all.is_empty());
-    let anything = ["dependencies", "devDependencies", "optionalDependencies", "workspaces"].iter().any(|k| has(k))
+    let has_dependencies = ["dependencies", "devDependencies", "optionalDependencies", "workspaces"].iter().any(|k| has(k))
         || package.json.get("workspaces").is_some();
     let berry = manager.name == "yarn"
         && (tree.has(".yarnrc.yml")
             || package.text("/packageManager").and_then(|t| versions::pin(t.split_once('@')?.1, 1)).is_some_and(|v| v != ">= 1, < 2"));
-    if anything {
+    if has_dependencies {
         draft.build_env(&[("CI", "true")]);
         let command: &[&str] = match (berry, is_locked) {
             (true, true) => &BERRY,
@@ -211,8 +211,8 @@ fn install_and_build(tree: &SourceTree<'_>, package: &Package, draft: &mut Draft
             (false, false) => manager.unlocked,
         };
         // Plug'n'Play has no node_modules, and workspace packages have their own.
-        let whole = is_locked && !berry && !package.installs_own_files() && !tree.has("pnpm-workspace.yaml");
-        let fills = if whole {
+        let cacheable = is_locked && !berry && !package.installs_own_files() && !tree.has("pnpm-workspace.yaml");
+        let fills = if cacheable {
             let config = [".npmrc", ".yarnrc"].iter().filter(|file| tree.has(file));
             let key = ["package.json"].iter().chain(manager.locks.iter().filter(|lock| tree.has(lock))).chain(config);
             draft.keyed_cache("node_modules", "node_modules", key.map(|file| (*file).to_owned()).collect());
@@ -220,7 +220,7 @@ fn install_and_build(tree: &SourceTree<'_>, package: &Package, draft: &mut Draft
         } else {
             None
         };
-        draft.step_that_fills(fills, "install", &because, command);
+        draft.cached_step(fills, "install", &because, command);
         draft.cache(&format!("packages of {}", manager.name), if berry { ".yarn/berry/cache" } else { manager.cache });
         if !is_locked {
             let name = manager.name;
@@ -299,7 +299,7 @@ fn static_site(tree: &SourceTree<'_>, package: &Package) -> Option<(&'static str
     }
     let config = |names: &[&str]| names.iter().find_map(|name| tree.peek(name)).unwrap_or_default();
     // `outDir: 'www'`
-    let named = |text: &str, key: &str| {
+    let config_dir = |text: &str, key: &str| {
         let (_, rest) = text.split_once(key)?;
         let rest = rest.trim_start_matches([' ', ':', '=', '\n', '"']);
         let rest = rest.strip_prefix(['\'', '"', '`']).unwrap_or(rest);
@@ -314,14 +314,14 @@ fn static_site(tree: &SourceTree<'_>, package: &Package) -> Option<(&'static str
     if package.depends("astro") {
         let text = config(&["astro.config.mjs", "astro.config.ts", "astro.config.js"]);
         let server = ["output: 'server'", "output: \"server\"", "adapter:"].iter().any(|sign| text.contains(sign));
-        return (!server).then(|| ("Astro", named(&text, "outDir").unwrap_or_else(|| "dist".into())));
+        return (!server).then(|| ("Astro", config_dir(&text, "outDir").unwrap_or_else(|| "dist".into())));
     }
-    let serves_itself =
+    let server_frameworks =
         ["nuxt", "@sveltejs/kit", "@remix-run/serve", "@react-router/serve", "express", "fastify", "koa", "@nestjs/core", "hono"];
     if package.depends("@react-router/dev") && config(&["react-router.config.ts", "react-router.config.js"]).contains("ssr: false") {
         return Some(("React Router", "build/client".into()));
     }
-    if serves_itself.iter().any(|name| package.depends(name)) {
+    if server_frameworks.iter().any(|name| package.depends(name)) {
         return None;
     }
     if package.depends("expo") && package.depends("react-native-web") {
@@ -349,7 +349,7 @@ fn static_site(tree: &SourceTree<'_>, package: &Package) -> Option<(&'static str
     }
     if package.depends("vite") {
         let text = config(&["vite.config.ts", "vite.config.js", "vite.config.mjs", "vite.config.mts"]);
-        return Some(("Vite", named(&text, "outDir").unwrap_or_else(|| "dist".into())));
+        return Some(("Vite", config_dir(&text, "outDir").unwrap_or_else(|| "dist".into())));
     }
     if package.depends("gatsby") {
         return Some(("Gatsby", "public".into()));
@@ -358,8 +358,8 @@ fn static_site(tree: &SourceTree<'_>, package: &Package) -> Option<(&'static str
 }
 
 fn is_dev_server(script: &str) -> bool {
-    let goes_on = |rest: &str| rest.starts_with(' ') && !rest.starts_with(" preview");
-    DEV_SERVERS.iter().any(|known| script.strip_prefix(known).is_some_and(|rest| rest.is_empty() || goes_on(rest)))
+    let has_dev_args = |rest: &str| rest.starts_with(' ') && !rest.starts_with(" preview");
+    DEV_SERVERS.iter().any(|known| script.strip_prefix(known).is_some_and(|rest| rest.is_empty() || has_dev_args(rest)))
 }
 
 /// Frameworks that build a server, as dependency, display name and start command.
@@ -376,7 +376,7 @@ fn start(tree: &SourceTree<'_>, package: &Package, manager: &Manager, draft: &mu
     let framework = SERVERS.iter().find(|(dependency, ..)| package.depends(dependency));
     if let Some((_, name, _)) = framework {
         draft.title = format!("Node.js with {name}");
-        draft.memory = Some(MORE_MEMORY);
+        draft.memory = Some(FRAMEWORK_MEMORY);
     }
     if package.depends("next") {
         draft.cache("Next.js", "./.next/cache");
@@ -386,9 +386,9 @@ fn start(tree: &SourceTree<'_>, package: &Package, manager: &Manager, draft: &mu
     let script = ["start:prod", "start"].into_iter().find_map(|name| Some((name, package.script(name)?)));
     if let Some((name, script)) = script.filter(|(_, script)| !is_dev_server(script)) {
         let because = format!("the `{name}` script in package.json");
-        let around = package.script(&format!("pre{name}")).or_else(|| package.script(&format!("post{name}"))).is_some();
+        let has_hooks = package.script(&format!("pre{name}")).or_else(|| package.script(&format!("post{name}"))).is_some();
         // Run the command directly if possible, because a package manager may not forward signals.
-        let run = if around { format!("{} run {name}", manager.name) } else { script.to_owned() };
+        let run = if has_hooks { format!("{} run {name}", manager.name) } else { script.to_owned() };
         let (port, port_because) = match (framework, ports_of_script(tree, script)) {
             (Some((_, name, _)), _) => (Port::Given, format!("{name} reads $PORT")),
             (None, Some(found)) => found,
@@ -401,11 +401,11 @@ fn start(tree: &SourceTree<'_>, package: &Package, manager: &Manager, draft: &mu
             draft.build.tools.retain(|tool| tool.name != "node"); // bun is the runtime
         }
         let (port, port_because) = if port == Port::None { port_from_dependencies(package) } else { (port, port_because) };
-        draft.starts(run, because, port, port_because);
+        draft.set_start(run, because, port, port_because);
         return Ok(());
     }
     if let Some((_, name, run)) = framework {
-        draft.serves(*run, format!("the {name} build output"));
+        draft.set_web_start(*run, format!("the {name} build output"));
         return Ok(());
     }
     let main = package.text("/main").map(|main| main.trim_start_matches("./").to_owned());
@@ -449,7 +449,7 @@ fn program(tree: &SourceTree<'_>, draft: &mut Draft, file: &str, because: &str) 
         node.version.get_or_insert_with(|| RUNS_TYPES.into());
     }
     let (port, port_because) = port_of(file, &tree.peek(file).unwrap_or_default());
-    draft.starts(format!("node {file}"), because, port, port_because);
+    draft.set_start(format!("node {file}"), because, port, port_because);
     Ok(())
 }
 
@@ -471,9 +471,9 @@ fn ports_of_script(tree: &SourceTree<'_>, script: &str) -> Option<(Port, String)
 }
 
 fn port_from_dependencies(package: &Package) -> (Port, String) {
-    let known =
+    let web_frameworks =
         ["express", "fastify", "koa", "@nestjs/core", "hono", "@hapi/hapi", "restify", "socket.io", "ws", "polka", "serve", "http-server"];
-    match known.into_iter().find(|name| package.depends(name)) {
+    match web_frameworks.into_iter().find(|name| package.depends(name)) {
         Some(name) => (Port::Given, format!("package.json depends on {name}")),
         None => (Port::None, "no listening port detected".into()),
     }

@@ -25,15 +25,15 @@ pub(super) fn read(tree: &SourceTree<'_>) -> Result<Option<Procfile>, DetectErro
         if line.is_empty() || line.starts_with('#') {
             continue;
         }
-        let wrong = |why: String| DetectError::new(format!("line {n} of the Procfile {why}"), "each line has the form `web: COMMAND`");
-        let (written, command) = line.split_once(':').ok_or_else(|| wrong(format!("has no colon: `{}`", line.escape_debug())))?;
+        let line_error = |why: String| DetectError::new(format!("line {n} of the Procfile {why}"), "each line has the form `web: COMMAND`");
+        let (written, command) = line.split_once(':').ok_or_else(|| line_error(format!("has no colon: `{}`", line.escape_debug())))?;
         let name = written.trim().to_lowercase().replace('_', "-");
         let command = command.trim();
         if let Err(error) = Name::from_str(&name) {
-            return Err(wrong(format!("does not start with a valid process name: {error}")));
+            return Err(line_error(format!("does not start with a valid process name: {error}")));
         }
         if command.is_empty() {
-            return Err(wrong(format!("has no command for `{name}`")));
+            return Err(line_error(format!("has no command for `{name}`")));
         }
         if name != written.trim() {
             found.notes.push(format!("Procfile: process `{}` is renamed to `{name}`", written.trim()));
@@ -44,9 +44,9 @@ pub(super) fn read(tree: &SourceTree<'_>) -> Result<Option<Procfile>, DetectErro
             }
             continue;
         }
-        if let Some(before) = found.processes.iter_mut().find(|(known, _)| *known == name) {
+        if let Some(existing) = found.processes.iter_mut().find(|(known, _)| *known == name) {
             found.notes.push(DUPLICATE_NOTE.replace("NAME", &name));
-            before.1 = command.to_owned();
+            existing.1 = command.to_owned();
             continue;
         }
         found.processes.push((name, command.to_owned()));
@@ -59,7 +59,7 @@ pub(super) fn read(tree: &SourceTree<'_>) -> Result<Option<Procfile>, DetectErro
 }
 
 pub(super) fn misspelt(tree: &SourceTree<'_>) -> Option<DetectError> {
-    let is_meant = |name: &String| matches!(name.to_lowercase().as_str(), "procfile" | "procfile.txt" | "profile" | "procfil");
-    let name = tree.files("").into_iter().find(is_meant)?;
+    let is_misspelling = |name: &String| matches!(name.to_lowercase().as_str(), "procfile" | "procfile.txt" | "profile" | "procfil");
+    let name = tree.files("").into_iter().find(is_misspelling)?;
     Some(DetectError::new(format!("`{name}` is ignored; the file must be named `{FILE}`"), format!("rename it: mv {name} {FILE}")))
 }

@@ -25,7 +25,7 @@ pub(super) fn marker_file(tree: &SourceTree<'_>) -> Option<String> {
 }
 
 fn manifest(tree: &SourceTree<'_>, dir: &str) -> Result<Option<Table>, DetectError> {
-    let path = below(dir, "Cargo.toml");
+    let path = join_path(dir, "Cargo.toml");
     let Some(text) = tree.text(&path) else { return Ok(None) };
     text.parse::<Table>().map(Some).map_err(|error| {
         let line = error.span().map_or(1, |span| text[..span.start.min(text.len())].lines().count().max(1));
@@ -33,7 +33,7 @@ fn manifest(tree: &SourceTree<'_>, dir: &str) -> Result<Option<Table>, DetectErr
     })
 }
 
-fn below(dir: &str, path: &str) -> String {
+fn join_path(dir: &str, path: &str) -> String {
     if dir.is_empty() { path.to_owned() } else { format!("{dir}/{path}") }
 }
 
@@ -58,7 +58,7 @@ fn members(tree: &SourceTree<'_>, workspace: &Table) -> Vec<String> {
 fn programs(tree: &SourceTree<'_>, dir: &str, manifest: &Table) -> Vec<Program> {
     let Some(package) = manifest.get("package").and_then(|p| p.get("name")).and_then(Value::as_str) else { return vec![] };
     let program =
-        |name: &str, path: String| Program { dir: dir.into(), package: package.into(), name: name.into(), file: below(dir, &path) };
+        |name: &str, path: String| Program { dir: dir.into(), package: package.into(), name: name.into(), file: join_path(dir, &path) };
     let mut found: Vec<Program> = Vec::new();
     for bin in manifest.get("bin").and_then(Value::as_array).into_iter().flatten() {
         if let Some(name) = bin.get("name").and_then(Value::as_str) {
@@ -67,12 +67,12 @@ fn programs(tree: &SourceTree<'_>, dir: &str, manifest: &Table) -> Vec<Program> 
         }
     }
     let mut add = |name: &str, path: String| {
-        if tree.has(&below(dir, &path)) && !found.iter().any(|known| known.file == below(dir, &path)) {
+        if tree.has(&join_path(dir, &path)) && !found.iter().any(|known| known.file == join_path(dir, &path)) {
             found.push(program(name, path));
         }
     };
     add(package, "src/main.rs".into());
-    let bins = below(dir, "src/bin");
+    let bins = join_path(dir, "src/bin");
     for file in tree.files(&bins) {
         if let Some(name) = file.strip_suffix(".rs") {
             add(name, format!("src/bin/{file}"));
@@ -159,7 +159,7 @@ pub(super) fn plan(tree: &SourceTree<'_>, draft: &mut Draft) -> Result<(), Detec
     if depends("rocket") {
         draft.title = "Rust with Rocket".into();
         draft.run_env(&[("ROCKET_ADDRESS", "0.0.0.0")]);
-        draft.serves(format!("ROCKET_PORT=$PORT exec {out}"), "the build output");
+        draft.set_web_start(format!("ROCKET_PORT=$PORT exec {out}"), "the build output");
         return Ok(());
     }
     let (mut port, mut because) = port_of(&chosen.file, &source);
@@ -168,7 +168,7 @@ pub(super) fn plan(tree: &SourceTree<'_>, draft: &mut Draft) -> Result<(), Detec
     {
         (port, because) = (Port::Given, format!("Cargo.toml depends on {framework}"));
     }
-    draft.starts(out, "the build output", port, because);
+    draft.set_start(out, "the build output", port, because);
     Ok(())
 }
 
@@ -192,15 +192,15 @@ fn version(tree: &SourceTree<'_>, manifests: &[Table], draft: &mut Draft) -> (Op
         return (versions::pin(&text, 2), file.to_owned());
     }
     // Read a key from the package, or else from the workspace's shared settings.
-    let says = |m: &Table, key: &str| {
+    let setting = |m: &Table, key: &str| {
         let own = m.get("package").and_then(|p| p.get(key)).and_then(Value::as_str);
         let shared = || m.get("workspace")?.get("package")?.get(key)?.as_str();
         own.or_else(shared).map(str::to_owned)
     };
     let of_edition = |m: &Table| {
-        let edition = says(m, "edition")?;
+        let edition = setting(m, "edition")?;
         EDITIONS.iter().find(|(known, _)| *known == edition).map(|(_, first)| (*first).to_owned())
     };
-    let least = manifests.iter().flat_map(|m| says(m, "rust-version").into_iter().chain(of_edition(m)));
-    (least.max_by_key(|text| versions::numbers(text)).and_then(|text| versions::at_least(&text)), "Cargo.toml".into())
+    let minimums = manifests.iter().flat_map(|m| setting(m, "rust-version").into_iter().chain(of_edition(m)));
+    (minimums.max_by_key(|text| versions::numbers(text)).and_then(|text| versions::at_least(&text)), "Cargo.toml".into())
 }

@@ -32,18 +32,18 @@ pub(super) fn plan(tree: &SourceTree<'_>, draft: &mut Draft) -> Result<(), Detec
         ));
     }
     draft.title = "a static site".into();
-    let says = |line: &str| line.split_whitespace().eq(["index_fallback:", "true"]);
-    if tree.text("Staticfile").is_some_and(|text| text.lines().any(says)) {
+    let enables_fallback = |line: &str| line.split_whitespace().eq(["index_fallback:", "true"]);
+    if tree.text("Staticfile").is_some_and(|text| text.lines().any(enables_fallback)) {
         serve_app(draft, &dir, &because);
     } else {
-        draft.serves(format!("optimus serve {dir}"), because);
+        draft.set_web_start(format!("optimus serve {dir}"), because);
     }
     Ok(())
 }
 
 /// Serves a single-page application: any path that is not a file is routed to the application.
 pub(super) fn serve_app(draft: &mut Draft, dir: &str, because: &str) {
-    draft.serves(format!("optimus serve {dir} --app"), because);
+    draft.set_web_start(format!("optimus serve {dir} --app"), because);
 }
 
 pub(super) fn shell_marker_file(tree: &SourceTree<'_>) -> Option<String> {
@@ -59,6 +59,6 @@ pub(super) fn plan_shell(tree: &SourceTree<'_>, draft: &mut Draft) -> Result<(),
         draft.tool(shell, None, "the first line of start.sh", AtRun::Any);
     }
     let (port, because) = port_of("start.sh", &text);
-    draft.starts(format!("{shell} start.sh"), "start.sh", port, because);
+    draft.set_start(format!("{shell} start.sh"), "start.sh", port, because);
     Ok(())
 }

@@ -26,7 +26,7 @@ pub struct Entry {
 pub trait Listing {
     /// Lists a directory relative to the source root, which is `""`. A missing directory is empty.
     fn list(&self, dir: &str) -> io::Result<Vec<Entry>>;
-    /// Reads at most the first `most` bytes of a file. Returns `None` if it does not exist.
+    /// Reads at most the first `max_bytes` bytes of a file. Returns `None` if it does not exist.
     fn read(&self, path: &str, most: usize) -> io::Result<Option<Vec<u8>>>;
 }
 
@@ -55,7 +55,7 @@ impl Listing for Directory {
         Ok(entries)
     }
 
-    fn read(&self, path: &str, most: usize) -> io::Result<Option<Vec<u8>>> {
+    fn read(&self, path: &str, max_bytes: usize) -> io::Result<Option<Vec<u8>>> {
         let path = self.0.join(path);
         match fs::metadata(&path) {
             // Reading a FIFO or a device could block.
@@ -64,7 +64,7 @@ impl Listing for Directory {
             _ => {}
         }
         let mut bytes = Vec::new();
-        fs::File::open(path)?.take(most as u64).read_to_end(&mut bytes)?;
+        fs::File::open(path)?.take(max_bytes as u64).read_to_end(&mut bytes)?;
         Ok(Some(bytes))
     }
 }
@@ -87,18 +87,18 @@ impl<'a> SourceTree<'a> {
         self.fault.borrow().clone()
     }
 
-    fn failed(&self, path: &str, why: impl std::fmt::Display) {
+    fn record_error(&self, path: &str, why: impl std::fmt::Display) {
         let path = if path.is_empty() { "the directory" } else { path };
         self.fault.borrow_mut().get_or_insert_with(|| format!("cannot read {path}: {why}"));
     }
 
     /// Lists a directory, sorted so that detection is deterministic.
     pub fn list(&self, dir: &str) -> Vec<Entry> {
-        if let Some(known) = self.names.borrow().get(dir) {
-            return known.clone();
+        if let Some(cached) = self.names.borrow().get(dir) {
+            return cached.clone();
         }
         let mut entries = self.listing.list(dir).unwrap_or_else(|error| {
-            self.failed(dir, error);
+            self.record_error(dir, error);
             vec![]
         });
         entries.sort();
@@ -143,10 +143,10 @@ impl<'a> SourceTree<'a> {
         }
         match self.listing.read(path, MANIFEST_MAX + 1) {
             Ok(Some(bytes)) if bytes.len() > MANIFEST_MAX => {
-                self.failed(path, format_args!("it is larger than {} MiB", MANIFEST_MAX >> 20))
+                self.record_error(path, format_args!("it is larger than {} MiB", MANIFEST_MAX >> 20))
             }
             Ok(bytes) => return bytes.map(|bytes| decode_text(&bytes)),
-            Err(error) => self.failed(path, error),
+            Err(error) => self.record_error(path, error),
         }
         None
     }
@@ -163,13 +163,13 @@ impl<'a> SourceTree<'a> {
 
 /// Decodes text, including Windows conventions: a BOM, UTF-16 (`pip freeze > requirements.txt` in PowerShell) and CRLF.
 fn decode_text(bytes: &[u8]) -> String {
-    let wide = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
+    let decode_utf16 = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
         let units: Vec<u16> = bytes.chunks_exact(2).map(|pair| unit([pair[0], pair[1]])).collect();
         String::from_utf16_lossy(&units)
     };
     let text = match bytes {
-        [0xff, 0xfe, rest @ ..] => wide(rest, u16::from_le_bytes),
-        [0xfe, 0xff, rest @ ..] => wide(rest, u16::from_be_bytes),
+        [0xff, 0xfe, rest @ ..] => decode_utf16(rest, u16::from_le_bytes),
+        [0xfe, 0xff, rest @ ..] => decode_utf16(rest, u16::from_be_bytes),
         [0xef, 0xbb, 0xbf, rest @ ..] => String::from_utf8_lossy(rest).into_owned(),
         bytes => String::from_utf8_lossy(bytes).into_owned(),
     };

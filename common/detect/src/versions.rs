@@ -4,11 +4,11 @@ use toml::Table;
 
 use super::tree::SourceTree;
 
-/// A version range: at least `least` and less than `below`.
+/// A version range with an inclusive lower bound and an exclusive upper bound.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 struct Range {
-    least: Vec<u64>,
-    below: Option<Vec<u64>>,
+    lower: Vec<u64>,
+    upper: Option<Vec<u64>>,
 }
 
 /// Returns the version that an asdf (`.tool-versions`) or mise file sets for a tool, and that file's name.
@@ -36,55 +36,55 @@ pub(super) fn from_version_manager(tree: &SourceTree<'_>, names: &[&str]) -> Opt
 /// get patch updates.
 pub(super) fn pin(text: &str, parts: usize) -> Option<String> {
     let numbers: Vec<u64> = numbers(text)?.into_iter().take(parts).collect();
-    let below = next(&numbers);
-    Some(format_range(&Range { least: numbers, below: Some(below) }))
+    let end_version = next(&numbers);
+    Some(format_range(&Range { lower: numbers, upper: Some(end_version) }))
 }
 
 /// Parses a range in any package manager's syntax, such as `>=3.9,<4`, `^18`, `~=3.11`, `18.x || >=20` or `1.21`.
 /// Alternatives become one range that spans them. Returns `None` if any version matches or the syntax is unknown.
 pub(super) fn range(text: &str) -> Option<String> {
-    let mut around: Option<Range> = None;
+    let mut span: Option<Range> = None;
     for part in text.split("||") {
-        let one = all_of(part)?;
-        around = Some(match around {
+        let one = intersect_conditions(part)?;
+        span = Some(match span {
             None => one,
-            Some(other) => Range { least: one.least.min(other.least), below: other.below.zip(one.below).map(|(a, b)| a.max(b)) },
+            Some(other) => Range { lower: one.lower.min(other.lower), upper: other.upper.zip(one.upper).map(|(a, b)| a.max(b)) },
         });
     }
-    let found = around?;
+    let found = span?;
     (found != Range::default()).then(|| format_range(&found))
 }
 
 /// Returns a range with this minimum version.
 pub(super) fn at_least(text: &str) -> Option<String> {
-    numbers(text).map(|least| format_range(&Range { least, below: None }))
+    numbers(text).map(|min_version| format_range(&Range { lower: min_version, upper: None }))
 }
 
 fn format_range(range: &Range) -> String {
     let dotted = |parts: &[u64]| parts.iter().map(u64::to_string).collect::<Vec<_>>().join(".");
-    let least = (!range.least.is_empty()).then(|| format!(">= {}", dotted(&range.least)));
-    let below = range.below.as_ref().map(|below| format!("< {}", dotted(below)));
-    least.into_iter().chain(below).collect::<Vec<_>>().join(", ")
+    let min_version = (!range.lower.is_empty()).then(|| format!(">= {}", dotted(&range.lower)));
+    let end_version = range.upper.as_ref().map(|end_version| format!("< {}", dotted(end_version)));
+    min_version.into_iter().chain(end_version).collect::<Vec<_>>().join(", ")
 }
 
 /// Intersects conditions separated by commas or spaces.
-fn all_of(text: &str) -> Option<Range> {
+fn intersect_conditions(text: &str) -> Option<Range> {
     let mut range = Range::default();
     let text = text.trim().split_once(" - ").map_or(text.to_owned(), |(low, high)| format!(">={low} <={high}")).replace(',', " ");
-    let mut sign = "";
+    let mut operator = "";
     for word in text.split_whitespace() {
         let digits = word.find(|c: char| c.is_ascii_digit() || matches!(c, 'v' | '*' | 'x' | 'X')).unwrap_or(word.len());
-        let (own, version) = word.split_at(digits);
+        let (prefix, version) = word.split_at(digits);
         if version.is_empty() {
-            sign = own; // `>= 18`: the operator is a separate word
+            operator = prefix; // `>= 18`: the operator is a separate word
             continue;
         }
-        let sign = if own.is_empty() { std::mem::take(&mut sign) } else { own };
+        let operator = if prefix.is_empty() { std::mem::take(&mut operator) } else { prefix };
         if version.starts_with(['*', 'x', 'X']) {
             continue;
         }
         let parts = numbers(version)?;
-        let (least, below) = match sign {
+        let (min_version, end_version) = match operator {
             ">=" => (parts, None),
             ">" => (next(&parts), None),
             "<" => (vec![], Some(parts)),
@@ -103,8 +103,8 @@ fn all_of(text: &str) -> Option<Range> {
             }
             _ => return None,
         };
-        range.least = range.least.max(least);
-        range.below = match (range.below, below) {
+        range.lower = range.lower.max(min_version);
+        range.upper = match (range.upper, end_version) {
             (Some(a), Some(b)) => Some(a.min(b)),
             (a, b) => a.or(b),
         };

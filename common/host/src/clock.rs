@@ -37,8 +37,8 @@ mod tests {
     #[test]
     fn the_clocks_run_forward() {
         let clock = HostClock;
-        let (first, then) = (clock.monotonic(), clock.monotonic());
-        assert!(then >= first && first > Duration::ZERO);
+        let (first, second) = (clock.monotonic(), clock.monotonic());
+        assert!(second >= first && first > Duration::ZERO);
         assert!(clock.now() > Timestamp(1_700_000_000_000));
     }
 }

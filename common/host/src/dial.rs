@@ -38,7 +38,12 @@ impl std::fmt::Display for DialError {
 
 /// Connects to the server at `address`. Races its resolved addresses and returns the first connection. The timeout
 /// applies to each attempt.
-pub async fn dial(endpoint: &Endpoint, config: quinn::ClientConfig, address: &str, patience: Duration) -> Result<Connection, DialError> {
+pub async fn dial(
+    endpoint: &Endpoint,
+    config: quinn::ClientConfig,
+    address: &str,
+    attempt_timeout: Duration,
+) -> Result<Connection, DialError> {
     let resolved = tokio::time::timeout(RESOLVE_TIMEOUT, tokio::net::lookup_host(address)).await;
     let addresses: Vec<SocketAddr> = match resolved {
         Ok(Ok(found)) => found.take(ADDRESSES_MAX).collect(),
@@ -47,7 +52,7 @@ pub async fn dial(endpoint: &Endpoint, config: quinn::ClientConfig, address: &st
             return Err(DialError::Unreachable(format!("failed to resolve {address}: timed out after {} s", RESOLVE_TIMEOUT.as_secs())));
         }
     };
-    let mut tries: FuturesUnordered<_> = addresses
+    let mut attempts: FuturesUnordered<_> = addresses
         .iter()
         .enumerate()
         .map(|(n, &to)| {
@@ -55,7 +60,7 @@ pub async fn dial(endpoint: &Endpoint, config: quinn::ClientConfig, address: &st
             async move {
                 tokio::time::sleep(ATTEMPT_DELAY * u32::try_from(n).unwrap_or(0)).await;
                 let connecting = endpoint.connect_with(config, to, SERVER_NAME).map_err(|e| DialError::Unreachable(e.to_string()))?;
-                match tokio::time::timeout(patience, connecting).await {
+                match tokio::time::timeout(attempt_timeout, connecting).await {
                     Ok(Ok(connection)) => Ok(connection),
                     Ok(Err(error)) => Err(to_dial_error(error)),
                     Err(_) => Err(DialError::Unreachable(format!("no response from {to} (UDP)"))),
@@ -63,16 +68,16 @@ pub async fn dial(endpoint: &Endpoint, config: quinn::ClientConfig, address: &st
             }
         })
         .collect();
-    let mut worst = None;
-    while let Some(result) = tries.next().await {
+    let mut best_error = None;
+    while let Some(result) = attempts.next().await {
         match result {
             Ok(connection) => return Ok(connection),
             // An error from a peer that responded is more useful to report than a timeout.
-            Err(error @ (DialError::NotTrusted(_) | DialError::Closed(_))) => worst = Some(error),
-            Err(error) => worst = worst.or(Some(error)),
+            Err(error @ (DialError::NotTrusted(_) | DialError::Closed(_))) => best_error = Some(error),
+            Err(error) => best_error = best_error.or(Some(error)),
         }
     }
-    Err(worst.unwrap_or_else(|| DialError::Unreachable(format!("{address} did not resolve to any address"))))
+    Err(best_error.unwrap_or_else(|| DialError::Unreachable(format!("{address} did not resolve to any address"))))
 }
 
 fn to_dial_error(error: ConnectionError) -> DialError {

@@ -26,18 +26,18 @@ impl HostDisk {
     /// Returns `WouldBlock` if another process holds the lock. Other OS errors are returned with the path added.
     pub fn open(root: impl AsRef<Path>) -> io::Result<Self> {
         let root = root.as_ref().to_path_buf();
-        let named = |what: &str, e: io::Error| io::Error::new(e.kind(), format!("failed to {what} {}: {e}", root.display()));
-        fs::DirBuilder::new().recursive(true).mode(0o700).create(&root).map_err(|e| named("create", e))?;
-        let dir = File::open(&root).map_err(|e| named("open", e))?;
+        let with_path = |action: &str, e: io::Error| io::Error::new(e.kind(), format!("failed to {action} {}: {e}", root.display()));
+        fs::DirBuilder::new().recursive(true).mode(0o700).create(&root).map_err(|e| with_path("create", e))?;
+        let dir = File::open(&root).map_err(|e| with_path("open", e))?;
         flock(dir.as_fd(), FlockOperation::NonBlockingLockExclusive).map_err(|e| match io::Error::from(e) {
             e if e.kind() == io::ErrorKind::WouldBlock => {
                 io::Error::new(io::ErrorKind::WouldBlock, format!("{} is in use by another process", root.display()))
             }
-            e => named("lock", e),
+            e => with_path("lock", e),
         })?;
         // A new directory is durable only after its parent is synced.
         if let Some(parent) = root.parent().filter(|p| !p.as_os_str().is_empty()) {
-            File::open(parent).and_then(|p| p.sync_all()).map_err(|e| named("sync the parent of", e))?;
+            File::open(parent).and_then(|p| p.sync_all()).map_err(|e| with_path("sync the parent of", e))?;
         }
         Ok(Self { root, dir })
     }

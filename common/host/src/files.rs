@@ -129,7 +129,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_private_file_is_replaced_whole_and_stays_private() {
+    fn private_file_is_replaced_atomically_with_mode_0600() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("key");
         fs::write(&path, "old").unwrap();
@@ -138,7 +138,7 @@ mod tests {
         write_private(&path, b"new").unwrap();
         assert_eq!(fs::read(&path).unwrap(), b"new");
         check_private(&path).unwrap();
-        assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1, "nothing is left beside it");
+        assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1, "no temporary file should remain");
         assert!(read_bounded(&path, 2).is_err());
         assert_eq!(read_bounded(&path, 3).unwrap(), b"new");
     }

@@ -11,8 +11,8 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 /// Raises the soft limit to the hard limit on the first call. Returns the original soft limit for use in child
 /// processes, or `None` if it was unlimited.
 pub fn raise_limit() -> Option<u64> {
-    static BEFORE: OnceLock<Option<u64>> = OnceLock::new();
-    *BEFORE.get_or_init(|| {
+    static ORIGINAL_LIMIT: OnceLock<Option<u64>> = OnceLock::new();
+    *ORIGINAL_LIMIT.get_or_init(|| {
         let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
         if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }) {
             tracing::warn!(%error, "failed to raise the open file limit");

@@ -39,15 +39,15 @@ impl ConfinedDir {
 
     /// Returns the disk usage in bytes beneath `dir`, counting at most [`ENTRIES_MAX`] entries.
     pub fn disk_usage(&self, dir: &Path) -> io::Result<u64> {
-        let mut left = ENTRIES_MAX;
-        Ok(dir_disk_usage(&self.open_path(dir, OFlags::RDONLY | OFlags::DIRECTORY)?, 0, &mut left))
+        let mut remaining = ENTRIES_MAX;
+        Ok(dir_disk_usage(&self.open_path(dir, OFlags::RDONLY | OFlags::DIRECTORY)?, 0, &mut remaining))
     }
 
     /// Calls the visitor with a readable descriptor and an is-directory flag for each file and directory, up to
     /// [`ENTRIES_MAX`]. Entries that disappear are skipped. The visitor's first error ends the walk.
     pub fn walk(&self, mut visit: impl FnMut(BorrowedFd<'_>, bool) -> io::Result<()>) -> io::Result<()> {
-        let mut left = ENTRIES_MAX;
-        walk_dir(&self.open_path(Path::new("."), OFlags::RDONLY | OFlags::DIRECTORY)?, 0, &mut left, &mut visit)
+        let mut remaining = ENTRIES_MAX;
+        walk_dir(&self.open_path(Path::new("."), OFlags::RDONLY | OFlags::DIRECTORY)?, 0, &mut remaining, &mut visit)
     }
 
     /// Opens a regular file for reading. Other file types are rejected, because reading a pipe could block forever.
@@ -120,8 +120,8 @@ pub struct CallbackWriter<F> {
 
 impl<F: FnMut(Vec<u8>) -> bool> Write for CallbackWriter<F> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let piece = &bytes[..bytes.len().min(self.chunk_max)];
-        if (self.send)(piece.to_vec()) { Ok(piece.len()) } else { Err(io::ErrorKind::BrokenPipe.into()) }
+        let chunk = &bytes[..bytes.len().min(self.chunk_max)];
+        if (self.send)(chunk.to_vec()) { Ok(chunk.len()) } else { Err(io::ErrorKind::BrokenPipe.into()) }
     }
     fn flush(&mut self) -> io::Result<()> {
         Ok(())
@@ -145,8 +145,8 @@ impl<F: FnMut() -> Option<Vec<u8>>> CallbackReader<F> {
 impl<F: FnMut() -> Option<Vec<u8>>> Read for CallbackReader<F> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         while self.position == self.chunk.len() && !self.ended {
-            let piece = (self.next_chunk)().ok_or_else(|| io::Error::new(io::ErrorKind::UnexpectedEof, "the archive is truncated"))?;
-            (self.ended, self.chunk, self.position) = (piece.is_empty(), piece, 0);
+            let chunk = (self.next_chunk)().ok_or_else(|| io::Error::new(io::ErrorKind::UnexpectedEof, "the archive is truncated"))?;
+            (self.ended, self.chunk, self.position) = (chunk.is_empty(), chunk, 0);
         }
         let n = buffer.len().min(self.chunk.len() - self.position);
         buffer[..n].copy_from_slice(&self.chunk[self.position..self.position + n]);
@@ -164,39 +164,44 @@ fn with_retries<T>(mut call: impl FnMut() -> Result<T, Errno>) -> Result<T, Errn
     for _ in 0..16 {
         match call() {
             Err(Errno::AGAIN | Errno::INTR) => {}
-            answer => return answer,
+            result => return result,
         }
     }
     call()
 }
 
-fn dir_disk_usage(dir: &OwnedFd, depth: usize, left: &mut u64) -> u64 {
+fn dir_disk_usage(dir: &OwnedFd, depth: usize, remaining: &mut u64) -> u64 {
     let Ok(entries) = Dir::read_from(dir) else { return 0 };
     let mut bytes = 0;
     for entry in entries.filter_map(Result::ok).filter(|entry| !matches!(entry.file_name().to_bytes(), b"." | b"..")) {
-        if *left == 0 {
+        if *remaining == 0 {
             break;
         }
-        *left -= 1;
+        *remaining -= 1;
         // An entry that was deleted concurrently counts as zero.
         let Ok(stat) = rustix::fs::statat(dir, entry.file_name(), AtFlags::SYMLINK_NOFOLLOW) else { continue };
         bytes += u64::try_from(stat.st_blocks).unwrap_or(0) * 512;
         if kind(&stat) == FileType::Directory && depth < DEPTH_MAX {
             let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
             if let Ok(inner) = rustix::fs::openat(dir, entry.file_name(), flags, Mode::empty()) {
-                bytes += dir_disk_usage(&inner, depth + 1, left);
+                bytes += dir_disk_usage(&inner, depth + 1, remaining);
             }
         }
     }
     bytes
 }
 
-fn walk_dir(dir: &OwnedFd, depth: usize, left: &mut u64, visit: &mut dyn FnMut(BorrowedFd<'_>, bool) -> io::Result<()>) -> io::Result<()> {
+fn walk_dir(
+    dir: &OwnedFd,
+    depth: usize,
+    remaining: &mut u64,
+    visit: &mut dyn FnMut(BorrowedFd<'_>, bool) -> io::Result<()>,
+) -> io::Result<()> {
     for entry in Dir::read_from(dir)?.filter_map(Result::ok).filter(|entry| !matches!(entry.file_name().to_bytes(), b"." | b"..")) {
-        if *left == 0 {
+        if *remaining == 0 {
             break;
         }
-        *left -= 1;
+        *remaining -= 1;
         let Ok(stat) = rustix::fs::statat(dir, entry.file_name(), AtFlags::SYMLINK_NOFOLLOW) else { continue };
         let is_dir = kind(&stat) == FileType::Directory;
         if !is_dir && kind(&stat) != FileType::RegularFile {
@@ -206,7 +211,7 @@ fn walk_dir(dir: &OwnedFd, depth: usize, left: &mut u64, visit: &mut dyn FnMut(B
         let Ok(inner) = rustix::fs::openat(dir, entry.file_name(), flags, Mode::empty()) else { continue };
         visit(inner.as_fd(), is_dir)?;
         if is_dir && depth < DEPTH_MAX {
-            walk_dir(&inner, depth + 1, left, visit)?;
+            walk_dir(&inner, depth + 1, remaining, visit)?;
         }
     }
     Ok(())
@@ -321,7 +326,7 @@ fn extract_entry(base: &OwnedFd, inner: &Path, entry: &mut tar::Entry<'_, impl R
     // Strip the setuid, setgid and sticky bits, so that a copied program cannot run as another user.
     let mode = Mode::from_raw_mode(entry.header().mode().unwrap_or(0o644) & 0o777);
     let kind = entry.header().entry_type();
-    let made = match kind {
+    let fd = match kind {
         EntryType::Directory => {
             match rustix::fs::mkdirat(&parent, name, mode | Mode::RWXU) {
                 Ok(()) | Err(Errno::EXIST) => {}
@@ -341,11 +346,11 @@ fn extract_entry(base: &OwnedFd, inner: &Path, entry: &mut tar::Entry<'_, impl R
         EntryType::Regular => open(parent.as_fd(), Path::new(name), OFlags::WRONLY | OFlags::CREATE | OFlags::NONBLOCK, mode)?,
         _ => return Err(invalid_data("not a regular file, directory or symlink".into())),
     };
-    if self::kind(&rustix::fs::fstat(&made)?) != FileType::RegularFile {
+    if self::kind(&rustix::fs::fstat(&fd)?) != FileType::RegularFile {
         return Err(io::Error::new(io::ErrorKind::AlreadyExists, "the destination exists and is not a regular file"));
     }
-    rustix::fs::ftruncate(&made, 0)?;
-    let mut file = File::from(made);
+    rustix::fs::ftruncate(&fd, 0)?;
+    let mut file = File::from(fd);
     io::copy(entry, &mut file)?;
     let modified = i64::try_from(entry.header().mtime().unwrap_or(0)).unwrap_or(0);
     let times = Timestamps {
@@ -411,7 +416,7 @@ mod tests {
             assert_eq!(text, "in", "{path}");
         }
         let own = ConfinedDir::open(Path::new("/")).unwrap().pack(Path::new("/proc/self/root"), io::sink());
-        assert!(own.is_err(), "links of the kernel's own lead anywhere");
+        assert!(own.is_err(), "magic links must be rejected because they can point outside the root");
     }
 
     #[test]

@@ -62,9 +62,9 @@ impl Tasks {
 
     /// Waits for all tasks to finish, and returns false if the timeout expires first. This cancels nothing: each task's
     /// owner must stop it.
-    pub async fn join(&self, patience: Duration) -> bool {
+    pub async fn join(&self, max_wait: Duration) -> bool {
         self.0.close();
-        tokio::time::timeout(patience, self.0.wait()).await.is_ok()
+        tokio::time::timeout(max_wait, self.0.wait()).await.is_ok()
     }
 
     /// Returns the number of running tasks.
@@ -97,10 +97,10 @@ mod tests {
     #[tokio::test]
     async fn panicking_loop_restarts_until_it_returns_or_is_cancelled() {
         let (end, runs, before) = (CancellationToken::new(), AtomicU32::new(0), panic_count());
-        let shaky = || async {
+        let flaky = || async {
             assert!(runs.fetch_add(1, Ordering::Relaxed) >= 2, "on purpose");
         };
-        restart_on_panic("shaky", &HostClock, &end, shaky).await;
+        restart_on_panic("shaky", &HostClock, &end, flaky).await;
         assert_eq!(runs.load(Ordering::Relaxed), 3);
         assert!(panic_count() >= before + 2);
         async fn broken() {
@@ -121,7 +121,7 @@ mod tests {
                 let _ = receiver.await;
             }),
         );
-        assert!(!tasks.join(Duration::from_millis(20)).await, "one task still waits");
+        assert!(!tasks.join(Duration::from_millis(20)).await, "join should time out while a task is still running");
         let _ = sender.send(());
         assert!(tasks.join(Duration::from_secs(10)).await);
         assert_eq!(tasks.running(), 0);

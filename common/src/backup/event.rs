@@ -37,6 +37,7 @@ pub enum BackupTaskOutput {
     Snapshots(Vec<SnapshotInfo>),
     Entries {
         entries: Vec<SnapshotEntry>,
+        /// Whether the listing was truncated.
         more: bool,
     },
     Restored(RestoreSummary),
@@ -44,9 +45,11 @@ pub enum BackupTaskOutput {
         files: u64,
         bytes: u64,
     },
+    /// The result of removing snapshots.
     Forgotten {
         snapshots: u64,
         freed_bytes: u64,
+        /// The size of unreferenced data that is still retained.
         held_bytes: u64,
     },
     Usage(RepositoryUsage),
@@ -61,6 +64,7 @@ pub enum BackupTaskOutput {
     },
     /// The state of a WAL archive. Only the agent sends this.
     Logged {
+        /// The changes that are not archived yet, if any.
         unsaved: Option<UnarchivedChanges>,
         /// The WAL has no gaps since this time, so only later backups can be replayed to the present. If unset, all
         /// can.
@@ -81,6 +85,7 @@ pub struct UnarchivedChanges {
 /// A snapshot that was copied to another repository.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CopiedSnapshot {
+    /// The snapshot's ID in the source repository.
     pub of: String,
     /// The snapshot's ID in the target repository.
     pub snapshot: String,

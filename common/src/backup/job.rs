@@ -22,6 +22,7 @@ pub struct WorkerJob {
 /// The location and credentials of a repository.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct RepositoryConfig {
+    /// The storage location of the repository.
     pub site: RepositoryStorage,
     #[serde(serialize_with = "crate::secret::sent")]
     pub password: SecretValue,
@@ -32,6 +33,7 @@ pub struct RepositoryConfig {
     /// Gives the holder of the recovery key access. It is added to the repository if missing.
     #[serde(default)]
     pub recovery: Option<DerivedRecoveryKey>,
+    /// The resource limits of the operation.
     #[serde(default)]
     pub share: BackupLimits,
     /// See [`BackupRequest::lost`](super::BackupRequest::lost).
@@ -120,6 +122,7 @@ pub enum WorkerTask {
     },
     Usage,
     Copy(CopyParams),
+    /// Collects WAL files that have not been handed to the agent.
     Take(CollectWalParams),
 }
 
@@ -175,6 +178,7 @@ pub struct WalShippingParams {
     pub log: PathBuf,
     /// The archive's name at the destination, which is the name of its workload.
     pub name: String,
+    /// The storage location of the destination repository.
     pub site: RepositoryStorage,
     /// Time of the oldest backup at the destination that the WAL continues.
     pub from: Timestamp,
@@ -187,6 +191,7 @@ pub struct WalShippingParams {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct CopyParams {
     pub snapshots: Vec<String>,
+    /// The destination repository.
     pub to: RepositoryConfig,
     pub may_create: bool,
     /// See [`BackupParams::workload`]. The workload's WAL since its newest backup is copied too.
@@ -198,6 +203,7 @@ pub struct CopyParams {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DataSubset {
     pub number: u32,
+    /// The total number of subsets.
     pub of: u32,
 }
 
@@ -254,7 +260,9 @@ pub struct FreezeParams {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FreezeSwitch {
     pub file: PathBuf,
+    /// The value to write to `file` to freeze.
     pub frozen: String,
+    /// The value to write to `file` to thaw.
     pub thawed: String,
     /// The file that reports the state. It contains `reached` once the whole group is frozen. If empty, the worker does
     /// not wait.

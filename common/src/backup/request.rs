@@ -38,6 +38,7 @@ pub struct BackupRequest {
     pub former: Vec<SecretValue>,
     #[serde(default)]
     pub recovery: Option<DerivedRecoveryKey>,
+    /// The resource limits of the operation.
     #[serde(default)]
     pub share: BackupLimits,
     /// The workload's runs that were recorded as failed or cancelled. Any snapshot that one of them still created is
@@ -142,10 +143,12 @@ pub enum BackupOperation {
         directories: Vec<String>,
     },
     Check {
+        /// The subset of the data to read and verify, if any.
         part: Option<DataSubset>,
     },
     Forget {
         snapshots: Vec<String>,
+        /// How long to retain unreferenced data.
         hold: Span,
         /// Time of the oldest backup that remains at the destination. Older WAL there is removed too.
         #[serde(default)]
@@ -159,6 +162,7 @@ pub enum BackupOperation {
     Copy {
         snapshots: Vec<String>,
         to: String,
+        /// The means of access, if the destination is not a local directory.
         #[serde(default)]
         way: Option<RepositoryAccess>,
         /// Whether this is the first copy to the destination.
@@ -167,6 +171,7 @@ pub enum BackupOperation {
     /// Ships a database's WAL to its backup destinations, and reports whether all changes are archived.
     Log {
         volumes: Vec<Name>,
+        /// The destinations to ship the WAL to.
         places: Vec<WalDestination>,
     },
     Drill(DrillParams),
@@ -182,6 +187,7 @@ pub enum BackupOperation {
 pub struct WalDestination {
     /// The destination, as written in the policy.
     pub to: String,
+    /// The means of access, if the destination is not a local directory.
     #[serde(default)]
     pub way: Option<RepositoryAccess>,
     /// Time of the oldest backup at the destination that the WAL continues.

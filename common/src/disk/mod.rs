@@ -71,8 +71,8 @@ mod tests {
             assert!(check_name(bad).is_err(), "{bad:?} was accepted");
         }
         assert!(check_name(&"x".repeat(129)).is_err());
-        for good in ["raft.redb", "snapshot-00000000000000000010-000001.snap", "x.tmp"] {
-            check_name(good).expect(good);
+        for valid in ["raft.redb", "snapshot-00000000000000000010-000001.snap", "x.tmp"] {
+            check_name(valid).expect(valid);
         }
     }
 }

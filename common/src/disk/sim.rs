@@ -76,9 +76,9 @@ impl Image {
                 if content.len() < start {
                     content.resize(start, 0);
                 }
-                let (over, beyond) = data.split_at(data.len().min(content.len() - start));
-                content[start..start + over.len()].copy_from_slice(over);
-                content.extend_from_slice(beyond);
+                let (overwritten, appended) = data.split_at(data.len().min(content.len() - start));
+                content[start..start + overwritten.len()].copy_from_slice(overwritten);
+                content.extend_from_slice(appended);
             }
             Change::SetLen { file, len } => Arc::make_mut(self.files.entry(*file).or_default()).resize(*len as usize, 0),
             Change::SyncData { .. } | Change::SyncDir => {}
@@ -99,7 +99,7 @@ struct State {
     syncs: u64,
     fail_sync: Option<u64>,
     power_off_at: Option<u64>,
-    off: bool,
+    powered_off: bool,
     capacity: Option<u64>,
 }
 
@@ -110,9 +110,9 @@ impl State {
     }
 
     /// Counts a mutation. Fails if the power is cut at or before this mutation.
-    fn tick(&mut self) -> io::Result<()> {
-        if self.off || self.power_off_at.is_some_and(|at| self.changes >= at) {
-            self.off = true;
+    fn count_mutation(&mut self) -> io::Result<()> {
+        if self.powered_off || self.power_off_at.is_some_and(|at| self.changes >= at) {
+            self.powered_off = true;
             return Err(io::Error::other("simulated power loss"));
         }
         self.changes += 1;
@@ -235,7 +235,7 @@ impl MemDisk {
         s.durable.files.retain(|file, _| reachable.contains(file));
         s.visible = s.durable.clone();
         s.generation += 1;
-        (s.off, s.fail_sync, s.power_off_at, s.capacity) = (false, None, None, None);
+        (s.powered_off, s.fail_sync, s.power_off_at, s.capacity) = (false, None, None, None);
     }
 
     /// Cuts the power after `changes` more mutations. All later ones fail until [`MemDisk::crash`] is called.
@@ -263,8 +263,8 @@ impl MemDisk {
     pub fn corrupt(&self, name: &str, offset: u64, mask: u8) -> io::Result<()> {
         let mut s = self.lock();
         let file = *s.visible.names.get(name).ok_or_else(|| not_found(name))?;
-        let State { visible: now, durable, .. } = &mut *s;
-        for image in [now, durable] {
+        let State { visible: visible_image, durable, .. } = &mut *s;
+        for image in [visible_image, durable] {
             let Some(content) = image.files.get_mut(&file) else { continue };
             let byte = Arc::make_mut(content).get_mut(offset as usize);
             *byte.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidInput, format!("{name} is shorter than {offset}")))? ^= mask;
@@ -319,7 +319,7 @@ impl Disk for MemDisk {
         let file = match s.visible.names.get(name) {
             Some(&file) => file,
             None => {
-                s.tick()?;
+                s.count_mutation()?;
                 let file = s.next_file;
                 s.change(Change::Create { name: name.to_owned(), file });
                 file
@@ -337,7 +337,7 @@ impl Disk for MemDisk {
         if !s.visible.names.contains_key(name) {
             return Err(not_found(name));
         }
-        s.tick()?;
+        s.count_mutation()?;
         s.change(Change::Remove { name: name.to_owned() });
         Ok(())
     }
@@ -348,7 +348,7 @@ impl Disk for MemDisk {
         if !s.visible.names.contains_key(from) {
             return Err(not_found(from));
         }
-        s.tick()?;
+        s.count_mutation()?;
         s.change(Change::Rename { from: from.to_owned(), to: to.to_owned() });
         Ok(())
     }
@@ -363,7 +363,7 @@ impl Disk for MemDisk {
 }
 
 fn sync(s: &mut State, change: Change) -> io::Result<()> {
-    s.tick()?;
+    s.count_mutation()?;
     s.syncs += 1;
     if s.fail_sync.is_some_and(|at| s.syncs == at) {
         return Err(io::Error::other("simulated sync failure"));
@@ -405,22 +405,22 @@ impl DiskFile for MemFile {
     fn write_at(&self, offset: u64, data: &[u8]) -> io::Result<()> {
         let mut s = self.lock()?;
         let len = s.visible.files.get(&self.file).map_or(0, |f| f.len() as u64);
-        let grows = (offset + data.len() as u64).saturating_sub(len);
-        if s.capacity.is_some_and(|limit| grows > 0 && s.used() + grows > limit) {
+        let growth = (offset + data.len() as u64).saturating_sub(len);
+        if s.capacity.is_some_and(|limit| growth > 0 && s.used() + growth > limit) {
             return Err(io::ErrorKind::StorageFull.into());
         }
-        s.tick()?;
+        s.count_mutation()?;
         s.change(Change::Write { file: self.file, offset, data: data.into() });
         Ok(())
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
         let mut s = self.lock()?;
-        let grows = len.saturating_sub(s.visible.files.get(&self.file).map_or(0, |f| f.len() as u64));
-        if s.capacity.is_some_and(|limit| grows > 0 && s.used() + grows > limit) {
+        let growth = len.saturating_sub(s.visible.files.get(&self.file).map_or(0, |f| f.len() as u64));
+        if s.capacity.is_some_and(|limit| growth > 0 && s.used() + growth > limit) {
             return Err(io::ErrorKind::StorageFull.into());
         }
-        s.tick()?;
+        s.count_mutation()?;
         s.change(Change::SetLen { file: self.file, len });
         Ok(())
     }
@@ -451,7 +451,7 @@ mod tests {
         a.sync_data().unwrap();
         disk.crash(Crash::LoseAll);
         assert_eq!(disk.list().unwrap(), Vec::<String>::new(), "the name was never synced");
-        assert!(a.write_at(0, b"x").is_err(), "a handle of the former life");
+        assert!(a.write_at(0, b"x").is_err(), "a handle opened before the crash must be invalid");
 
         let a = disk.open("a").unwrap();
         a.write_at(0, b"one").unwrap();
@@ -479,7 +479,7 @@ mod tests {
     }
 
     #[test]
-    fn faults_are_injected_where_asked() {
+    fn injected_faults_trigger_at_the_configured_point() {
         let disk = MemDisk::new();
         let a = disk.open("a").unwrap();
         disk.fail_sync(2);
@@ -503,17 +503,17 @@ mod tests {
         a.sync_data().unwrap();
         disk.sync_dir().unwrap();
         a.set_len(4).unwrap();
-        let again = MemDisk::new();
-        disk.journal().iter().for_each(|c| again.redo(c));
-        assert_eq!(again.pending(), disk.pending());
-        assert_eq!(content(&again, "a"), content(&disk, "a"));
-        again.open("b").unwrap().write_at(0, b"b").unwrap();
-        assert_eq!(content(&again, "a"), content(&disk, "a"), "a new file is another file");
-        again.remove("b").unwrap();
-        let again = MemDisk::new();
-        disk.journal().iter().for_each(|c| again.redo(c));
+        let replayed = MemDisk::new();
+        disk.journal().iter().for_each(|c| replayed.redo(c));
+        assert_eq!(replayed.pending(), disk.pending());
+        assert_eq!(content(&replayed, "a"), content(&disk, "a"));
+        replayed.open("b").unwrap().write_at(0, b"b").unwrap();
+        assert_eq!(content(&replayed, "a"), content(&disk, "a"), "writing a new file must not change an existing one");
+        replayed.remove("b").unwrap();
+        let replayed = MemDisk::new();
+        disk.journal().iter().for_each(|c| replayed.redo(c));
         for seed in 0..20 {
-            let (one, two) = (disk.fork(), again.fork());
+            let (one, two) = (disk.fork(), replayed.fork());
             one.crash(Crash::Scattered { seed });
             two.crash(Crash::Scattered { seed });
             assert_eq!(content(&one, "a"), content(&two, "a"));

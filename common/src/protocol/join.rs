@@ -9,8 +9,9 @@ use crate::ids::{ClusterId, NodeId};
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct JoinRequest {
     pub versions: (u16, u16),
-    /// The secret part of the token.
+    /// The ID of the join token.
     pub token_id: String,
+    /// The secret part of the token.
     pub secret: String,
     /// PKCS#10 request in DER; only its public key is used.
     pub csr: Vec<u8>,

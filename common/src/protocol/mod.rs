@@ -71,7 +71,7 @@ pub const VERSION_USAGE: u16 = 4;
 /// First version with [`ArtifactRequest`] and [`ServiceList`].
 pub const VERSION_ARTIFACTS: u16 = 5;
 /// First version with [`DesiredSetDelta`].
-pub const VERSION_CHANGES: u16 = 6;
+pub const VERSION_DELTAS: u16 = 6;
 
 /// A MessagePack-encoded value, for types that may gain fields in later releases.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -138,8 +138,8 @@ impl AllocStatus {
 
     /// Returns the status's reason. If that is only "starting" or absent, the last crash is preferred.
     pub fn effective_reason(&self) -> Option<Reason> {
-        let starts = matches!(self.reason, None | Some(Reason::Starting));
-        self.crash_reason().filter(|_| starts).or_else(|| self.reason.clone())
+        let is_starting = matches!(self.reason, None | Some(Reason::Starting));
+        self.crash_reason().filter(|_| is_starting).or_else(|| self.reason.clone())
     }
 
     /// Like [`Self::effective_reason`], with the last log line attached to a failure.

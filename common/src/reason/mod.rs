@@ -491,13 +491,13 @@ impl fmt::Display for InfeasibleReason {
             InfeasibleReason::VolumeInUse { volume, by } => write!(f, "volume {volume} is in use by {by} and is not shared"),
             InfeasibleReason::DistinctHosts => write!(f, "the workload requires distinct hosts and already has a replica on this node"),
             InfeasibleReason::Quota { scope, what, asked, left } => {
-                let shown = |n: &u64| match what.as_str() {
+                let format_amount = |n: &u64| match what.as_str() {
                     "cpu" => format!("{} cores", Millicores(u32::try_from(*n).unwrap_or(u32::MAX))),
                     "memory" | "disk" => Bytes(*n).human(),
                     _ => n.to_string(),
                 };
                 let resource = if what == "copies" { "replica" } else { what };
-                write!(f, "{resource} quota of {scope} exceeded: requested {}, {} left", shown(asked), shown(left))
+                write!(f, "{resource} quota of {scope} exceeded: requested {}, {} left", format_amount(asked), format_amount(left))
             }
         }
     }
@@ -527,10 +527,10 @@ impl fmt::Display for Reason {
             NoNodeFits { nodes, counts } => {
                 write!(f, "unschedulable")?;
                 for (i, InfeasibleNodeCount { nodes, nearest: InfeasibleNode { node, refusal } }) in counts.iter().enumerate() {
-                    let lead = if i == 0 { ":" } else { ";" };
+                    let separator = if i == 0 { ":" } else { ";" };
                     match nodes {
-                        1 => write!(f, "{lead} {node}: {refusal}")?,
-                        _ => write!(f, "{lead} {nodes} nodes: {refusal} (closest fit: {node})")?,
+                        1 => write!(f, "{separator} {node}: {refusal}")?,
+                        _ => write!(f, "{separator} {nodes} nodes: {refusal} (closest fit: {node})")?,
                     }
                 }
                 for (i, InfeasibleNode { node, refusal }) in nodes.iter().enumerate() {

@@ -14,12 +14,12 @@ pub(super) const ALIASES: [(&str, &str, &str); 4] = [
 
 /// Returns the standard name of a key of `table`.
 pub(super) fn standard_key<'k>(table: &str, key: &'k str) -> &'k str {
-    ALIASES.iter().find(|(of, released, _)| *of == table && *released == key).map_or(key, |(.., standard)| standard)
+    ALIASES.iter().find(|(alias_table, released, _)| *alias_table == table && *released == key).map_or(key, |(.., standard)| standard)
 }
 
 /// Returns the released name of a key of `table`.
 pub(super) fn released_key<'k>(table: &str, key: &'k str) -> &'k str {
-    ALIASES.iter().find(|(of, _, standard)| *of == table && *standard == key).map_or(key, |(_, released, _)| released)
+    ALIASES.iter().find(|(alias_table, _, standard)| *alias_table == table && *standard == key).map_or(key, |(_, released, _)| released)
 }
 
 /// Returns a dotted path within a workload, such as `backup.drill.every`, with standard names.
@@ -41,7 +41,7 @@ pub(super) fn written_path(mut entries: &[Entry], path: &[String]) -> Vec<String
         let entry = entries.iter().find(|entry| standard_key(&table, &entry.key) == standard_key(&table, key));
         written.push(entry.map_or(key, |entry| &entry.key).clone());
         entries = match entry.map(|entry| &entry.node.value) {
-            Some(Value::Table(below)) => below,
+            Some(Value::Table(children)) => children,
             _ => &[],
         };
     }

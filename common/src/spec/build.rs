@@ -212,11 +212,11 @@ impl Tool {
             AtRun::SameMajor => 1,
             AtRun::SameMinor => 2,
         };
-        let mut same: Vec<u64> = version.split('.').take(parts).map_while(|part| part.parse().ok()).collect();
-        let least = dotted(&same);
-        let Some(last) = same.last_mut() else { return self.constraint() };
+        let mut prefix: Vec<u64> = version.split('.').take(parts).map_while(|part| part.parse().ok()).collect();
+        let lower_bound = dotted(&prefix);
+        let Some(last) = prefix.last_mut() else { return self.constraint() };
         *last = last.saturating_add(1);
-        self.version_constraint(Some(&format!(">= {least}, < {}", dotted(&same))))
+        self.version_constraint(Some(&format!(">= {lower_bound}, < {}", dotted(&prefix))))
     }
 
     fn version_constraint(&self, range: Option<&str>) -> Option<Constraint> {
@@ -268,8 +268,8 @@ impl BuildPlan {
             made: _,
         } = self;
         let mut errors = Vec::new();
-        let mut require = |good: bool, field: &'static str, message: &dyn Fn() -> String| {
-            if !good {
+        let mut require = |valid: bool, field: &'static str, message: &dyn Fn() -> String| {
+            if !valid {
                 errors.push((field, message()));
             }
         };

@@ -28,7 +28,7 @@ const PORTS_MAX: usize = 32;
 pub fn check(project: &ProjectSpec) -> Vec<FieldError> {
     let mut errors = Vec::new();
     for (name, spec) in &project.workloads {
-        errors.extend(check_workload(spec).into_iter().map(|fault| to_field_error(name, spec, &fault.field, fault.message)));
+        errors.extend(check_workload(spec).into_iter().map(|violation| to_field_error(name, spec, &violation.field, violation.message)));
         for (file, _) in spec.inside.files.iter().filter(|(_, file)| file.is_unread()) {
             errors.push(to_field_error(
                 name,
@@ -65,7 +65,7 @@ fn to_field_error(workload: &Name, spec: &WorkloadSpec, field: &[String], messag
 fn json_path(spec: &WorkloadSpec, field: &[String]) -> Vec<String> {
     let keys: Vec<&str> = field.iter().map(String::as_str).collect();
     let port = |name: &str| spec.ports.iter().rposition(|p| p.name.as_str() == name).map(|at| at.to_string());
-    let moved: Vec<String> = match keys.as_slice() {
+    let mapped: Vec<String> = match keys.as_slice() {
         ["after"] => vec!["update".into(), "after".into()],
         ["release_command", ..] => vec!["update".into(), "release".into()],
         ["sidecars", name, rest @ ..] => {
@@ -95,7 +95,7 @@ fn json_path(spec: &WorkloadSpec, field: &[String]) -> Vec<String> {
         }
         _ => field.to_vec(),
     };
-    moved
+    mapped
 }
 
 /// The top-level file keys that are nested under `placement` in the spec.
@@ -120,9 +120,9 @@ pub(super) fn warnings(name: &Name, spec: &WorkloadSpec) -> Vec<String> {
     if let Some(port) = spec.ports.iter().find_map(|p| p.fixed).filter(|_| spec.copies.unwrap_or(1) > 1) {
         notes.push(format!("{name}: port {port} is fixed, so each replica needs its own node; `port = \"auto\"` has no such limit"));
     }
-    let place = &spec.placement;
-    let alone = place.volumes.iter().find(|name| !place.shared.contains(name)).filter(|_| spec.kind == Kind::Service);
-    if let Some(volume) = alone.filter(|_| spec.copies.unwrap_or(1) > 1) {
+    let placement_spec = &spec.placement;
+    let unshared = placement_spec.volumes.iter().find(|name| !placement_spec.shared.contains(name)).filter(|_| spec.kind == Kind::Service);
+    if let Some(volume) = unshared.filter(|_| spec.copies.unwrap_or(1) > 1) {
         notes.push(format!(
             "{name}: volume {volume} can be used by only one replica at a time; set `volumes = [\"shared {volume}\"]` to share it"
         ));
@@ -138,7 +138,7 @@ pub(super) struct Violation {
     /// The field's path in the project file, such as `["health", "interval"]`.
     pub field: Vec<String>,
     /// Whether the error is about the key instead of the value.
-    pub of_key: bool,
+    pub is_key_error: bool,
     pub message: String,
 }
 
@@ -224,24 +224,24 @@ pub(super) fn check_workload(spec: &WorkloadSpec) -> Vec<Violation> {
 pub(super) struct Validator(Vec<Violation>);
 
 impl Validator {
-    /// Records a violation at the dotted `path` unless `good` is true.
-    pub(super) fn require(&mut self, good: bool, path: &str, message: impl FnOnce() -> String) {
-        if !good {
-            self.0.push(Violation { field: path.split('.').map(str::to_owned).collect(), of_key: false, message: message() });
+    /// Records a violation at the dotted `path` unless `valid` is true.
+    pub(super) fn require(&mut self, valid: bool, path: &str, message: impl FnOnce() -> String) {
+        if !valid {
+            self.0.push(Violation { field: path.split('.').map(str::to_owned).collect(), is_key_error: false, message: message() });
         }
     }
 
     /// Like [`Validator::require`], for the value of a user-defined table key or a list index.
-    pub(super) fn require_entry(&mut self, good: bool, table: &str, key: &str, message: impl FnOnce() -> String) {
-        if !good {
-            self.0.push(Violation { field: vec![table.to_owned(), key.to_owned()], of_key: false, message: message() });
+    pub(super) fn require_entry(&mut self, valid: bool, table: &str, key: &str, message: impl FnOnce() -> String) {
+        if !valid {
+            self.0.push(Violation { field: vec![table.to_owned(), key.to_owned()], is_key_error: false, message: message() });
         }
     }
 
     /// Like [`Validator::require_entry`], but reports the key itself.
-    pub(super) fn require_key(&mut self, good: bool, table: &str, key: &str, message: impl FnOnce() -> String) {
-        if !good {
-            self.0.push(Violation { field: vec![table.to_owned(), key.to_owned()], of_key: true, message: message() });
+    pub(super) fn require_key(&mut self, valid: bool, table: &str, key: &str, message: impl FnOnce() -> String) {
+        if !valid {
+            self.0.push(Violation { field: vec![table.to_owned(), key.to_owned()], is_key_error: true, message: message() });
         }
     }
 
@@ -297,20 +297,22 @@ impl Validator {
             && has_artifact
             && !in_container
         {
-            let below = !dir.contains('\0') && dir.split('/').all(|part| !matches!(part, "" | "." | ".."));
-            self.require(below && dir.len() <= 4096, "dir", || format!("`dir` must be a path in the artifact, not `{}`", printable(dir)));
+            let is_relative = !dir.contains('\0') && dir.split('/').all(|part| !matches!(part, "" | "." | ".."));
+            self.require(is_relative && dir.len() <= 4096, "dir", || {
+                format!("`dir` must be a path in the artifact, not `{}`", printable(dir))
+            });
         } else if let Some(dir) = dir {
             self.text("dir", dir);
-            let of = if in_container { "in the container" } else { "on the node" };
-            self.require(dir.starts_with('/'), "dir", || format!("`dir` must be an absolute path {of}, not `{}`", printable(dir)));
+            let location = if in_container { "in the container" } else { "on the node" };
+            self.require(dir.starts_with('/'), "dir", || format!("`dir` must be an absolute path {location}, not `{}`", printable(dir)));
         }
     }
 
     fn user(&mut self, user: Option<&str>, in_container: bool) {
         if let Some(user) = user {
             let plain = |c: char| c.is_ascii_alphanumeric() || "_.-$".contains(c) || (in_container && c == ':');
-            let good = !user.is_empty() && user.len() <= 64 && user.chars().all(plain) && user.split(':').count() <= 2;
-            self.require(good && !user.starts_with(':'), "user", || "`user` must be a valid user name".into());
+            let valid = !user.is_empty() && user.len() <= 64 && user.chars().all(plain) && user.split(':').count() <= 2;
+            self.require(valid && !user.starts_with(':'), "user", || "`user` must be a valid user name".into());
         }
     }
 
@@ -368,8 +370,8 @@ impl Validator {
     fn labels(&mut self, labels: &BTreeMap<String, String>) {
         self.require(labels.len() <= LIST_MAX, "labels", || format!("at most {LIST_MAX} labels are allowed"));
         for (key, value) in labels {
-            let good = !key.is_empty() && key.len() <= 63 && key.chars().all(|c| c.is_ascii_alphanumeric() || "_.-/".contains(c));
-            self.require_key(good, "labels", key, || {
+            let valid = !key.is_empty() && key.len() <= 63 && key.chars().all(|c| c.is_ascii_alphanumeric() || "_.-/".contains(c));
+            self.require_key(valid, "labels", key, || {
                 format!("`{}` is not a valid label key: use 1 to 63 letters, digits or _ . - /", printable(key))
             });
             self.require_entry(value.len() <= 255 && !value.contains(char::is_control), "labels", key, || {
@@ -379,9 +381,9 @@ impl Validator {
     }
 
     fn unshared_volumes(&mut self, placement: &Placement, update: &UpdatePolicy) {
-        let alone = placement.volumes.iter().find(|name| !placement.shared.contains(name));
-        self.require(alone.is_none() || update.strategy == super::Strategy::Rolling, "update.strategy", || {
-            let volume = alone.map_or("", Name::as_str);
+        let unshared = placement.volumes.iter().find(|name| !placement.shared.contains(name));
+        self.require(unshared.is_none() || update.strategy == super::Strategy::Rolling, "update.strategy", || {
+            let volume = unshared.map_or("", Name::as_str);
             format!(
                 "volume `{volume}` can be used by only one replica at a time, so two releases cannot run side by side; use the \
          `rolling` strategy, or write \"shared {volume}\""
@@ -411,12 +413,12 @@ impl Validator {
     fn ports(&mut self, ports: &[Port]) {
         self.require(ports.len() <= PORTS_MAX, "ports", || format!("at most {PORTS_MAX} ports are allowed"));
         for (n, port) in ports.iter().enumerate().take(PORTS_MAX) {
-            let (name, before) = (port.name.as_str(), &ports[..n]);
+            let (name, earlier) = (port.name.as_str(), &ports[..n]);
             self.require_entry(port.fixed != Some(0), "ports", name, || "a port must be from 1 to 65535".into());
-            self.require_entry(!before.iter().any(|p| p.name == port.name), "ports", name, || format!("two ports are named `{name}`"));
-            let twice = before.iter().find(|p| p.fixed.is_some() && p.fixed == port.fixed);
-            self.require_entry(twice.is_none(), "ports", name, || {
-                format!("port {} is assigned to both `{}` and `{name}`", port.fixed.unwrap_or(0), twice.map_or("", |p| p.name.as_str()))
+            self.require_entry(!earlier.iter().any(|p| p.name == port.name), "ports", name, || format!("two ports are named `{name}`"));
+            let duplicate = earlier.iter().find(|p| p.fixed.is_some() && p.fixed == port.fixed);
+            self.require_entry(duplicate.is_none(), "ports", name, || {
+                format!("port {} is assigned to both `{}` and `{name}`", port.fixed.unwrap_or(0), duplicate.map_or("", |p| p.name.as_str()))
             });
         }
     }
@@ -440,7 +442,7 @@ impl Validator {
             sizes,
             arch,
         } = placement;
-        for (what, count) in [
+        for (field, count) in [
             ("constraints", constraints.len()),
             ("affinity", affinity.len()),
             ("anti_affinity", anti_affinity.len()),
@@ -449,7 +451,7 @@ impl Validator {
             ("volumes", volumes.len()),
             ("arch", arch.len()),
         ] {
-            self.require(count <= RULES_MAX, what, || format!("`{what}` has {count} entries; at most {RULES_MAX} are allowed"));
+            self.require(count <= RULES_MAX, field, || format!("`{field}` has {count} entries; at most {RULES_MAX} are allowed"));
         }
         for (n, name) in volumes.iter().enumerate() {
             self.require_entry(!volumes[..n].contains(name), "volumes", &n.to_string(), || format!("volume `{name}` is listed twice"));
@@ -465,15 +467,15 @@ impl Validator {
         for (n, mount) in mounts.iter().enumerate() {
             let at = volumes.iter().position(|name| *name == mount.volume);
             self.require(at.is_some(), "volumes", || format!("`mounts` refers to volume `{}`, which is not in `volumes`", mount.volume));
-            let bad = mount_path_error(&mount.path);
+            let path_error = mount_path_error(&mount.path);
             let at = at.unwrap_or(0).to_string();
-            self.require_entry(bad.is_none(), "volumes", &at, || {
-                format!("volume `{}` cannot be mounted at `{}`: {}", mount.volume, printable(&mount.path), bad.unwrap_or_default())
+            self.require_entry(path_error.is_none(), "volumes", &at, || {
+                format!("volume `{}` cannot be mounted at `{}`: {}", mount.volume, printable(&mount.path), path_error.unwrap_or_default())
             });
             let inside =
                 |one: &str, other: &str| other.strip_prefix(one.trim_end_matches('/')).is_some_and(|r| r.is_empty() || r.starts_with('/'));
-            let twice = mounts[..n].iter().any(|other| inside(&other.path, &mount.path) || inside(&mount.path, &other.path));
-            self.require_entry(!twice, "volumes", &at, || {
+            let duplicate = mounts[..n].iter().any(|other| inside(&other.path, &mount.path) || inside(&mount.path, &other.path));
+            self.require_entry(!duplicate, "volumes", &at, || {
                 format!("the mount paths of two volumes overlap at `{}`", printable(&mount.path))
             });
         }
@@ -481,13 +483,13 @@ impl Validator {
         self.require(*priority <= 100, "priority", || "`priority` must be from 0 to 100".into());
         self.require(disk.0 <= 1 << 60, "disk", || "`disk` is larger than any node can provide".into());
         for (n, one) in spread.iter().enumerate() {
-            let twice = spread[..n].iter().any(|other| other.attribute == one.attribute);
-            self.require_entry(!twice, "spread", &n.to_string(), || format!("`spread` lists `{}` twice", one.attribute));
+            let duplicate = spread[..n].iter().any(|other| other.attribute == one.attribute);
+            self.require_entry(!duplicate, "spread", &n.to_string(), || format!("`spread` lists `{}` twice", one.attribute));
         }
-        for (n, ask) in devices.iter().enumerate() {
-            let twice = devices[..n].iter().any(|other| other.kind == ask.kind && other.rules == ask.rules);
-            self.require_entry(!twice, "devices", &n.to_string(), || {
-                format!("device `{}` is requested twice; combine the counts in one entry", ask.kind)
+        for (n, request) in devices.iter().enumerate() {
+            let duplicate = devices[..n].iter().any(|other| other.kind == request.kind && other.rules == request.rules);
+            self.require_entry(!duplicate, "devices", &n.to_string(), || {
+                format!("device `{}` is requested twice; combine the counts in one entry", request.kind)
             });
         }
         self.require(kind != Kind::Daemon || !distinct_hosts, "distinct_hosts", || {
@@ -539,11 +541,11 @@ impl Validator {
 
     fn probe(&mut self, field: &str, probe: &Probe, ports: &[Port]) {
         let Probe { check, port, host, interval, timeout, grace, healthy_after, unhealthy_after } = probe;
-        let asks_a_port = match check {
+        let needs_port = match check {
             Check::Http { path } | Check::Https { path } => {
-                let good = path.starts_with('/') && path.len() <= PATH_MAX && !path.contains(|c: char| c.is_control() || c == ' ');
+                let valid = path.starts_with('/') && path.len() <= PATH_MAX && !path.contains(|c: char| c.is_control() || c == ' ');
                 let key = if matches!(check, Check::Https { .. }) { "https" } else { "http" };
-                self.require(good, &format!("{field}.{key}"), || {
+                self.require(valid, &format!("{field}.{key}"), || {
                     format!(
                         "the path of `{field}` must start with /, contain no spaces and be at most {PATH_MAX} bytes; got `{}`",
                         printable(path)
@@ -577,11 +579,11 @@ impl Validator {
         if let Some(name) = port {
             self.require(ports.iter().any(|p| p.name == *name), &format!("{field}.port"), || {
                 let names: Vec<String> = ports.iter().map(|p| format!("`{}`", p.name)).collect();
-                let known =
+                let hint =
                     if names.is_empty() { "the workload has no ports".to_owned() } else { format!("defined ports: {}", names.join(", ")) };
-                format!("`{field}.port`: unknown port `{name}`; {known}")
+                format!("`{field}.port`: unknown port `{name}`; {hint}")
             });
-        } else if asks_a_port {
+        } else if needs_port {
             self.require(!ports.is_empty(), field, || {
                 format!("`{field}` needs a port to check, but the workload has none; add `port = \"auto\"`")
             });

@@ -20,7 +20,7 @@ pub const FILE_MAX: usize = 1 << 20;
 /// The cost limit for one template. A unit of fuel is roughly one step or 64 bytes of memory.
 const FUEL: u64 = 500_000;
 /// Maximum length of a template excerpt in an error message.
-const SHOWN_MAX: usize = 80;
+const EXCERPT_MAX: usize = 80;
 /// The placeholder that replaces a secret in user-visible text.
 pub const MASK: &str = "***";
 
@@ -30,6 +30,7 @@ pub struct TemplateContext {
     pub project: String,
     pub environment: String,
     pub workload: String,
+    /// The replica that the template is rendered for. Templates can also refer to it as `replica`.
     pub copy: TemplateReplica,
     pub node: TemplateNode,
     /// The first of `ports`.
@@ -61,12 +62,12 @@ pub struct TemplateNode {
 }
 
 impl TemplateContext {
-    pub fn add_service(&mut self, name: &Name, copies: Vec<ServiceReplica>) {
-        let named = |copy: ServiceReplica| {
-            let ports = copy.ports.iter().map(|(name, port)| (to_identifier(name), *port)).collect();
-            ServiceReplica { ports, ..copy }
+    pub fn add_service(&mut self, name: &Name, replicas: Vec<ServiceReplica>) {
+        let with_identifiers = |replica: ServiceReplica| {
+            let ports = replica.ports.iter().map(|(name, port)| (to_identifier(name), *port)).collect();
+            ServiceReplica { ports, ..replica }
         };
-        self.services.insert(to_identifier(name.as_str()), copies.into_iter().map(named).collect());
+        self.services.insert(to_identifier(name.as_str()), replicas.into_iter().map(with_identifiers).collect());
     }
 }
 
@@ -113,15 +114,15 @@ const FUNCTIONS: [&str; 3] = ["dict", "namespace", "range"];
 pub fn find_references(template: &str) -> Result<TemplateReferences, String> {
     let env = environment();
     let compiled = env.template_from_str(template).map_err(|error| describe_error(template, &error))?;
-    let mut named = TemplateReferences::default();
+    let mut references = TemplateReferences::default();
     for path in compiled.undeclared_variables(true) {
         let mut parts = path.split('.');
-        let (root, below) = (parts.next().unwrap_or_default(), parts.next());
-        match (root, below) {
-            ("secret", Some(name)) => drop(named.secrets.insert(name.to_owned())),
+        let (root, member) = (parts.next().unwrap_or_default(), parts.next());
+        match (root, member) {
+            ("secret", Some(name)) => drop(references.secrets.insert(name.to_owned())),
             ("services", Some(name)) => {
                 let name = name.replace('_', "-").parse().map_err(|_| format!("`services.{name}` is not a valid workload name"))?;
-                named.services.insert(name);
+                references.services.insert(name);
             }
             ("secret" | "services", None) => {
                 return Err(format!(
@@ -132,7 +133,7 @@ pub fn find_references(template: &str) -> Result<TemplateReferences, String> {
             (other, _) => return Err(format!("unknown variable `{other}`; available variables: {}", KNOWN_VARIABLES.join(", "))),
         }
     }
-    Ok(named)
+    Ok(references)
 }
 
 /// The context, with `copy` also under its standard name.
@@ -147,12 +148,14 @@ struct Variables<'a> {
 ///
 /// # Errors
 /// Returns a human-readable message with the line number. Secrets are masked.
-pub fn render(template: &str, view: &TemplateContext) -> Result<Zeroizing<Vec<u8>>, String> {
+pub fn render(template: &str, template_context: &TemplateContext) -> Result<Zeroizing<Vec<u8>>, String> {
     let env = environment();
-    let failed = |error: Error| mask_secrets(describe_error(template, &error), view);
+    let failed = |error: Error| mask_secrets(describe_error(template, &error), template_context);
     let compiled = env.template_from_str(template).map_err(failed)?;
     let mut out = BoundedBuffer(Zeroizing::new(Vec::with_capacity(template.len())));
-    match compiled.render_captured_to(Value::from(Serde(&Variables { context: view, replica: &view.copy })), &mut out) {
+    match compiled
+        .render_captured_to(Value::from(Serde(&Variables { context: template_context, replica: &template_context.copy })), &mut out)
+    {
         Ok(_) => Ok(out.0),
         Err(_) if out.0.len() >= FILE_MAX => Err(format!("the rendered file would exceed {FILE_MAX} bytes")),
         Err(error) => Err(failed(error)),
@@ -178,15 +181,15 @@ pub fn parse_env_file(bytes: &[u8]) -> Result<Vec<(String, Zeroizing<String>)>, 
     let text = std::str::from_utf8(bytes).map_err(|_| "not valid UTF-8".to_owned())?;
     let mut found = Vec::new();
     for (n, line) in text.lines().map(str::trim).enumerate().filter(|(_, line)| !line.is_empty() && !line.starts_with('#')) {
-        let none = || format!("line {}: expected NAME=value", n + 1);
-        let (name, value) = line.strip_prefix("export ").unwrap_or(line).split_once('=').ok_or_else(none)?;
+        let syntax_error = || format!("line {}: expected NAME=value", n + 1);
+        let (name, value) = line.strip_prefix("export ").unwrap_or(line).split_once('=').ok_or_else(syntax_error)?;
         if let Some(why) = super::variable_name_error(name) {
             return Err(format!("line {}: {why}", n + 1));
         }
-        let bare = ['"', '\''].iter().find_map(|quote| value.strip_prefix(*quote)?.strip_suffix(*quote));
-        let value = bare.unwrap_or(value);
+        let unquoted = ['"', '\''].iter().find_map(|quote| value.strip_prefix(*quote)?.strip_suffix(*quote));
+        let value = unquoted.unwrap_or(value);
         if value.contains('\0') {
-            return Err(none());
+            return Err(syntax_error());
         }
         found.push((name.to_owned(), Zeroizing::new(value.to_owned())));
     }
@@ -195,16 +198,16 @@ pub fn parse_env_file(bytes: &[u8]) -> Result<Vec<(String, Zeroizing<String>)>, 
 
 /// Formats a template error for display, with the relevant excerpt.
 fn describe_error(template: &str, error: &Error) -> String {
-    let part = error.range().and_then(|range| {
+    let excerpt = error.range().and_then(|range| {
         // The engine reports only the end of a variable path. Extend the range to its start.
         let path = |c: char| c.is_alphanumeric() || "_.[]".contains(c);
         let begin = template.get(..range.start)?.trim_end_matches(path).len();
-        Some(template.get(begin..range.end)?.trim()).filter(|part| !part.is_empty())
+        Some(template.get(begin..range.end)?.trim()).filter(|excerpt| !excerpt.is_empty())
     });
-    let part = part.map(|part| part.lines().next().unwrap_or_default().chars().take(SHOWN_MAX).collect::<String>());
+    let excerpt = excerpt.map(|excerpt| excerpt.lines().next().unwrap_or_default().chars().take(EXCERPT_MAX).collect::<String>());
     let line = error.line().map_or_else(String::new, |line| format!("line {line}: "));
-    match (error.kind(), error.detail(), part) {
-        (minijinja::ErrorKind::UndefinedError, _, Some(part)) => format!("{line}`{part}` is undefined"),
+    match (error.kind(), error.detail(), excerpt) {
+        (minijinja::ErrorKind::UndefinedError, _, Some(excerpt)) => format!("{line}`{excerpt}` is undefined"),
         (minijinja::ErrorKind::SyntaxError, Some(detail), _) => format!("{line}{detail}"),
         (kind, Some(detail), _) => format!("{line}{kind}: {detail}"),
         (kind, None, _) => format!("{line}{kind}"),
@@ -212,8 +215,8 @@ fn describe_error(template: &str, error: &Error) -> String {
 }
 
 /// Masks secrets in an error message, since the engine may quote values.
-fn mask_secrets(mut text: String, view: &TemplateContext) -> String {
-    for value in view.secret.values() {
+fn mask_secrets(mut text: String, context: &TemplateContext) -> String {
+    for value in context.secret.values() {
         text = text.replace(value.reveal(), MASK); // a secret is never empty
     }
     text
@@ -238,20 +241,20 @@ impl io::Write for BoundedBuffer {
 mod tests {
     use super::*;
 
-    fn view() -> TemplateContext {
-        let copy = |name: &str, port| ServiceReplica { name: name.into(), address: "10.0.0.7".into(), port, ports: BTreeMap::new() };
+    fn sample_context() -> TemplateContext {
+        let replica = |name: &str, port| ServiceReplica { name: name.into(), address: "10.0.0.7".into(), port, ports: BTreeMap::new() };
         TemplateContext {
             environment: "prod".into(),
             port: Some(20_001),
             env: BTreeMap::from([("LEVEL".into(), "info".into())]),
             secret: BTreeMap::from([("KEY".into(), SecretValue::new("hunter2".to_owned()).unwrap())]),
-            services: BTreeMap::from([("my_db".into(), vec![copy("my-db-0", 5432), copy("my-db-1", 5433)])]),
+            services: BTreeMap::from([("my_db".into(), vec![replica("my-db-0", 5432), replica("my-db-1", 5433)])]),
             ..TemplateContext::default()
         }
     }
 
     fn rendered(template: &str) -> Result<String, String> {
-        render(template, &view()).map(|bytes| String::from_utf8(bytes.to_vec()).unwrap())
+        render(template, &sample_context()).map(|bytes| String::from_utf8(bytes.to_vec()).unwrap())
     }
 
     #[test]
@@ -260,8 +263,8 @@ mod tests {
              level {{ env.LEVEL | upper }} <{{ environment }}>\n";
         let text = "listen 20001\nkey \"hunter2\"\nserver 10.0.0.7:5432;\nserver 10.0.0.7:5433;\nlevel INFO <prod>\n";
         assert_eq!(rendered(template).unwrap(), text);
-        let named = find_references(template).unwrap();
-        assert_eq!((named.secrets, named.services), (["KEY".to_owned()].into(), ["my-db".parse().unwrap()].into()));
+        let references = find_references(template).unwrap();
+        assert_eq!((references.secrets, references.services), (["KEY".to_owned()].into(), ["my-db".parse().unwrap()].into()));
         assert_eq!(rendered("{{ services.my_db[1].port }} {{ env.NONE | default('x') }}").unwrap(), "5433 x");
         assert_eq!(find_references("{{ services.my_db[1].port }}{{ range(3) }}").unwrap().services.len(), 1);
     }

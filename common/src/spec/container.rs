@@ -17,7 +17,8 @@ use crate::time::Span;
 const IMAGE_MAX: usize = 512;
 const MOUNTS_MAX: usize = 64;
 const PULL_TIMEOUT: Span = Span::secs(300);
-const PULLS: [(&str, PullPolicy); 3] = [("missing", PullPolicy::Missing), ("always", PullPolicy::Always), ("never", PullPolicy::Never)];
+const PULL_POLICIES: [(&str, PullPolicy); 3] =
+    [("missing", PullPolicy::Missing), ("always", PullPolicy::Always), ("never", PullPolicy::Never)];
 
 /// The settings for running a workload as a container.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -132,8 +133,8 @@ impl SpecReader<'_> {
             None => return self.no_image(f),
         };
         let mut container = Container::from_image(image);
-        let below = self.nested("container", f.get("container"));
-        let get = |key: &str| below.as_ref().and_then(|f| f.get(key));
+        let table = self.nested("container", f.get("container"));
+        let get = |key: &str| table.as_ref().and_then(|f| f.get(key));
         self.within("container", |r| {
             container.pull = get("pull").and_then(|n| r.pull(n)).unwrap_or_default();
             container.pull_timeout = get("pull_timeout").and_then(|n| r.span("pull_timeout", n)).unwrap_or(PULL_TIMEOUT);
@@ -160,11 +161,11 @@ impl SpecReader<'_> {
 
     fn pull(&mut self, node: &Node) -> Option<PullPolicy> {
         let text = self.text("pull", node)?;
-        let found = PULLS.iter().find(|(word, _)| *word == text).map(|(_, pull)| *pull);
+        let found = PULL_POLICIES.iter().find(|(word, _)| *word == text).map(|(_, pull)| *pull);
         if found.is_none() {
-            let near = nearest(&text, &PULLS.map(|(word, _)| word)).map(|word| format!("did you mean \"{word}\"?"));
+            let suggestion = nearest(&text, &PULL_POLICIES.map(|(word, _)| word)).map(|word| format!("did you mean \"{word}\"?"));
             let message = format!("`container.pull` must be missing, always or never, not `{}`", printable(&text));
-            self.error(&node.span, Some("pull"), message).hint = near;
+            self.error(&node.span, Some("pull"), message).hint = suggestion;
         }
         found
     }
@@ -267,9 +268,9 @@ impl Validator {
             });
         }
         let mut seen = std::collections::BTreeSet::new();
-        let twice = inner.values().find(|port| !seen.insert(**port));
-        self.require(twice.is_none(), "container.ports", || {
-            format!("`container.ports` maps container port {} twice", twice.copied().unwrap_or(0))
+        let duplicate = inner.values().find(|port| !seen.insert(**port));
+        self.require(duplicate.is_none(), "container.ports", || {
+            format!("`container.ports` maps container port {} twice", duplicate.copied().unwrap_or(0))
         });
         self.require(mounts.len() <= MOUNTS_MAX, "container.mounts", || format!("at most {MOUNTS_MAX} mounts are allowed"));
         for (n, mount) in mounts.iter().enumerate().take(MOUNTS_MAX) {
@@ -277,7 +278,7 @@ impl Validator {
         }
     }
 
-    fn mount(&mut self, mount: &Mount, before: &[Mount]) {
+    fn mount(&mut self, mount: &Mount, earlier: &[Mount]) {
         let Mount { source, target, read_only: _ } = mount;
         let at = "container.mounts";
         match source {
@@ -300,7 +301,7 @@ impl Validator {
             )
         });
         let same = |other: &Mount| other.target.trim_end_matches('/') == target.trim_end_matches('/');
-        self.require(!before.iter().any(same), at, || format!("two mounts have the target `{}`", printable(target)));
+        self.require(!earlier.iter().any(same), at, || format!("two mounts have the target `{}`", printable(target)));
     }
 }
 

@@ -18,7 +18,7 @@ pub fn parse_edited<'r>(
     text: &str,
     project: &Name,
     environment: &Name,
-    running: impl Fn(&WorkloadKey) -> Option<CurrentRelease<'r>>,
+    current_release: impl Fn(&WorkloadKey) -> Option<CurrentRelease<'r>>,
 ) -> Result<ParsedProject, SpecErrors> {
     let read = |text: &str| {
         let (default_project, environment) = (Some(project.clone()), Some(environment.clone()));
@@ -28,7 +28,7 @@ pub fn parse_edited<'r>(
     let (project, environment) = (&parsed.spec.project, &parsed.spec.environment);
     for (workload, spec) in &mut parsed.spec.workloads {
         let key = WorkloadKey { project: project.clone(), environment: environment.clone(), workload: workload.clone() };
-        if let Some((release, source)) = running(&key) {
+        if let Some((release, source)) = current_release(&key) {
             // The `dir` from the project file that the release was deployed from.
             let old = source.and_then(|source| read(source).ok()?.spec.workloads.remove(workload)?.dir);
             (spec.dir, spec.artifact) = merge_directory(release, old.as_deref(), spec.dir.take());
@@ -57,8 +57,8 @@ mod tests {
     }
 
     fn read(text: &str, running: Option<CurrentRelease<'_>>) -> ParsedProject {
-        let of = |key: &WorkloadKey| running.filter(|_| key.to_string() == "shop/dev/web");
-        parse_edited(text, &name("shop"), &name("dev"), of).unwrap()
+        let lookup = |key: &WorkloadKey| running.filter(|_| key.to_string() == "shop/dev/web");
+        parse_edited(text, &name("shop"), &name("dev"), lookup).unwrap()
     }
 
     #[test]

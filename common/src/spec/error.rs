@@ -45,7 +45,7 @@ pub struct SpecErrors {
     /// At most [`ERRORS_MAX`].
     pub errors: Vec<SpecError>,
     /// The number of errors that were omitted.
-    pub more: usize,
+    pub omitted: usize,
 }
 
 impl SpecErrors {
@@ -54,9 +54,9 @@ impl SpecErrors {
         // Remove duplicates, since the same line is parsed once per environment.
         let mut seen = BTreeSet::new();
         errors.retain(|e| seen.insert((e.span.as_ref().map(|s| (s.start, s.end)), e.pointer(), e.message.clone())));
-        let more = errors.len().saturating_sub(ERRORS_MAX);
+        let omitted_count = errors.len().saturating_sub(ERRORS_MAX);
         errors.truncate(ERRORS_MAX);
-        SpecErrors { file: printable(file), source: source.to_owned(), errors, more }
+        SpecErrors { file: printable(file), source: source.to_owned(), errors, omitted: omitted_count }
     }
 }
 
@@ -70,9 +70,9 @@ impl fmt::Display for SpecErrors {
             }
             self.write_error(f, error)?;
         }
-        match self.more {
+        match self.omitted {
             0 => Ok(()),
-            more => writeln!(f, "\nand {more} more"),
+            omitted_count => writeln!(f, "\nand {omitted_count} more"),
         }
     }
 }
@@ -107,25 +107,25 @@ impl SpecErrors {
         let width = self.source[start..end].chars().count().max(1);
         let gutter = number.to_string().len();
         // Replace tabs and crop long lines so that the caret lines up with the text.
-        let (shown, pad) = line_excerpt(line, column, width);
+        let (excerpt, pad) = line_excerpt(line, column, width);
         writeln!(f, "{:gutter$}--> {}:{number}:{column}", " ", self.file)?;
         writeln!(f, "{:gutter$} |", " ")?;
-        writeln!(f, "{}", format!("{number} | {shown}").trim_end())?;
-        let carets = "^".repeat(width.min(LINE_SHOWN));
+        writeln!(f, "{}", format!("{number} | {excerpt}").trim_end())?;
+        let carets = "^".repeat(width.min(EXCERPT_MAX));
         writeln!(f, "{:gutter$} | {}{}{}{hint}", " ", " ".repeat(pad), carets, if hint.is_empty() { "" } else { " " })
     }
 }
 
 /// Maximum number of characters shown from a source line.
-const LINE_SHOWN: usize = 100;
+const EXCERPT_MAX: usize = 100;
 
 /// Returns the printable part of `line` around the error, and the error's zero-based column in it.
 fn line_excerpt(line: &str, column: usize, width: usize) -> (String, usize) {
     let clean: Vec<char> = line.chars().map(|c| if is_printable(c) { c } else { ' ' }).collect();
     let at = column - 1;
-    let first = if at + width.min(LINE_SHOWN / 2) > LINE_SHOWN { at.saturating_sub(LINE_SHOWN / 2) } else { 0 };
-    let shown: String = clean.iter().skip(first).take(LINE_SHOWN).collect();
-    (shown.trim_end().to_owned(), at - first)
+    let first = if at + width.min(EXCERPT_MAX / 2) > EXCERPT_MAX { at.saturating_sub(EXCERPT_MAX / 2) } else { 0 };
+    let excerpt: String = clean.iter().skip(first).take(EXCERPT_MAX).collect();
+    (excerpt.trim_end().to_owned(), at - first)
 }
 
 /// Rejects control and bidirectional characters, which would let a file manipulate the terminal.
@@ -138,10 +138,10 @@ pub(super) fn printable(text: &str) -> String {
     printable_up_to(text, 60)
 }
 
-fn printable_up_to(text: &str, longest: usize) -> String {
+fn printable_up_to(text: &str, max_chars: usize) -> String {
     let escaped = |c: char| if is_printable(c) { c.to_string() } else { c.escape_default().to_string() };
-    let clean: String = text.chars().take(longest).map(escaped).collect();
-    if text.chars().count() > longest { format!("{clean}...") } else { clean }
+    let clean: String = text.chars().take(max_chars).map(escaped).collect();
+    if text.chars().count() > max_chars { format!("{clean}...") } else { clean }
 }
 
 /// Parses a quantity or a name. Their errors quote the input, so it is escaped and truncated.
@@ -159,10 +159,11 @@ pub(super) fn nearest<'k>(word: &str, known: &[&'k str]) -> Option<&'k str> {
         return None;
     }
     let word = word.to_lowercase();
-    let most = 1 + word.chars().count() / 4;
+    let max_distance = 1 + word.chars().count() / 4;
     let distance = |k: &&'k str| strsim::osa_distance(&word, &k.to_lowercase());
-    let near = known.iter().copied().map(|k| (distance(&k), k)).filter(|(d, k)| *d <= most && d + 1 < k.len().max(word.len()));
-    near.min_by_key(|(d, _)| *d).map(|(_, k)| k)
+    let candidates =
+        known.iter().copied().map(|k| (distance(&k), k)).filter(|(d, k)| *d <= max_distance && d + 1 < k.len().max(word.len()));
+    candidates.min_by_key(|(d, _)| *d).map(|(_, k)| k)
 }
 
 /// Returns the nearest character boundary at or before `at`.

@@ -348,7 +348,7 @@ fields! {
          workload, except that the `env`, `labels` and `files` tables are merged.";
 }
 
-const ALL: &[Kind] = &[Kind::Service, Kind::Job, Kind::Daemon];
+const ALL_KINDS: &[Kind] = &[Kind::Service, Kind::Job, Kind::Daemon];
 
 impl Field {
     /// Returns the older name of the field's key, if it has one.
@@ -366,7 +366,7 @@ impl Field {
             "schedule" | "timeout" | "runs" => &[Kind::Job],
             "replicas" => &[Kind::Service, Kind::Job],
             "project" => &[],
-            _ => ALL,
+            _ => ALL_KINDS,
         }
     }
 }
@@ -374,8 +374,8 @@ impl Field {
 /// Looks up a field by its path. `liveness.*` resolves to `health.*`, and a released name to the standard one.
 pub fn field(name: &str) -> Option<&'static Field> {
     let health = name.strip_prefix("liveness.").map(|rest| format!("health.{rest}"));
-    let known = standard_path(health.as_deref().unwrap_or(name));
-    FIELDS.iter().find(|f| f.name == known)
+    let path = standard_path(health.as_deref().unwrap_or(name));
+    FIELDS.iter().find(|f| f.name == path)
 }
 
 /// Returns all field names, in order.
@@ -402,7 +402,7 @@ pub fn explain_field(name: &str) -> Option<String> {
         let _ = writeln!(text, "alias    {released}");
     }
     let kinds: Vec<&str> = field.kinds().iter().map(|k| k.as_str()).collect();
-    if !kinds.is_empty() && kinds.len() < ALL.len() {
+    if !kinds.is_empty() && kinds.len() < ALL_KINDS.len() {
         let _ = writeln!(text, "only for {}", kinds.join(", "));
     }
     if !field.available {
@@ -412,9 +412,9 @@ pub fn explain_field(name: &str) -> Option<String> {
     for line in field.example.lines() {
         let _ = writeln!(text, "  {line}");
     }
-    let more = child_keys(if name == "liveness" { "health" } else { field.name });
-    if !more.is_empty() {
-        let _ = writeln!(text, "\nfields   {}", more.iter().map(|m| format!("{name}.{m}")).collect::<Vec<_>>().join(", "));
+    let children = child_keys(if name == "liveness" { "health" } else { field.name });
+    if !children.is_empty() {
+        let _ = writeln!(text, "\nfields   {}", children.iter().map(|m| format!("{name}.{m}")).collect::<Vec<_>>().join(", "));
     }
     Some(text)
 }

@@ -113,9 +113,9 @@ impl WorkloadSpec {
     /// Returns whether a new version of the secret requires a restart. It does not if the secret is used only in files
     /// that can be updated in place.
     pub fn restarts_for_secret(&self, name: &str) -> bool {
-        let named = |file: &ConfigFile| file.secrets.iter().any(|secret| secret == name);
+        let uses_secret = |file: &ConfigFile| file.secrets.iter().any(|secret| secret == name);
         self.secrets.iter().any(|secret| secret == name)
-            || self.inside.files.values().any(|file| file.on_change == OnChange::Restart && named(file))
+            || self.inside.files.values().any(|file| file.on_change == OnChange::Restart && uses_secret(file))
     }
 
     /// Returns the workloads whose endpoints the templates refer to.
@@ -126,12 +126,12 @@ impl WorkloadSpec {
 
 /// Returns the parts of the config files that need a restart to change.
 pub(super) fn restart_fields(files: &BTreeMap<String, ConfigFile>) -> BTreeMap<String, ConfigFile> {
-    let of = |file: &ConfigFile| match file.on_change {
+    let restart_part = |file: &ConfigFile| match file.on_change {
         OnChange::Restart => ConfigFile { source: None, ..file.clone() },
         // Switching between the in-place actions needs no restart either.
         _ => ConfigFile { at: file.at.clone(), variables: file.variables, on_change: OnChange::Nothing, ..ConfigFile::default() },
     };
-    files.iter().map(|(name, file)| (name.clone(), of(file))).collect()
+    files.iter().map(|(name, file)| (name.clone(), restart_part(file))).collect()
 }
 
 impl SpecReader<'_> {
@@ -157,10 +157,10 @@ impl SpecReader<'_> {
         self.within(name, |r| {
             r.reject_unknown_keys(entries, &super::fields::child_keys("files"), "files");
             let f = Fields { entries };
-            let given = ["text", "template", "secret"].into_iter().filter(|key| f.get(key).is_some()).count();
-            if given != 1 {
-                let what = if given == 0 { "has no content" } else { "has more than one content source" };
-                r.error(&node.span, None, format!("the file `{}` {what}", printable(name))).hint =
+            let sources = ["text", "template", "secret"].into_iter().filter(|key| f.get(key).is_some()).count();
+            if sources != 1 {
+                let problem = if sources == 0 { "has no content" } else { "has more than one content source" };
+                r.error(&node.span, None, format!("the file `{}` {problem}", printable(name))).hint =
                     Some("set exactly one of text, template, secret".into());
                 return None;
             }
@@ -177,8 +177,8 @@ impl SpecReader<'_> {
             } else {
                 let node = f.get("template")?;
                 let path = r.text("template", node)?;
-                let below = !path.is_empty() && !path.starts_with('/') && !path.split('/').any(|part| part == "..");
-                if !below {
+                let is_inside = !path.is_empty() && !path.starts_with('/') && !path.split('/').any(|part| part == "..");
+                if !is_inside {
                     let message = format!("`template` must be a relative path inside the project directory, not `{}`", printable(&path));
                     r.error(&node.span, Some("template"), message);
                     return None;
@@ -231,8 +231,8 @@ pub(super) fn check(rules: &mut Validator, spec: &WorkloadSpec) {
             "`variables` requires `on_change = \"restart\"`, because variables are only set when a process starts".into()
         });
         let plain = |c: char| c.is_ascii_alphanumeric() || "._-".contains(c);
-        let good = (1..=128).contains(&name.len()) && !name.starts_with('.') && name.chars().all(plain);
-        rules.require_key(good, "files", name, || {
+        let valid = (1..=128).contains(&name.len()) && !name.starts_with('.') && name.chars().all(plain);
+        rules.require_key(valid, "files", name, || {
             format!(
                 "`{}` is not a valid file name: use letters, digits and . _ -, and do not start with a dot; use `at` to set its path",
                 printable(name)
@@ -240,20 +240,20 @@ pub(super) fn check(rules: &mut Validator, spec: &WorkloadSpec) {
         });
         rules.require_entry(template.len() <= TEMPLATE_MAX, "files", name, || format!("a template must be at most {TEMPLATE_MAX} bytes"));
         if let Some(at) = at {
-            let whole =
+            let is_absolute =
                 at.starts_with('/') && at.len() <= 4096 && !at.contains('\0') && at[1..].split('/').all(|p| !matches!(p, "" | "." | ".."));
-            rules.require_entry(whole, "files", name, || format!("`at` must be an absolute file path, not `{}`", printable(at)));
+            rules.require_entry(is_absolute, "files", name, || format!("`at` must be an absolute file path, not `{}`", printable(at)));
             rules.require_entry(seen.insert(at), "files", name, || format!("two files are mounted at `{}`", printable(at)));
         }
         if file.is_unread() || template.len() > TEMPLATE_MAX {
             continue;
         }
         match config_template::find_references(template) {
-            Ok(named) => {
-                let matches_template = named.secrets.iter().eq(secrets) && named.services.iter().eq(services);
+            Ok(references) => {
+                let matches_template = references.secrets.iter().eq(secrets) && references.services.iter().eq(services);
                 rules.require_entry(matches_template, "files", name, || {
-                    let services: Vec<&str> = named.services.iter().map(Name::as_str).collect();
-                    let secrets: Vec<&str> = named.secrets.iter().map(String::as_str).collect();
+                    let services: Vec<&str> = references.services.iter().map(Name::as_str).collect();
+                    let secrets: Vec<&str> = references.secrets.iter().map(String::as_str).collect();
                     format!(
                         "the file's secrets and services must match those that its template uses: secrets [{}], services [{}]",
                         secrets.join(", "),
@@ -323,7 +323,10 @@ mod tests {
         assert!(!spec("HUP", "1").must_restart_for(&spec("HUP", "2")));
         assert!(!spec("HUP", "1").must_restart_for(&spec("nothing", "2")));
         assert!(spec("restart", "1").must_restart_for(&spec("restart", "2")));
-        assert!(spec("restart", "1").must_restart_for(&spec("HUP", "1")), "its present file may be another");
+        assert!(
+            spec("restart", "1").must_restart_for(&spec("HUP", "1")),
+            "leaving `restart` needs a restart, because the running replica's file may be outdated"
+        );
         assert!(spec("HUP", "1").must_restart_for(&read("").unwrap()));
     }
 }

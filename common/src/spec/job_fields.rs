@@ -60,8 +60,8 @@ impl SpecReader<'_> {
         let mut runs = RunPolicy::default_for(schedule);
         let Some(f) = self.nested("runs", node) else { return (kind == Kind::Job).then_some(runs) };
         self.within("runs", |r| {
-            let mut number = |key: &str, least: i64, most: u32, default: u32| {
-                f.get(key).and_then(|n| r.integer(key, n, least, i64::from(most))).map_or(default, |n| n as u32)
+            let mut number = |key: &str, min: i64, max: u32, default: u32| {
+                f.get(key).and_then(|n| r.integer(key, n, min, i64::from(max))).map_or(default, |n| n as u32)
             };
             runs.active = number("active", 1, ACTIVE_MAX, runs.active);
             runs.waiting = number("waiting", 0, WAITING_MAX, runs.waiting);
@@ -82,9 +82,9 @@ impl SpecReader<'_> {
         let label = self.label(key);
         let text = self.text(key, node)?;
         text.parse().ok().or_else(|| {
-            let near = nearest(&text.replace('-', "_"), known).map(|k| format!("did you mean \"{k}\"?"));
+            let suggestion = nearest(&text.replace('-', "_"), known).map(|k| format!("did you mean \"{k}\"?"));
             self.error(&node.span, Some(key), format!("`{label}` cannot be \"{}\"", printable(&text))).hint =
-                near.or_else(|| Some(format!("valid values: {}", known.join(", "))));
+                suggestion.or_else(|| Some(format!("valid values: {}", known.join(", "))));
             None
         })
     }
@@ -119,8 +119,8 @@ impl Validator {
                 )
             });
         }
-        let by_itself = schedule.is_some() || *on == RunOn::Deploy;
-        self.require(!(by_itself && runs.is_parameterised()), "runs", || {
+        let is_automatic = schedule.is_some() || *on == RunOn::Deploy;
+        self.require(!(is_automatic && runs.is_parameterised()), "runs", || {
             "a job that requires parameters or a payload can only be started on request; remove `schedule` and set on = \"request\"".into()
         });
         self.require(input.is_none(), "runs.input", || "`runs.input` is set by Optimus".into());

@@ -92,11 +92,11 @@ impl Builder {
     /// Checks the limits before entering a table or list of `len` values.
     fn enter(&mut self, len: usize, depth: usize, is_table: bool, span: Option<&Range<usize>>) -> Result<(), SpecError> {
         self.values = self.values.saturating_add(len);
-        let fault = |message: String| Err(SpecError::new(span.cloned(), message));
+        let limit_error = |message: String| Err(SpecError::new(span.cloned(), message));
         match () {
-            () if depth > DEPTH_MAX => fault(format!("values are nested more than {DEPTH_MAX} levels deep")),
-            () if is_table && len > KEYS_MAX => fault(format!("the table has {len} keys; at most {KEYS_MAX} are allowed")),
-            () if self.values > VALUES_MAX => fault(format!("the document has more than {VALUES_MAX} values")),
+            () if depth > DEPTH_MAX => limit_error(format!("values are nested more than {DEPTH_MAX} levels deep")),
+            () if is_table && len > KEYS_MAX => limit_error(format!("the table has {len} keys; at most {KEYS_MAX} are allowed")),
+            () if self.values > VALUES_MAX => limit_error(format!("the document has more than {VALUES_MAX} values")),
             () => Ok(()),
         }
     }
@@ -186,10 +186,10 @@ fn syntax_errors(text: &str, errors: &[toml::de::Error]) -> Vec<SpecError> {
 /// Rewrites a TOML syntax error for users who do not know the grammar.
 fn syntax_error(text: &str, span: Range<usize>, message: &str) -> SpecError {
     let at = |range: Range<usize>| text.get(range).unwrap_or("");
-    let here = at(span.clone());
+    let snippet = at(span.clone());
     let error = |message: &str| SpecError::new(Some(span.clone()), message);
     if message.starts_with("string values must be quoted") {
-        return match here.trim() {
+        return match snippet.trim() {
             "" => error("a value is missing after `=`"),
             word if word.starts_with(['\u{201c}', '\u{201d}', '\u{2018}', '\u{2019}']) => {
                 error("typographic quotes are not allowed").hint("use straight quotes: \"...\"")
@@ -207,7 +207,7 @@ fn syntax_error(text: &str, span: Range<usize>, message: &str) -> SpecError {
         m if m.starts_with("invalid basic string, expected non") => {
             error("a string must not contain control characters").hint("escape them as \\uXXXX")
         }
-        "duplicate key" => error(&format!("duplicate key `{}`", super::error::printable(here.trim_matches(['"', '\''])))),
+        "duplicate key" => error(&format!("duplicate key `{}`", super::error::printable(snippet.trim_matches(['"', '\''])))),
         m if m.starts_with("key with no value") => error("a key must be followed by `=` and a value"),
         m if m.starts_with("unclosed array") => error("the list is not closed").hint("add `]`"),
         m if m.starts_with("unclosed table") => error("the table header is not closed").hint("add `]`"),
@@ -220,7 +220,7 @@ fn syntax_error(text: &str, span: Range<usize>, message: &str) -> SpecError {
         m if m.starts_with("unexpected leading zero") => error("a number must not start with 0"),
         m if m.starts_with("extra `=`") => error("unexpected extra `=`"),
         m if m.contains("cannot extend") => {
-            let key = super::error::printable(here);
+            let key = super::error::printable(snippet);
             let hint = format!("an inline table {{ ... }} cannot be extended; write its values as `{key}.NAME = ...`");
             let found = error(&format!("`{key}` is already defined"));
             if m.contains("inline table") { found.hint(hint) } else { found }
@@ -267,13 +267,13 @@ fn find_excess_nesting(text: &str) -> Option<usize> {
 
 /// Returns the index just past the string that starts at `at`.
 fn string_end(bytes: &[u8], at: usize, quote: u8) -> usize {
-    let long = bytes[at..].starts_with(&[quote; 3]);
-    let mut at = at + if long { 3 } else { 1 };
+    let is_multiline = bytes[at..].starts_with(&[quote; 3]);
+    let mut at = at + if is_multiline { 3 } else { 1 };
     while at < bytes.len() {
         match bytes[at] {
             b'\\' if quote == b'"' => at += 2,
-            b'\n' if !long => return at,
-            b if b == quote && !long => return at + 1,
+            b'\n' if !is_multiline => return at,
+            b if b == quote && !is_multiline => return at + 1,
             b if b == quote && bytes[at..].starts_with(&[quote; 3]) => {
                 at += 3;
                 let extra = bytes[at..].iter().take(2).take_while(|b| **b == quote).count();

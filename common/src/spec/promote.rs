@@ -30,23 +30,23 @@ pub struct PromotedSpec {
 /// # Errors
 /// Fails if this build cannot parse the file, or if the target needs a template that the release does not contain.
 pub fn promote_spec(release: &WorkloadSpec, key: &WorkloadKey, source: Option<&str>, to: &Name) -> Result<PromotedSpec, SpecErrors> {
-    let as_it_is = || PromotedSpec { spec: release.clone(), inherited: InheritedFields::default(), warnings: vec![] };
-    let Some(source) = source else { return Ok(as_it_is()) };
+    let unchanged = || PromotedSpec { spec: release.clone(), inherited: InheritedFields::default(), warnings: vec![] };
+    let Some(source) = source else { return Ok(unchanged()) };
     let read = |environment: &Name| {
         let (default_project, environment) = (Some(key.project.clone()), Some(environment.clone()));
         parse_toml("optimus.toml", source, &ParseContext { default_project, base_dir: PLACEHOLDER_BASE_DIR.into(), environment })
     };
-    let (mut here, mut there) = (read(&key.environment)?, read(to)?);
-    let of = |parsed: &mut ParsedProject| parsed.spec.workloads.remove(&key.workload);
+    let (mut source_project, mut target_project) = (read(&key.environment)?, read(to)?);
+    let take_workload = |parsed: &mut ParsedProject| parsed.spec.workloads.remove(&key.workload);
     // The workload was deployed under a name that is not in the file, so no overlay applies.
-    let (Some(old), Some(new)) = (of(&mut here), of(&mut there)) else { return Ok(as_it_is()) };
-    let unsaid = there.inherited.get(&key.workload).copied().unwrap_or_default();
+    let (Some(old), Some(new)) = (take_workload(&mut source_project), take_workload(&mut target_project)) else { return Ok(unchanged()) };
+    let inherited_fields = target_project.inherited.get(&key.workload).copied().unwrap_or_default();
     let mut spec = merge_spec(release, old, new);
     let missing = fill_templates(&mut spec, release);
     if !missing.is_empty() {
         return Err(SpecErrors::new("optimus.toml", source, missing));
     }
-    Ok(PromotedSpec { spec, inherited: unsaid, warnings: there.warnings })
+    Ok(PromotedSpec { spec, inherited: inherited_fields, warnings: target_project.warnings })
 }
 
 /// Returns the release's value, unless the two environments' values differ.
@@ -70,7 +70,7 @@ fn merge_spec(release: &WorkloadSpec, old: WorkloadSpec, new: WorkloadSpec) -> W
     let (dir, artifact) = merge_directory(release, old.dir.as_deref(), new.dir);
     let WorkloadSpec {
         kind,
-        driver: wanted,
+        driver: new_driver,
         run,
         artifact: _,
         dir: _,
@@ -98,7 +98,7 @@ fn merge_spec(release: &WorkloadSpec, old: WorkloadSpec, new: WorkloadSpec) -> W
     } = new;
     WorkloadSpec {
         kind,
-        driver: merge_driver(&release.driver, &old.driver, wanted),
+        driver: merge_driver(&release.driver, &old.driver, new_driver),
         run: merge_field(&release.run, &old.run, run),
         artifact,
         dir,
@@ -132,8 +132,8 @@ fn merge_spec(release: &WorkloadSpec, old: WorkloadSpec, new: WorkloadSpec) -> W
 fn fill_templates(spec: &mut WorkloadSpec, release: &WorkloadSpec) -> Vec<SpecError> {
     let mut missing = Vec::new();
     for (name, file) in spec.inside.files.iter_mut().filter(|(_, file)| file.is_unread()) {
-        let known = release.inside.files.values().find(|known| known.source == file.source && !known.is_unread());
-        if known.is_none_or(|known| file.set_template(known.template.clone()).is_err()) {
+        let loaded = release.inside.files.values().find(|loaded| loaded.source == file.source && !loaded.is_unread());
+        if loaded.is_none_or(|loaded| file.set_template(loaded.template.clone()).is_err()) {
             let path = file.source.clone().unwrap_or_default();
             missing.push(SpecError::new(
                 None,
@@ -147,20 +147,20 @@ fn fill_templates(spec: &mut WorkloadSpec, release: &WorkloadSpec) -> Vec<SpecEr
 /// Returns the working directory and artifact. The artifact is unchanged unless the overlay names an absolute directory
 /// on the node.
 pub(super) fn merge_directory(release: &WorkloadSpec, old: Option<&str>, new: Option<String>) -> (Option<String>, Option<Digest>) {
-    let as_it_is = || (release.dir.clone(), release.artifact);
+    let unchanged = || (release.dir.clone(), release.artifact);
     if old == new.as_deref() {
-        return as_it_is();
+        return unchanged();
     }
-    let below = |dir: &str| Path::new(dir).strip_prefix(PLACEHOLDER_BASE_DIR).ok().map(Path::to_owned);
-    let Some(path) = new.as_deref().and_then(below) else { return (new, None) };
+    let relative_path = |dir: &str| Path::new(dir).strip_prefix(PLACEHOLDER_BASE_DIR).ok().map(Path::to_owned);
+    let Some(path) = new.as_deref().and_then(relative_path) else { return (new, None) };
     if release.artifact.is_some() {
         return (Some(path.display().to_string()).filter(|path| !path.is_empty()), release.artifact);
     }
     // Recover the project file's directory by removing the file's relative `dir` from the release's directory.
-    let depth = old.and_then(below).map_or(0, |old| old.components().count());
+    let depth = old.and_then(relative_path).map_or(0, |old| old.components().count());
     match release.dir.as_deref().and_then(|dir| Path::new(dir).ancestors().nth(depth)) {
         Some(base) => (Some(base.join(path).components().collect::<std::path::PathBuf>().display().to_string()), None),
-        None => as_it_is(),
+        None => unchanged(),
     }
 }
 
@@ -196,10 +196,11 @@ mod tests {
         // Values that were set outside the file or changed at runtime.
         release.labels = BTreeMap::from([("commit".into(), "ab12".into())]);
         (release.copies, release.resources.cpu) = (Some(2), Millicores(4000));
-        let PromotedSpec { spec, inherited: unsaid, warnings } = promote_spec(&release, &key(), Some(SOURCE), &name("prod")).unwrap();
+        let PromotedSpec { spec, inherited: inherited_fields, warnings } =
+            promote_spec(&release, &key(), Some(SOURCE), &name("prod")).unwrap();
         assert_eq!((spec.copies, spec.resources.memory_limit, spec.env["LEVEL"].as_str()), (Some(5), Bytes::mib(1024), "warn"));
         assert_eq!((spec.dir.as_deref(), spec.labels["commit"].as_str()), (Some("/home/ana/shop/api"), "ab12"));
-        assert_eq!((spec.resources.cpu, unsaid), (Millicores(250), InheritedFields { cpu: true, ..InheritedFields::default() }));
+        assert_eq!((spec.resources.cpu, inherited_fields), (Millicores(250), InheritedFields { cpu: true, ..InheritedFields::default() }));
         assert!(warnings.is_empty() && spec.secrets == ["URL"], "{warnings:?}");
     }
 
@@ -208,26 +209,26 @@ mod tests {
         let source = SOURCE.replace("[\"URL\"]", "\"all\"");
         // The server has expanded "all" into a list.
         let release = WorkloadSpec { secrets: vec!["URL".into()], ..deployed(&source) };
-        let carried = |source: &str| promote_spec(&release, &key(), Some(source), &name("prod")).unwrap();
-        let PromotedSpec { spec, inherited: unsaid, .. } = carried(&source);
-        assert_eq!((spec.secrets, unsaid.secrets), (vec!["URL".to_owned()], true));
-        let named = carried(&source.replace("copies = 5", "copies = 5\nsecrets = [\"KEY\"]"));
+        let promoted = |source: &str| promote_spec(&release, &key(), Some(source), &name("prod")).unwrap();
+        let PromotedSpec { spec, inherited: inherited_fields, .. } = promoted(&source);
+        assert_eq!((spec.secrets, inherited_fields.secrets), (vec!["URL".to_owned()], true));
+        let named = promoted(&source.replace("copies = 5", "copies = 5\nsecrets = [\"KEY\"]"));
         assert_eq!((named.spec.secrets, named.inherited.secrets), (vec!["KEY".to_owned()], false));
     }
 
     #[test]
-    fn an_overlay_may_start_in_another_directory_of_the_project() {
-        for (overlay, wanted) in
+    fn overlay_can_change_the_working_directory() {
+        for (overlay, expected) in
             [("dir = \"web\"", "/home/ana/shop/web"), ("dir = \".\"", "/home/ana/shop"), ("copies = 1", "/home/ana/shop/api")]
         {
             let source = SOURCE.replace("copies = 5", overlay);
-            let carried = promote_spec(&deployed(&source), &key(), Some(&source), &name("prod")).unwrap();
-            assert_eq!(carried.spec.dir.as_deref(), Some(wanted), "{overlay}");
+            let promoted = promote_spec(&deployed(&source), &key(), Some(&source), &name("prod")).unwrap();
+            assert_eq!(promoted.spec.dir.as_deref(), Some(expected), "{overlay}");
             // With an artifact, only the directory inside it changes.
             let release = WorkloadSpec { artifact: Some(Digest([7; 32])), dir: Some("api".into()), ..deployed(&source) };
-            let carried = promote_spec(&release, &key(), Some(&source), &name("prod")).unwrap().spec;
-            let inside = wanted.strip_prefix("/home/ana/shop").unwrap().trim_start_matches('/');
-            assert_eq!((carried.dir.unwrap_or_default().as_str(), carried.artifact), (inside, release.artifact), "{overlay}");
+            let promoted = promote_spec(&release, &key(), Some(&source), &name("prod")).unwrap().spec;
+            let inside = expected.strip_prefix("/home/ana/shop").unwrap().trim_start_matches('/');
+            assert_eq!((promoted.dir.unwrap_or_default().as_str(), promoted.artifact), (inside, release.artifact), "{overlay}");
         }
     }
 
@@ -236,9 +237,9 @@ mod tests {
         let source = "name = \"web\"\nbuild = { dockerfile = \"Dockerfile\" }\n[env.prod]\ncontainer = { entrypoint = [\"/prod\"] }\n";
         let mut release = deployed(source);
         release.driver = Driver::Container(Box::new(Container::from_image("sha256:ab")));
-        let carried = promote_spec(&release, &key(), Some(source), &name("prod")).unwrap().spec;
+        let promoted = promote_spec(&release, &key(), Some(source), &name("prod")).unwrap().spec;
         let expected = Container { entrypoint: Some(vec!["/prod".into()]), ..Container::from_image("sha256:ab") };
-        assert_eq!(carried.driver, Driver::Container(Box::new(expected)));
+        assert_eq!(promoted.driver, Driver::Container(Box::new(expected)));
     }
 
     #[test]

@@ -27,7 +27,7 @@ const WORKLOADS_MAX: usize = 200;
 /// Maximum number of overlays in a file. Each one costs another parse.
 const ENVIRONMENTS_MAX: usize = 32;
 /// Maximum number of errors to collect. This is more than are reported.
-const ERRORS_KEPT: usize = 1000;
+const COLLECTED_ERRORS_MAX: usize = 1000;
 
 /// Parses a whole project file.
 pub fn project(root: &Node, context: &ParseContext) -> Result<ParsedProject, Vec<SpecError>> {
@@ -76,7 +76,7 @@ impl SpecReader<'_> {
         let mut error = SpecError::new(span.clone(), message);
         error.path = self.path.iter().cloned().chain(key.map(str::to_owned)).collect();
         let at = self.errors.len();
-        if at >= ERRORS_KEPT {
+        if at >= COLLECTED_ERRORS_MAX {
             self.errors.truncate(at - 1); // stay within the limit; this many are never reported
         }
         self.errors.push(error);
@@ -131,7 +131,7 @@ impl SpecReader<'_> {
         };
         let overlays = self.overlays(&top);
         let environments: Vec<Name> = overlays.iter().map(|(name, _)| name.clone()).collect();
-        let (mut workloads, mut unsaid) = (BTreeMap::new(), BTreeMap::new());
+        let (mut workloads, mut inherited_fields) = (BTreeMap::new(), BTreeMap::new());
         let mut notes = self.unknown_environment_warnings(&environment, &environments);
         let chosen = overlays.iter().find(|(name, _)| *name == environment).map(|(_, entries)| *entries);
         let read = |r: &mut Self, env: Option<(&Name, &[Entry])>| {
@@ -140,21 +140,21 @@ impl SpecReader<'_> {
                 let outer = std::mem::replace(&mut r.path, found.path);
                 let base = std::mem::replace(&mut r.base, r.path.len());
                 if let Some(spec) = r.workload(found.kind, &found.entries, &found.span) {
-                    let says = |key: &str| found.entries.iter().any(|e| e.key == key);
-                    let secrets = found.entries.iter().any(|e| e.key == "secrets" && is_all(&e.node));
-                    let unsaid = InheritedFields { cpu: !says("cpu"), memory: !says("memory"), secrets };
-                    specs.push((found.name, spec, r.source.take(), unsaid));
+                    let has_key = |key: &str| found.entries.iter().any(|e| e.key == key);
+                    let secrets = found.entries.iter().any(|e| e.key == "secrets" && is_all_secrets(&e.node));
+                    let inherited_fields = InheritedFields { cpu: !has_key("cpu"), memory: !has_key("memory"), secrets };
+                    specs.push((found.name, spec, r.source.take(), inherited_fields));
                 }
                 (r.path, r.base) = (outer, base);
             }
             specs
         };
         let mut sources = BTreeMap::new();
-        for (name, spec, source, left) in read(self, chosen.map(|overlay| (&environment, overlay))) {
+        for (name, spec, source, omitted) in read(self, chosen.map(|overlay| (&environment, overlay))) {
             notes.extend(warnings(&name, &spec));
             sources.extend(source.map(|source| (name.clone(), source)));
-            if !left.is_empty() {
-                unsaid.insert(name.clone(), left);
+            if !omitted.is_empty() {
+                inherited_fields.insert(name.clone(), omitted);
             }
             workloads.insert(name, spec);
         }
@@ -176,18 +176,18 @@ impl SpecReader<'_> {
             warnings: notes,
             environments,
             sources,
-            inherited: unsaid,
+            inherited: inherited_fields,
         })
     }
 
     /// Warns if the file has overlays but none for the requested environment, which may be a typo.
-    fn unknown_environment_warnings(&self, asked: &Name, known: &[Name]) -> Vec<String> {
+    fn unknown_environment_warnings(&self, requested: &Name, known: &[Name]) -> Vec<String> {
         let names: Vec<&str> = known.iter().map(Name::as_str).collect();
-        if names.is_empty() || asked.as_str() == DEFAULT_ENVIRONMENT || known.contains(asked) {
+        if names.is_empty() || requested.as_str() == DEFAULT_ENVIRONMENT || known.contains(requested) {
             return Vec::new();
         }
-        let near = nearest(asked.as_str(), &names).map(|n| format!("; did you mean `{n}`?")).unwrap_or_default();
-        vec![format!("the file has no overlay for environment `{asked}`, so the base settings apply{near}")]
+        let suggestion = nearest(requested.as_str(), &names).map(|n| format!("; did you mean `{n}`?")).unwrap_or_default();
+        vec![format!("the file has no overlay for environment `{requested}`, so the base settings apply{suggestion}")]
     }
 
     /// Returns the overlay tables under `env`, by environment.
@@ -195,7 +195,7 @@ impl SpecReader<'_> {
         let Some(Node { value: Value::Table(entries), .. }) = top.get("env") else { return Vec::new() };
         let mut found = Vec::new();
         for entry in entries {
-            let Value::Table(below) = &entry.node.value else { continue };
+            let Value::Table(children) = &entry.node.value else { continue };
             match parse::<Name>(&entry.key) {
                 Ok(_) if found.len() >= ENVIRONMENTS_MAX => {
                     self.error(
@@ -205,7 +205,7 @@ impl SpecReader<'_> {
                     );
                     break;
                 }
-                Ok(name) => found.push((name, below.as_slice())),
+                Ok(name) => found.push((name, children.as_slice())),
                 Err(error) => self.within("env", |r| {
                     r.error(&entry.key_span, Some(&entry.key), format!("invalid environment name: {error}")).hint =
                         Some("a table under `env` is an environment overlay; a variable's value must be a string".into());
@@ -231,11 +231,11 @@ impl SpecReader<'_> {
             }
             let mut known = fields::child_keys("");
             known.extend(KINDS.map(|(kind, _)| kind));
-            let before = self.errors.len();
+            let error_count = self.errors.len();
             self.reject_unknown_keys(entries, &known, "");
             // A misspelt section name is a more useful error than the missing `name`.
-            let a_section = |e: &Entry| matches!(e.node.value, Value::Table(_)) && !known.contains(&e.key.as_str());
-            if self.errors.len() == before || !entries.iter().any(a_section) {
+            let is_unknown_section = |e: &Entry| matches!(e.node.value, Value::Table(_)) && !known.contains(&e.key.as_str());
+            if self.errors.len() == error_count || !entries.iter().any(is_unknown_section) {
                 let top = entries[0].key_span.clone();
                 self.error(&top, Some("name"), "the workload has no name").hint =
                     Some("add `name = \"NAME\"`, or use [service.NAME] sections".into());
@@ -244,7 +244,7 @@ impl SpecReader<'_> {
         };
         let span = name.key_span.clone();
         let name = self.name("name", &name.node);
-        let over = overlay.map_or(&[][..], |(_, entries)| entries);
+        let overlay_entries = overlay.map_or(&[][..], |(_, entries)| entries);
         if let Some((env, entry)) = overlay.and_then(|(env, o)| Some((env, o.iter().find(|e| KINDS.iter().any(|(k, _)| e.key == *k))?))) {
             self.path = vec!["env".into(), env.to_string()];
             self.error(
@@ -255,9 +255,9 @@ impl SpecReader<'_> {
             .hint = Some(format!("put the fields directly under [env.{env}]"));
             self.path.clear();
         }
-        let over: Vec<Entry> = over.iter().filter(|e| !KINDS.iter().any(|(k, _)| e.key == *k)).cloned().collect();
+        let overlay_entries: Vec<Entry> = overlay_entries.iter().filter(|e| !KINDS.iter().any(|(k, _)| e.key == *k)).cloned().collect();
         let entries: Vec<Entry> = entries.iter().filter(|e| e.key != "project" && e.key != "name").map(without_overlays).collect();
-        let entries = merge(&entries, &over, overlay.map(|(env, _)| env));
+        let entries = merge(&entries, &overlay_entries, overlay.map(|(env, _)| env));
         name.map(|name| RawWorkload { kind: Kind::Service, name, entries, span, path: Vec::new() }).into_iter().collect()
     }
 
@@ -277,8 +277,8 @@ impl SpecReader<'_> {
         }
         if let Some(entry) = entries.iter().find(|e| e.key == "env") {
             self.within("env", |r| {
-                if let Some(below) = r.table("env", &entry.node) {
-                    for entry in below.iter().filter(|e| !matches!(e.node.value, Value::Table(_))) {
+                if let Some(children) = r.table("env", &entry.node) {
+                    for entry in children.iter().filter(|e| !matches!(e.node.value, Value::Table(_))) {
                         r.error(&entry.key_span, Some(&entry.key), "environment variables must belong to a workload").hint =
                             Some("put them under [service.NAME.env]".into());
                     }
@@ -293,9 +293,9 @@ impl SpecReader<'_> {
         let mut found: Vec<RawWorkload> = Vec::new();
         for (word, kind) in KINDS {
             let section = entries.iter().find(|e| e.key == word);
-            let over = overlay.and_then(|(_, o)| o.iter().find(|e| e.key == word));
+            let overlay_entries = overlay.and_then(|(_, o)| o.iter().find(|e| e.key == word));
             let outer = std::mem::replace(&mut self.path, in_overlay(word));
-            let over: &[Entry] = match over.map(|e| (&e.node.value, e)) {
+            let overlay_entries: &[Entry] = match overlay_entries.map(|e| (&e.node.value, e)) {
                 Some((Value::Table(entries), _)) => entries,
                 Some((other, e)) => {
                     self.error(&e.node.span, None, format!("`{word}` must be a table, not {}", other.kind()));
@@ -307,7 +307,7 @@ impl SpecReader<'_> {
                 Some(Value::Table(workloads)) => workloads.iter().map(|w| w.key.as_str()).collect(),
                 _ => Vec::new(),
             };
-            for entry in over {
+            for entry in overlay_entries {
                 if !named.contains(&entry.key.as_str()) {
                     let hint = nearest(&entry.key, &named).map(|n| format!("did you mean `{n}`?"));
                     let message = format!("the overlay refers to [{word}.{}], which is not defined", printable(&entry.key));
@@ -319,8 +319,8 @@ impl SpecReader<'_> {
             }
             self.path = outer;
             let Some(section) = section else { continue };
-            if let Value::Table(below) = &section.node.value
-                && let Some(entry) = below.iter().find(|e| !matches!(e.node.value, Value::Table(_)))
+            if let Value::Table(children) = &section.node.value
+                && let Some(entry) = children.iter().find(|e| !matches!(e.node.value, Value::Table(_)))
             {
                 self.path.push(word.to_owned());
                 let message = format!("`{}` must be a table, not {}", printable(&entry.key), entry.node.value.kind());
@@ -350,12 +350,12 @@ impl SpecReader<'_> {
                     self.error(&workload.key_span, Some(word), format!("more than {WORKLOADS_MAX} workloads in one file"));
                     return found;
                 }
-                let over = over.iter().find(|o| o.key == workload.key).map(|o| &o.node.value);
-                let over = if let Some(Value::Table(entries)) = over { entries.as_slice() } else { &[] };
+                let overlay_entries = overlay_entries.iter().find(|o| o.key == workload.key).map(|o| &o.node.value);
+                let overlay_entries = if let Some(Value::Table(entries)) = overlay_entries { entries.as_slice() } else { &[] };
                 found.push(RawWorkload {
                     kind,
                     name,
-                    entries: merge(fields, over, overlay.map(|(env, _)| env)),
+                    entries: merge(fields, overlay_entries, overlay.map(|(env, _)| env)),
                     span: workload.key_span.clone(),
                     path: vec![word.to_owned(), workload.key.clone()],
                 });
@@ -365,9 +365,9 @@ impl SpecReader<'_> {
     }
 
     /// Reports each unknown key, with a suggestion, and each key that is set under both of its names.
-    pub fn reject_unknown_keys(&mut self, entries: &[Entry], known: &[&str], inside: &str) {
+    pub fn reject_unknown_keys(&mut self, entries: &[Entry], known: &[&str], table_path: &str) {
         for entry in entries.iter().filter(|e| !known.contains(&e.key.as_str())) {
-            let standard = standard_key(inside, &entry.key);
+            let standard = standard_key(table_path, &entry.key);
             if known.contains(&standard) {
                 if entries.iter().any(|e| e.key == standard) {
                     let message = format!("`{}` is set twice: `{}` is its older name", self.label(standard), entry.key);
@@ -375,10 +375,10 @@ impl SpecReader<'_> {
                 }
                 continue;
             }
-            let near = suggest_key(entry, known).map(|k| format!("did you mean `{k}`?"));
-            let hint = near.or_else(|| misplaced_key_hint(&entry.key, inside));
-            let place = if inside.is_empty() { String::new() } else { format!(" in `{inside}`") };
-            let error = self.error(&entry.key_span, Some(&entry.key), format!("unknown key `{}`{place}", printable(&entry.key)));
+            let suggestion = suggest_key(entry, known).map(|k| format!("did you mean `{k}`?"));
+            let hint = suggestion.or_else(|| misplaced_key_hint(&entry.key, table_path));
+            let location = if table_path.is_empty() { String::new() } else { format!(" in `{table_path}`") };
+            let error = self.error(&entry.key_span, Some(&entry.key), format!("unknown key `{}`{location}", printable(&entry.key)));
             error.hint = hint.or_else(|| (known.len() <= 8).then(|| format!("valid keys: {}", known.join(", "))));
         }
     }
@@ -386,7 +386,7 @@ impl SpecReader<'_> {
     fn workload(&mut self, kind: Kind, entries: &[Entry], span: &Option<Range<usize>>) -> Option<WorkloadSpec> {
         let mut known = fields::child_keys("");
         known.retain(|k| *k != "project" && *k != "name");
-        let before = self.errors.len();
+        let first_error = self.errors.len();
         self.reject_unknown_keys(entries, &known, "");
         let f = Fields { entries };
         let (build, source) = self.build(&f).unzip();
@@ -446,7 +446,7 @@ impl SpecReader<'_> {
             update,
             logs: self.logs(f.get("logs")),
             secret_values: BTreeMap::new(),
-            secrets: f.get("secrets").filter(|n| !is_all(n)).map(|n| self.list("secrets", n)).unwrap_or_default(),
+            secrets: f.get("secrets").filter(|n| !is_all_secrets(n)).map(|n| self.list("secrets", n)).unwrap_or_default(),
             inside: self.runtime(&f),
             labels: f.get("labels").map(|n| self.string_table("labels", n)).unwrap_or_default(),
             schedule,
@@ -460,18 +460,18 @@ impl SpecReader<'_> {
         // Run the cross-field rules. Skip fields that already have an error, since they hold defaults that the user did
         // not write.
         let depth = self.path.len();
-        let refused: Vec<String> = self.errors[before..].iter().filter_map(|e| e.path.get(depth).cloned()).collect();
-        let is_refused = |key: &str| refused.iter().any(|r| r == key);
-        for fault in check_workload(&spec) {
-            let field = written_path(entries, &fault.field);
+        let invalid_keys: Vec<String> = self.errors[first_error..].iter().filter_map(|e| e.path.get(depth).cloned()).collect();
+        let has_error = |key: &str| invalid_keys.iter().any(|r| r == key);
+        for violation in check_workload(&spec) {
+            let field = written_path(entries, &violation.field);
             let top = field[0].as_str();
-            let asks_ports = matches!(top, "health" | "liveness") && (is_refused("port") || is_refused("ports"));
-            if !is_refused(top) && !asks_ports {
-                let place = locate_field(entries, &field, fault.of_key).or(span.clone());
-                self.error(&place, None, fault.message).path.extend(field);
+            let depends_on_invalid_ports = matches!(top, "health" | "liveness") && (has_error("port") || has_error("ports"));
+            if !has_error(top) && !depends_on_invalid_ports {
+                let location = locate_field(entries, &field, violation.is_key_error).or(span.clone());
+                self.error(&location, None, violation.message).path.extend(field);
             }
         }
-        for error in &mut self.errors[before..] {
+        for error in &mut self.errors[first_error..] {
             // Errors in values from an overlay have paths under `env`.
             let from = entries
                 .iter()
@@ -499,16 +499,16 @@ struct RawWorkload {
 }
 
 /// Keys that have a singular and a plural form. Validation uses only the plural.
-const ONE_OR_MORE: [[&str; 2]; 2] = [["port", "ports"], ["volume", "volumes"]];
+const SINGULAR_PLURAL_KEYS: [[&str; 2]; 2] = [["port", "ports"], ["volume", "volumes"]];
 
 /// Returns the location of the deepest part of a field's path that exists in the file.
-fn locate_field(entries: &[Entry], field: &[String], of_key: bool) -> Option<Range<usize>> {
+fn locate_field(entries: &[Entry], field: &[String], is_key_error: bool) -> Option<Range<usize>> {
     let (key, rest) = field.split_first()?;
-    let one = ONE_OR_MORE.iter().find(|[_, more]| key.as_str() == *more).map(|[one, _]| *one);
-    let entry = entries.iter().find(|e| e.key == *key).or_else(|| entries.iter().find(|e| Some(e.key.as_str()) == one))?;
+    let singular = SINGULAR_PLURAL_KEYS.iter().find(|[_, plural]| key.as_str() == *plural).map(|[singular, _]| *singular);
+    let entry = entries.iter().find(|e| e.key == *key).or_else(|| entries.iter().find(|e| Some(e.key.as_str()) == singular))?;
     let deeper = match (&entry.node.value, rest) {
-        (Value::Table(below), [name]) if of_key => below.iter().find(|e| e.key == *name).and_then(|e| e.key_span.clone()),
-        (Value::Table(below), [_, ..]) => locate_field(below, rest, of_key),
+        (Value::Table(children), [name]) if is_key_error => children.iter().find(|e| e.key == *name).and_then(|e| e.key_span.clone()),
+        (Value::Table(children), [_, ..]) => locate_field(children, rest, is_key_error),
         (Value::List(items), [at]) => at.parse::<usize>().ok().and_then(|at| items.get(at)?.span.clone()),
         _ => None,
     };
@@ -529,27 +529,28 @@ fn overlay_environment(entry: &Entry, below: Option<&String>) -> Option<String> 
 /// The tables that an overlay merges into. It replaces all other fields.
 const MERGED: [&str; 3] = ["env", "labels", "files"];
 
-fn merge(base: &[Entry], over: &[Entry], env: Option<&Name>) -> Vec<Entry> {
+fn merge(base: &[Entry], overlay_entries: &[Entry], env: Option<&Name>) -> Vec<Entry> {
     let env = env.map(Name::to_string);
     let mut out = base.to_vec();
     // `port` and `ports` replace each other. An overlay with both keeps both, so that it is rejected later.
-    for words in ONE_OR_MORE {
-        let is_it = |e: &Entry| words.contains(&e.key.as_str());
-        if over.iter().any(is_it) {
-            out.retain(|e| !is_it(e));
+    for words in SINGULAR_PLURAL_KEYS {
+        let is_either_form = |e: &Entry| words.contains(&e.key.as_str());
+        if overlay_entries.iter().any(is_either_form) {
+            out.retain(|e| !is_either_form(e));
         }
     }
     // The same goes for the two names of a key.
-    out.retain(|e| !over.iter().any(|o| o.key != e.key && released_key("", &o.key) == released_key("", &e.key)));
-    for entry in over {
+    out.retain(|e| !overlay_entries.iter().any(|o| o.key != e.key && released_key("", &o.key) == released_key("", &e.key)));
+    for entry in overlay_entries {
         let entry = &Entry { overlay: env.clone(), ..entry.clone() };
         let at = out.iter().position(|e| e.key == entry.key);
         match at {
             Some(at) if MERGED.contains(&entry.key.as_str()) => {
                 let merged = match (&out[at].node.value, &entry.node.value) {
-                    (Value::Table(below), Value::Table(above)) => {
-                        let mut all: Vec<Entry> = below.iter().filter(|b| !above.iter().any(|a| a.key == b.key)).cloned().collect();
-                        all.extend(above.iter().map(|a| Entry { overlay: env.clone(), ..a.clone() }));
+                    (Value::Table(base_entries), Value::Table(overrides)) => {
+                        let mut all: Vec<Entry> =
+                            base_entries.iter().filter(|b| !overrides.iter().any(|a| a.key == b.key)).cloned().collect();
+                        all.extend(overrides.iter().map(|a| Entry { overlay: env.clone(), ..a.clone() }));
                         Value::Table(all)
                     }
                     _ => entry.node.value.clone(),
@@ -564,7 +565,7 @@ fn merge(base: &[Entry], over: &[Entry], env: Option<&Name>) -> Vec<Entry> {
 }
 
 /// Returns whether the value is `secrets = "all"`, which only the environment can expand.
-fn is_all(secrets: &Node) -> bool {
+fn is_all_secrets(secrets: &Node) -> bool {
     matches!(&secrets.value, Value::Text(word) if word == "all")
 }
 
@@ -572,9 +573,9 @@ fn is_all(secrets: &Node) -> bool {
 fn without_overlays(entry: &Entry) -> Entry {
     let mut entry = entry.clone();
     if entry.key == "env"
-        && let Value::Table(below) = &mut entry.node.value
+        && let Value::Table(children) = &mut entry.node.value
     {
-        below.retain(|e| !matches!(e.node.value, Value::Table(_)));
+        children.retain(|e| !matches!(e.node.value, Value::Table(_)));
     }
     entry
 }

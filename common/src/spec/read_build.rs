@@ -15,7 +15,7 @@ pub struct BuildSource {
     /// The absolute path on the machine that has the project file.
     pub dir: PathBuf,
     /// The `build` fields that the file sets, by standard name. Detection supplies the others.
-    pub given: Vec<String>,
+    pub explicit_fields: Vec<String>,
     /// Whether any settings are left to detection.
     pub detect: bool,
 }
@@ -23,7 +23,7 @@ pub struct BuildSource {
 impl BuildSource {
     /// Returns whether the file gives explicit build instructions, in which case detection is allowed to fail.
     pub fn has_explicit_steps(&self) -> bool {
-        !self.detect || self.given.iter().any(|field| field == "steps")
+        !self.detect || self.explicit_fields.iter().any(|field| field == "steps")
     }
 }
 
@@ -37,18 +37,18 @@ impl SpecReader<'_> {
             return None;
         }
         let mut plan = BuildPlan::default();
-        let mut source = BuildSource { dir: PathBuf::from(self.dir(f.get("dir"))), given: vec![], detect: true };
+        let mut source = BuildSource { dir: PathBuf::from(self.dir(f.get("dir"))), explicit_fields: vec![], detect: true };
         match &node.value {
             Value::Text(word) if word == "auto" => {}
             Value::Bool(false) => return None, // an overlay disables the build
             Value::Text(_) | Value::List(_) => {
                 plan.steps = self.commands("build", node);
-                source.given.push("steps".into());
+                source.explicit_fields.push("steps".into());
             }
             Value::Table(entries) => {
-                source.given = entries.iter().map(|entry| standard_key("build", &entry.key).to_owned()).collect();
-                let below = self.nested("build", Some(node))?;
-                self.within("build", |r| r.build_fields(&below, &mut plan));
+                source.explicit_fields = entries.iter().map(|entry| standard_key("build", &entry.key).to_owned()).collect();
+                let table = self.nested("build", Some(node))?;
+                self.within("build", |r| r.build_fields(&table, &mut plan));
                 source.detect = plan.dockerfile.is_none();
             }
             other => {
@@ -118,9 +118,9 @@ impl SpecReader<'_> {
             "internet" => Some(BuildNetwork::Internet),
             "none" => Some(BuildNetwork::None),
             other => {
-                let near = nearest(other, &["internet", "none"]).map(|word| format!("did you mean \"{word}\"?"));
+                let suggestion = nearest(other, &["internet", "none"]).map(|word| format!("did you mean \"{word}\"?"));
                 self.error(&node.span, Some("network"), format!("`build.network` must be internet or none, not `{}`", printable(other)))
-                    .hint = near;
+                    .hint = suggestion;
                 None
             }
         }

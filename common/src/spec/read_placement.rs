@@ -16,8 +16,8 @@ const ARCHITECTURES: [&str; 8] = ["amd64", "arm64", "arm", "386", "riscv64", "pp
 
 impl SpecReader<'_> {
     pub fn placement(&mut self, f: &Fields<'_>) -> Placement {
-        let uses = self.volumes(f);
-        let mount = |used: &VolumeEntry| Some(VolumeMount { volume: used.name.clone(), path: used.path.clone()? });
+        let volume_entries = self.volumes(f);
+        let mount = |entry: &VolumeEntry| Some(VolumeMount { volume: entry.name.clone(), path: entry.path.clone()? });
         Placement {
             constraints: self.rules("constraints", f),
             affinity: self.rules("affinity", f),
@@ -30,10 +30,10 @@ impl SpecReader<'_> {
             disk: f.get("disk").and_then(|n| self.size("disk", n)).unwrap_or_default(),
             devices: self.rules("devices", f),
             given: vec![],
-            shared: uses.iter().filter(|used| used.shared).map(|used| used.name.clone()).collect(),
-            sizes: uses.iter().filter_map(|used| Some((used.name.clone(), used.size?))).collect(),
-            mounts: uses.iter().filter_map(mount).collect(),
-            volumes: uses.into_iter().map(|used| used.name).collect(),
+            shared: volume_entries.iter().filter(|entry| entry.shared).map(|entry| entry.name.clone()).collect(),
+            sizes: volume_entries.iter().filter_map(|entry| Some((entry.name.clone(), entry.size?))).collect(),
+            mounts: volume_entries.iter().filter_map(mount).collect(),
+            volumes: volume_entries.into_iter().map(|entry| entry.name).collect(),
             arch: self.architectures(f),
         }
     }
@@ -59,7 +59,7 @@ impl SpecReader<'_> {
         let Value::Table(entries) = &node.value else {
             let text = self.text(key, node)?;
             return match text.parse::<VolumeEntry>() {
-                Ok(used) => Some(used),
+                Ok(entry) => Some(entry),
                 Err(RuleError { message, hint }) => {
                     self.error(&node.span, Some(key), format!("invalid volume: {message}")).hint = hint;
                     None

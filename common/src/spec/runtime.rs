@@ -220,8 +220,8 @@ pub(super) fn check(rules: &mut Validator, spec: &WorkloadSpec) {
     });
     rules.require(identity.len() <= IDENTITIES_MAX, "identity", || format!("at most {IDENTITIES_MAX} audiences are allowed"));
     for (name, audience) in identity.iter().take(IDENTITIES_MAX) {
-        let good = (1..=AUDIENCE_MAX).contains(&audience.len()) && !audience.contains(char::is_control) && audience != RESERVED_AUDIENCE;
-        rules.require_entry(good, "identity", name.as_str(), || {
+        let valid = (1..=AUDIENCE_MAX).contains(&audience.len()) && !audience.contains(char::is_control) && audience != RESERVED_AUDIENCE;
+        rules.require_entry(valid, "identity", name.as_str(), || {
             format!(
                 "`identity.{name}` must be the audience that the receiving service expects: 1 to {AUDIENCE_MAX} characters, and not \
                  `{RESERVED_AUDIENCE}`"
@@ -239,10 +239,12 @@ pub(super) fn check(rules: &mut Validator, spec: &WorkloadSpec) {
     after_stop.iter().for_each(|run| rules.command("after_stop", run));
     // Nothing listens until these commands have finished, so only a readiness check can detect that the replica is
     // ready.
-    let unseen = spec.kind != Kind::Job && spec.health.readiness.is_none();
-    let waits = sidecars.iter().any(|sidecar| sidecar.ready.is_some());
-    for (field, waits) in [("before", !before.is_empty()), ("sidecars", waits)] {
-        rules.require(!waits || !unseen, field, || format!("`{field}` requires a health check to determine when a replica is ready"));
+    let lacks_readiness_check = spec.kind != Kind::Job && spec.health.readiness.is_none();
+    let delays_start = sidecars.iter().any(|sidecar| sidecar.ready.is_some());
+    for (field, delays_start) in [("before", !before.is_empty()), ("sidecars", delays_start)] {
+        rules.require(!delays_start || !lacks_readiness_check, field, || {
+            format!("`{field}` requires a health check to determine when a replica is ready")
+        });
     }
     rules.require(actions.len() <= ACTIONS_MAX, "actions", || format!("at most {ACTIONS_MAX} actions are allowed"));
     for (name, run) in actions.iter().take(ACTIONS_MAX) {

@@ -55,30 +55,30 @@ const FOREIGN_KEYS: &[(&str, &str)] = &[
 /// Returns the known key that an unknown key most likely means.
 pub(super) fn suggest_key<'k>(entry: &Entry, known: &[&'k str]) -> Option<&'k str> {
     let key = entry.key.as_str();
-    let here = |field: &str| known.iter().copied().find(|k| *k == field);
+    let if_known = |field: &str| known.iter().copied().find(|k| *k == field);
     let synonyms = || ALIASES.into_iter().map(|(_, released, standard)| (released, standard)).chain(FOREIGN_KEYS.iter().copied());
-    let elsewhere: Vec<&str> = synonyms().map(|(word, _)| word).collect();
-    let alias = |key: &str| synonyms().find(|(word, _)| *word == key).and_then(|(_, field)| here(field));
+    let synonym_keys: Vec<&str> = synonyms().map(|(word, _)| word).collect();
+    let alias = |key: &str| synonyms().find(|(word, _)| *word == key).and_then(|(_, field)| if_known(field));
     // `[cron.nightly]` is a section, `cron = "..."` a field.
     let section = || {
         let is_cron = matches!(entry.node.value, Value::Table(_)) && key == "cron";
-        is_cron.then(|| here("job")).flatten()
+        is_cron.then(|| if_known("job")).flatten()
     };
-    let begins = || known.iter().copied().find(|k| k.len() > 2 && key.strip_prefix(k).is_some_and(|rest| rest.starts_with(['_', '-'])));
-    section().or_else(|| alias(key)).or_else(|| nearest(key, known)).or_else(|| alias(nearest(key, &elsewhere)?)).or_else(begins)
+    let by_prefix = || known.iter().copied().find(|k| k.len() > 2 && key.strip_prefix(k).is_some_and(|rest| rest.starts_with(['_', '-'])));
+    section().or_else(|| alias(key)).or_else(|| nearest(key, known)).or_else(|| alias(nearest(key, &synonym_keys)?)).or_else(by_prefix)
 }
 
 /// Returns a hint for a key that is valid in another part of the file.
-pub(super) fn misplaced_key_hint(key: &str, inside: &str) -> Option<String> {
+pub(super) fn misplaced_key_hint(key: &str, table_path: &str) -> Option<String> {
     match key {
-        "name" if inside.is_empty() => {
+        "name" if table_path.is_empty() => {
             return Some("the section header sets the name; `name` is only valid at the top of a flat file".into());
         }
         "project" => return Some("`project` belongs at the top of the file".into()),
         _ => {}
     }
     let plain = key.replace('-', "_");
-    if !inside.is_empty() || plain.is_empty() {
+    if !table_path.is_empty() || plain.is_empty() {
         return None;
     }
     let released = ALIASES.into_iter().map(|(table, released, _)| (table, released)).filter(|(table, _)| !table.is_empty());

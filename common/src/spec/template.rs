@@ -16,17 +16,17 @@ pub fn template() -> String {
         "cpu = 0.25                   # cores, a hard limit\nmemory = \"128M..256M\"        # request..limit\n\n# Other \
      fields, with examples:\n",
     );
-    let above = ["name", "run", "replicas", "port", "health", "cpu", "memory"];
-    for field in FIELDS.iter().filter(|f| !f.name.contains('.') && !above.contains(&f.name)) {
+    let already_listed = ["name", "run", "replicas", "port", "health", "cpu", "memory"];
+    for field in FIELDS.iter().filter(|f| !f.name.contains('.') && !already_listed.contains(&f.name)) {
         let note = if field.available { "" } else { " (not available yet)" };
         let _ = writeln!(text, "#\n# {}{note}", first_sentence(field.about));
         for line in field.example.lines() {
             let _ = writeln!(text, "# {line}");
         }
         let prefix = format!("{}.", field.name);
-        let below: Vec<&str> = FIELDS.iter().filter_map(|f| f.name.strip_prefix(&prefix)).filter(|f| *f != "NAME").collect();
-        if !below.is_empty() {
-            let _ = writeln!(text, "#   fields: {}", below.join(", "));
+        let children: Vec<&str> = FIELDS.iter().filter_map(|f| f.name.strip_prefix(&prefix)).filter(|f| *f != "NAME").collect();
+        if !children.is_empty() {
+            let _ = writeln!(text, "#   fields: {}", children.join(", "));
         }
     }
     text.push_str(

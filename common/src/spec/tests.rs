@@ -73,7 +73,7 @@ fn shell_syntax_is_detected_in_run() {
 }
 
 #[test]
-fn toml_and_json_of_one_shape_give_one_spec() {
+fn equivalent_toml_and_json_give_the_same_spec() {
     let text = "name = \"web\"\nrun = [\"a\", \"b c\"]\nports = { admin = 9000, http = \"auto\" }\nmemory = 134217728\ncpu = 2\n[health]\ntcp = true\nport = \"http\"\n";
     let json: serde_json::Value = serde_json::json!({
         "name": "web", "run": ["a", "b c"], "ports": {"admin": 9000, "http": "auto"}, "memory": 134217728, "cpu": 2.0, "health": {"tcp": true, "port": "http"}
@@ -95,31 +95,31 @@ fn a_spec_survives_json_and_msgpack() {
 
 #[test]
 fn after_stop_runs_as_a_job_and_changes_without_restart() {
-    let of = |more: &str| {
+    let spec_with = |extra: &str| {
         first_workload(&parse_ok(&format!(
-            "name = \"w\"\nrun = \"x\"\nport = 80\nstop = {{ grace = \"0s\" }}\nbefore_stop = \"b\"\n{more}"
+            "name = \"w\"\nrun = \"x\"\nport = 80\nstop = {{ grace = \"0s\" }}\nbefore_stop = \"b\"\n{extra}"
         )))
         .clone()
     };
-    let (without, with) = (of(""), of("after_stop = \"./clean-up all\"\nvolumes = [\"data\"]"));
+    let (without, with) = (spec_with(""), spec_with("after_stop = \"./clean-up all\"\nvolumes = [\"data\"]"));
     assert_eq!(without.after_stop_spec(), None);
     let clean_up = with.after_stop_spec().unwrap();
     assert_eq!(clean_up.run, CommandLine::Argv(vec!["./clean-up".into(), "all".into()]));
     assert_eq!((clean_up.kind, clean_up.timeout, &clean_up.placement), (Kind::Job, Some(Span::secs(600)), &with.placement));
     assert!(clean_up.health.readiness.is_none() && clean_up.after_stop_spec().is_none() && clean_up.inside.before_stop.is_none());
-    assert!(!without.must_restart_for(&of("after_stop = \"./clean-up\"")));
+    assert!(!without.must_restart_for(&spec_with("after_stop = \"./clean-up\"")));
 }
 
 #[test]
 fn backup_schedule_priority_and_disk_change_without_restart() {
-    let of = |more: &str| first_workload(&parse_ok(&format!("name = \"db\"\nrun = \"x\"\nvolumes = [\"data\"]\n{more}"))).clone();
+    let spec_with = |more: &str| first_workload(&parse_ok(&format!("name = \"db\"\nrun = \"x\"\nvolumes = [\"data\"]\n{more}"))).clone();
     for more in ["priority = 80", "disk = \"10G\"", "backup = { schedule = \"0 3 * * *\", keep = { last = 3 } }"] {
-        assert!(!of("").must_restart_for(&of(more)) && !of(more).must_restart_for(&of("")), "{more}");
+        assert!(!spec_with("").must_restart_for(&spec_with(more)) && !spec_with(more).must_restart_for(&spec_with("")), "{more}");
     }
     // WAL archiving is set up when a replica starts, so enabling it needs a restart.
-    let followed = |more: &str| of(&format!("backup = {{ continuous = \"sqlite\"{more} }}"));
-    assert!(of("").must_restart_for(&followed("")));
-    assert!(!followed("").must_restart_for(&followed(", schedule = \"0 3 * * *\"")));
+    let with_wal_archiving = |more: &str| spec_with(&format!("backup = {{ continuous = \"sqlite\"{more} }}"));
+    assert!(spec_with("").must_restart_for(&with_wal_archiving("")));
+    assert!(!with_wal_archiving("").must_restart_for(&with_wal_archiving(", schedule = \"0 3 * * *\"")));
 }
 
 #[test]
@@ -139,7 +139,7 @@ fn the_template_is_valid_and_names_every_field() {
 }
 
 #[test]
-fn every_field_is_documented_and_its_example_is_read() {
+fn every_field_is_documented_and_its_example_parses() {
     for name in field_names() {
         let text = explain_field(name).unwrap();
         assert!(text.contains("default") && text.contains("example"), "{text}");
@@ -180,7 +180,7 @@ fn every_field_is_documented_and_its_example_is_read() {
 }
 
 #[test]
-fn the_times_and_limits_of_backups_are_read_and_checked() {
+fn backup_schedule_and_limits_are_parsed_and_validated() {
     let with = |policy: &str| format!("name = \"w\"\nrun = \"x\"\nvolumes = [\"data\"]\nbackup = {{ {policy} }}\n");
     let parsed = parse_ok(&with(
         "schedule = \"0 * * * *\", missed = \"skip\", window = \"22:00-06:00\", cpu = 0.5, io = { read = \"50M\" }, rate = \"5M\"",
@@ -202,8 +202,8 @@ fn the_times_and_limits_of_backups_are_read_and_checked() {
         ("directories = [\"/srv\"], dump = \"x\"", "`backup.dump` cannot be combined with"),
         ("io = { read = \"1\" }", "`backup.io.read` must be at least"),
     ] {
-        let shown = parse_error(&with(wrong));
-        assert!(shown.contains(why), "{shown}");
+        let rendered = parse_error(&with(wrong));
+        assert!(rendered.contains(why), "{rendered}");
     }
 }
 
@@ -214,7 +214,7 @@ mod properties {
     use proptest::{collection, sample};
 
     /// Fragments that help a generated document pass the first checks.
-    const PIECES: &[&str] = &[
+    const FRAGMENTS: &[&str] = &[
         "name = ",
         "\"web\"",
         "run = ",
@@ -308,8 +308,8 @@ mod properties {
 
     proptest! {
         #[test]
-        fn property_no_document_panics_and_errors_have_locations(pieces in proptest::collection::vec(proptest::sample::select(PIECES), 0..40)) {
-            let text = pieces.concat();
+        fn property_no_document_panics_and_errors_have_locations(fragments in proptest::collection::vec(proptest::sample::select(FRAGMENTS), 0..40)) {
+            let text = fragments.concat();
             if let Err(errors) = parse_toml("f.toml", &text, &context()) {
                 prop_assert!(!errors.errors.is_empty());
                 let shown = errors.to_string();

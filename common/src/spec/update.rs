@@ -114,8 +114,8 @@ fn is_hold(span: &Span) -> bool {
 fn yes() -> bool {
     true
 }
-fn is_yes(given: &bool) -> bool {
-    *given
+fn is_yes(value: &bool) -> bool {
+    *value
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -148,18 +148,18 @@ pub enum CountOrPercent {
 
 impl CountOrPercent {
     /// Resolves to a count, rounding up so that a nonzero percentage is at least one.
-    pub fn resolve_ceil(self, copies: u32) -> u32 {
+    pub fn resolve_ceil(self, replicas: u32) -> u32 {
         match self {
             CountOrPercent::Count(count) => count,
-            CountOrPercent::Percent(percent) => (u64::from(copies) * u64::from(percent)).div_ceil(100) as u32,
+            CountOrPercent::Percent(percent) => (u64::from(replicas) * u64::from(percent)).div_ceil(100) as u32,
         }
     }
 
     /// Resolves to a count, rounding down so that a budget is never exceeded.
-    pub fn resolve_floor(self, copies: u32) -> u32 {
+    pub fn resolve_floor(self, replicas: u32) -> u32 {
         match self {
             CountOrPercent::Count(count) => count,
-            CountOrPercent::Percent(percent) => (u64::from(copies) * u64::from(percent) / 100) as u32,
+            CountOrPercent::Percent(percent) => (u64::from(replicas) * u64::from(percent) / 100) as u32,
         }
     }
 }
@@ -184,7 +184,7 @@ impl WorkloadSpec {
     /// that only the control plane reads (counts, wait times, priority and backup schedule), labels, and limits that
     /// the agent applies or monitors at runtime.
     pub fn must_restart_for(&self, new: &WorkloadSpec) -> bool {
-        let plain = |spec: &WorkloadSpec| {
+        let restart_relevant = |spec: &WorkloadSpec| {
             let (update, resources) = (UpdatePolicy::default(), self.resources);
             let inside = spec.inside.restart_fields();
             let mut secret_values = spec.secret_values.clone();
@@ -204,7 +204,7 @@ impl WorkloadSpec {
                 ..spec.clone()
             }
         };
-        plain(self) != plain(new)
+        restart_relevant(self) != restart_relevant(new)
     }
 
     /// Returns the spec for running the release command, if set. The command runs as one attempt of a job, with a
@@ -437,8 +437,8 @@ pub(super) fn check(rules: &mut Validator, spec: &WorkloadSpec) {
         let path = format!("update.{field}");
         rules.require(amount.as_ref().is_none_or(percent_fits), &path, || format!("`{path}` must be at most 100%"));
     }
-    let none = |amount: &Option<CountOrPercent>| amount.is_some_and(|a| a.resolve_floor(spec.copies.unwrap_or(100).max(1)) == 0);
-    rules.require(!(none(max_surge) && none(max_unavailable)), "update.max_surge", || {
+    let is_zero = |amount: &Option<CountOrPercent>| amount.is_some_and(|a| a.resolve_floor(spec.copies.unwrap_or(100).max(1)) == 0);
+    rules.require(!(is_zero(max_surge) && is_zero(max_unavailable)), "update.max_surge", || {
         "`update.max_surge` and `update.max_unavailable` both resolve to 0, so no replica could be updated".into()
     });
     rules.require(*strategy == Strategy::Rolling || spec.kind != Kind::Daemon, "update.strategy", || {
@@ -459,11 +459,11 @@ pub(super) fn check(rules: &mut Validator, spec: &WorkloadSpec) {
     rules.require(*hold <= WAIT_MAX, "update.hold", || "`update.hold` must be at most a week".into());
     rules.require(after.len() <= AFTER_MAX, "after", || format!("`after` can list at most {AFTER_MAX} workloads"));
     if let Some(ReleaseStep { run, timeout }) = release {
-        let names_it = match run {
+        let has_program = match run {
             CommandLine::Argv(argv) => argv.first().is_some_and(|p| !p.is_empty()),
             CommandLine::Shell(line) => !line.trim().is_empty(),
         };
-        rules.require(names_it, "release_command", || "`release_command` must specify a program".into());
+        rules.require(has_program, "release_command", || "`release_command` must specify a program".into());
         rules.require((Span::secs(1)..=DAY).contains(timeout), "release_command", || {
             "the timeout of `release_command` must be from 1s to 24h".into()
         });

@@ -36,10 +36,10 @@ impl SpecReader<'_> {
 
     pub fn text(&mut self, key: &str, node: &Node) -> Option<String> {
         let label = format!("`{}`", self.label(key));
-        self.text_of(key, &label, node)
+        self.labelled_text(key, &label, node)
     }
 
-    fn text_of(&mut self, key: &str, label: &str, node: &Node) -> Option<String> {
+    fn labelled_text(&mut self, key: &str, label: &str, node: &Node) -> Option<String> {
         match &node.value {
             Value::Text(text) if text.contains('\0') => {
                 self.error(&node.span, Some(key), format!("{label} contains a NUL byte"));
@@ -59,16 +59,16 @@ impl SpecReader<'_> {
         }
     }
 
-    pub fn integer(&mut self, key: &str, node: &Node, least: i64, most: i64) -> Option<i64> {
+    pub fn integer(&mut self, key: &str, node: &Node, min: i64, max: i64) -> Option<i64> {
         let label = self.label(key);
         match &node.value {
-            Value::Integer(n) if (least..=most).contains(n) => Some(*n),
+            Value::Integer(n) if (min..=max).contains(n) => Some(*n),
             Value::Integer(n) => {
-                self.error(&node.span, Some(key), format!("`{label}` is {n}; it must be from {least} to {most}"));
+                self.error(&node.span, Some(key), format!("`{label}` is {n}; it must be from {min} to {max}"));
                 None
             }
             other => {
-                let message = format!("`{label}` must be an integer from {least} to {most}, not {}", other.kind());
+                let message = format!("`{label}` must be an integer from {min} to {max}, not {}", other.kind());
                 let quoted = matches!(other, Value::Text(text) if text.parse::<i64>().is_ok());
                 self.error(&node.span, Some(key), message).hint = quoted.then(|| "write the number without quotes".into());
                 None
@@ -163,7 +163,7 @@ impl SpecReader<'_> {
             return Vec::new();
         };
         let label = format!("each item of `{label}`");
-        self.within(key, |r| items.iter().enumerate().filter_map(|(n, item)| r.text_of(&n.to_string(), &label, item)).collect())
+        self.within(key, |r| items.iter().enumerate().filter_map(|(n, item)| r.labelled_text(&n.to_string(), &label, item)).collect())
     }
 
     /// Parses a command line or an argument list.
@@ -321,7 +321,7 @@ impl SpecReader<'_> {
 
     fn probe_table(&mut self, key: &str, entries: &[Entry], span: &Option<Range<usize>>) -> Option<Probe> {
         let known = fields::child_keys("health");
-        let before = self.errors.len();
+        let error_count = self.errors.len();
         self.reject_unknown_keys(entries, &known, key);
         let f = Fields { entries };
         let mut checks = Vec::new();
@@ -345,13 +345,13 @@ impl SpecReader<'_> {
         if let Some(node) = f.get("command") {
             checks.extend(self.command_line("command", node).map(|run| Check::Command { argv: run.argv() }));
         }
-        let asked = ["http", "https", "tcp", "grpc", "command"].iter().filter(|k| f.get(k).is_some()).count();
-        if asked == 0 && self.errors.len() > before {
+        let check_count = ["http", "https", "tcp", "grpc", "command"].iter().filter(|k| f.get(k).is_some()).count();
+        if check_count == 0 && self.errors.len() > error_count {
             return None; // the unknown key was probably the check
         }
-        if asked != 1 {
-            let what = if asked == 0 { "defines no check" } else { "defines more than one check" };
-            self.error(span, None, format!("`{key}` {what}")).hint = Some("set exactly one of http, https, tcp, grpc, command".into());
+        if check_count != 1 {
+            let problem = if check_count == 0 { "defines no check" } else { "defines more than one check" };
+            self.error(span, None, format!("`{key}` {problem}")).hint = Some("set exactly one of http, https, tcp, grpc, command".into());
             return None;
         }
         let default = default_probe(checks.pop()?);

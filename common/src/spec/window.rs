@@ -10,7 +10,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
 use crate::time::Timestamp;
 
-const DAY: u16 = 24 * 60;
+const MINUTES_PER_DAY: u16 = 24 * 60;
 
 /// A daily time window, which may span midnight, such as `22:00-06:00`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, utoipa::ToSchema)]
@@ -39,11 +39,11 @@ fn local(at: Timestamp, zone: &TimeZone) -> Option<Zoned> {
 /// Returns the first instant after `at` at which the local time is `minute` minutes past midnight.
 fn next(minute: u16, zone: &TimeZone, at: Timestamp) -> Option<Timestamp> {
     let days = std::iter::successors(Some(local(at, zone)?.date()), |date| date.tomorrow().ok()).take(3);
-    let moment = |date: Date| {
-        let shown = date.at((minute / 60) as i8, (minute % 60) as i8, 0, 0).to_zoned(zone.clone()).ok()?;
-        u64::try_from(shown.timestamp().as_millisecond()).ok().map(Timestamp)
+    let timestamp_on = |date: Date| {
+        let zoned = date.at((minute / 60) as i8, (minute % 60) as i8, 0, 0).to_zoned(zone.clone()).ok()?;
+        u64::try_from(zoned.timestamp().as_millisecond()).ok().map(Timestamp)
     };
-    days.filter_map(moment).find(|next| *next > at)
+    days.filter_map(timestamp_on).find(|next| *next > at)
 }
 
 impl DailyWindow {
@@ -73,7 +73,7 @@ impl FromStr for DailyWindow {
         };
         let read = || {
             let (from, until) = text.split_once('-')?;
-            let (from, until) = (minute(from)? % DAY, minute(until)? % DAY);
+            let (from, until) = (minute(from)? % MINUTES_PER_DAY, minute(until)? % MINUTES_PER_DAY);
             (from != until).then_some(DailyWindow(MinuteRange { from, until }))
         };
         read().ok_or_else(|| WindowError(text.to_owned()))

@@ -20,14 +20,14 @@ include!(concat!(env!("OUT_DIR"), "/console_files.rs"));
 
 const INDEX: &str = "index.html";
 /// Files under this prefix have a content hash in their names.
-const HASHED: &str = "assets/";
+const HASHED_PREFIX: &str = "assets/";
 /// Top-level paths that never serve a page, so that a client with a misspelled URL gets an API error instead of HTML.
-const NOT_PAGES: [&str; 5] = ["v1", "metrics", "federate", "healthz", "readyz"];
+const API_PREFIXES: [&str; 5] = ["v1", "metrics", "federate", "healthz", "readyz"];
 
 /// Content Security Policy: same-origin resources only, no inline code, no framing.
 const POLICY: &str = "default-src 'self'; base-uri 'none'; form-action 'self'; frame-ancestors 'none'; object-src 'none'";
 
-const NOT_BUILT: &str = "<!doctype html><html lang=en><meta charset=utf-8><title>Optimus</title><h1>Console not included</h1><p>This \
+const NOT_BUILT_PAGE: &str = "<!doctype html><html lang=en><meta charset=utf-8><title>Optimus</title><h1>Console not included</h1><p>This \
  binary was built without the console. Run <code>scripts/web build</code>, then rebuild the binary. The API and the CLI work without \
  the console.";
 
@@ -42,14 +42,14 @@ pub(super) fn try_serve<B>(request: &Request<B>) -> Option<Response> {
     }
     let first = path.split('/').next().unwrap_or_default();
     let accepts = request.headers().get(ACCEPT).and_then(|value| value.to_str().ok()).unwrap_or_default();
-    if NOT_PAGES.contains(&first) || path.starts_with(HASHED) || !accepts.contains("text/html") {
+    if API_PREFIXES.contains(&first) || path.starts_with(HASHED_PREFIX) || !accepts.contains("text/html") {
         return None;
     }
     // The console routes on the client, so every page path serves the index.
     Some(match FILES.iter().find(|file| file.path == INDEX) {
         Some(index) => file_response(index, request.headers()),
         None => {
-            let mut response = Response::new(Body::from(NOT_BUILT));
+            let mut response = Response::new(Body::from(NOT_BUILT_PAGE));
             *response.status_mut() = StatusCode::NOT_FOUND;
             set_headers(&mut response, [(CONTENT_TYPE, "text/html; charset=utf-8"), (CACHE_CONTROL, "no-store")]);
             response
@@ -66,7 +66,7 @@ fn file_response(file: &File, headers: &HeaderMap) -> Response {
     let mut encodings = headers.get_all(ACCEPT_ENCODING).iter().filter_map(|value| value.to_str().ok()).flat_map(|value| value.split(','));
     let brotli = file.brotli.filter(|_| encodings.any(|encoding| encoding.split(';').next().unwrap_or_default().trim() == "br"));
     let mut response = Response::new(Body::from(brotli.unwrap_or(file.bytes)));
-    let cache = if file.path.starts_with(HASHED) { "public, max-age=31536000, immutable" } else { "no-cache" };
+    let cache = if file.path.starts_with(HASHED_PREFIX) { "public, max-age=31536000, immutable" } else { "no-cache" };
     set_headers(&mut response, [(CONTENT_TYPE, content_type(file.path)), (CACHE_CONTROL, cache)]);
     if brotli.is_some() {
         response.headers_mut().insert(CONTENT_ENCODING, HeaderValue::from_static("br"));
@@ -105,7 +105,7 @@ mod tests {
     fn only_page_requests_get_the_index() {
         let html = "text/html,application/xhtml+xml";
         for path in ["/", "/services/shop/dev/web", "/nodes"] {
-            let response = serve_request(Method::GET, path, html).unwrap_or_else(|| panic!("{path} is a page"));
+            let response = serve_request(Method::GET, path, html).unwrap_or_else(|| panic!("{path} should be served as a page"));
             assert_eq!(response.headers()[CONTENT_SECURITY_POLICY], POLICY);
             assert_eq!(response.status() == StatusCode::OK, is_built());
         }

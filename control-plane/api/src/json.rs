@@ -21,9 +21,9 @@ pub const MERGE_PATCH: &str = "application/merge-patch+json";
 pub const BODY_MAX: usize = 1024 * 1024;
 /// Maximum nesting depth of a request body.
 pub const DEPTH_MAX: usize = 64;
-const UNKNOWN: &str = "not a known field";
+const UNKNOWN_FIELD_MESSAGE: &str = "not a known field";
 /// serde also deserializes a struct from an array: fields in order, and all defaults from an empty array.
-const LIST: &str = "an array, but an object is expected";
+const UNEXPECTED_ARRAY_MESSAGE: &str = "an array, but an object is expected";
 /// Total number of bytes that may be re-parsed to distinguish fields set to their default from unknown fields. Fields
 /// beyond this budget are treated as unknown.
 const PROBED_BYTES_MAX: usize = 16 * BODY_MAX;
@@ -58,25 +58,25 @@ pub(crate) fn parse<T: DeserializeOwned + Serialize>(bytes: &[u8]) -> Result<T, 
         serde_json::from_slice(bytes).map_err(|error| ApiError::bad_request(format!("the request body is not valid JSON: {error}")))?;
     let value: T = serde_json::from_slice(bytes)
         .map_err(|error| explain_duplicate(&error).unwrap_or_else(|| ApiError::bad_request(format!("invalid request body: {error}"))))?;
-    let known = serde_json::to_value(&value).map_err(ApiError::internal)?;
+    let round_tripped = serde_json::to_value(&value).map_err(ApiError::internal)?;
     let mut unknown = Vec::new();
-    unknown_keys(&given, &known, &mut String::new(), &mut unknown);
-    let mut left = PROBED_BYTES_MAX;
+    unknown_keys(&given, &round_tripped, &mut String::new(), &mut unknown);
+    let mut budget = PROBED_BYTES_MAX;
     unknown.retain_mut(|field| {
-        let paid = left.checked_sub(bytes.len());
-        left = paid.unwrap_or(0);
-        if field.message == LIST || paid.is_none() {
+        let remaining = budget.checked_sub(bytes.len());
+        budget = remaining.unwrap_or(0);
+        if field.message == UNEXPECTED_ARRAY_MESSAGE || remaining.is_none() {
             return true;
         }
         // Probe with a number that no real field can hold. If the result is unchanged, the field is ignored and
         // therefore unknown. A field that is read but not serialized again was explicitly set to its default.
-        let with = |other: Value| round_trip_with::<T>(&given, &field.pointer, other);
-        if with(Value::from(-1.5e300)).as_ref() == Some(&known) {
+        let probe_with = |other: Value| round_trip_with::<T>(&given, &field.pointer, other);
+        if probe_with(Value::from(-1.5e300)).as_ref() == Some(&round_tripped) {
             return true;
         }
-        let is_list = given.pointer(&field.pointer).is_some_and(Value::is_array) && with(Value::Object(Map::new())).is_some();
+        let is_list = given.pointer(&field.pointer).is_some_and(Value::is_array) && probe_with(Value::Object(Map::new())).is_some();
         if is_list {
-            field.message = LIST.into();
+            field.message = UNEXPECTED_ARRAY_MESSAGE.into();
         }
         is_list
     });
@@ -86,7 +86,7 @@ pub(crate) fn parse<T: DeserializeOwned + Serialize>(bytes: &[u8]) -> Result<T, 
     let detail = match unknown.as_slice() {
         [one] if one.pointer.is_empty() => format!("the request body is {}", one.message),
         [one] => format!("`{}` is {}", one.pointer, one.message),
-        more => format!("{} fields are invalid", more.len()),
+        several => format!("{} fields are invalid", several.len()),
     };
     Err(ApiError::invalid(code::INVALID_SPEC, detail, unknown))
 }
@@ -131,31 +131,31 @@ fn depth_exceeds(bytes: &[u8], limit: usize) -> bool {
 ///
 /// This works for any type without `deny_unknown_fields`, which cannot be combined with `flatten`. A key with a null
 /// value is allowed: it means "unset".
-fn unknown_keys(given: &Value, known: &Value, at: &mut String, unknown: &mut Vec<FieldError>) {
-    match (given, known) {
-        (Value::Object(given), Value::Object(known)) => {
+fn unknown_keys(given: &Value, round_tripped: &Value, path: &mut String, unknown: &mut Vec<FieldError>) {
+    match (given, round_tripped) {
+        (Value::Object(given), Value::Object(round_tripped)) => {
             for (key, value) in given {
-                let length = at.len();
-                at.push('/');
-                at.push_str(&key.replace('~', "~0").replace('/', "~1"));
+                let length = path.len();
+                path.push('/');
+                path.push_str(&key.replace('~', "~0").replace('/', "~1"));
                 // A field that was given by its standard name is serialized under the released one.
-                match known.get(key).or_else(|| known.get(released_request_field(key)?)) {
-                    Some(known) => unknown_keys(value, known, at, unknown),
+                match round_tripped.get(key).or_else(|| round_tripped.get(released_request_field(key)?)) {
+                    Some(round_tripped) => unknown_keys(value, round_tripped, path, unknown),
                     None if value.is_null() => {}
-                    None => unknown.push(FieldError { pointer: at.clone(), message: UNKNOWN.into() }),
+                    None => unknown.push(FieldError { pointer: path.clone(), message: UNKNOWN_FIELD_MESSAGE.into() }),
                 }
-                at.truncate(length);
+                path.truncate(length);
             }
         }
-        (Value::Array(given), Value::Array(known)) => {
-            for (i, (given, known)) in given.iter().zip(known).enumerate() {
-                let length = at.len();
-                at.push_str(&format!("/{i}"));
-                unknown_keys(given, known, at, unknown);
-                at.truncate(length);
+        (Value::Array(given), Value::Array(round_tripped)) => {
+            for (i, (given, round_tripped)) in given.iter().zip(round_tripped).enumerate() {
+                let length = path.len();
+                path.push_str(&format!("/{i}"));
+                unknown_keys(given, round_tripped, path, unknown);
+                path.truncate(length);
             }
         }
-        (Value::Array(_), Value::Object(_)) => unknown.push(FieldError { pointer: at.clone(), message: LIST.into() }),
+        (Value::Array(_), Value::Object(_)) => unknown.push(FieldError { pointer: path.clone(), message: UNEXPECTED_ARRAY_MESSAGE.into() }),
         _ => {}
     }
 }
@@ -195,8 +195,8 @@ mod tests {
 
     #[test]
     fn field_set_to_its_default_is_accepted() {
-        let asked = parse::<JoinTokenRequest>(br#"{"role":"agent","uses":null}"#).unwrap();
-        assert_eq!(asked, JoinTokenRequest { ttl: None, role: Role::Agent, uses: None });
+        let request = parse::<JoinTokenRequest>(br#"{"role":"agent","uses":null}"#).unwrap();
+        assert_eq!(request, JoinTokenRequest { ttl: None, role: Role::Agent, uses: None });
         let error = parse::<JoinTokenRequest>(br#"{"role":"agent","rolle":"agent"}"#).unwrap_err();
         assert_eq!(error.errors.iter().map(|field| &*field.pointer).collect::<Vec<_>>(), ["/rolle"]);
     }
@@ -231,7 +231,11 @@ mod tests {
             (r#"{"sometimes":[]}"#, "/sometimes"),
         ] {
             let error = parse::<Outer>(body.as_bytes()).err().unwrap();
-            assert_eq!((error.status.as_u16(), &*error.errors[0].pointer, &*error.errors[0].message), (422, pointer, LIST), "{body}");
+            assert_eq!(
+                (error.status.as_u16(), &*error.errors[0].pointer, &*error.errors[0].message),
+                (422, pointer, UNEXPECTED_ARRAY_MESSAGE),
+                "{body}"
+            );
         }
         assert_eq!(parse::<JoinTokenRequest>(b"[]").unwrap_err().status.as_u16(), 422);
     }

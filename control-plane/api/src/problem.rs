@@ -393,7 +393,7 @@ mod tests {
         let by_login = [LoginError::WrongCredentials, LoginError::InvalidRefreshToken, LoginError::Provider(ProviderError::NotStarted)];
         let errors: Vec<ApiError> = by_credential.into_iter().map(Into::into).chain(by_login.into_iter().map(Into::into)).collect();
         let hints: std::collections::BTreeSet<&str> = errors.iter().filter_map(|error| error.hint.as_deref()).collect();
-        assert_eq!(hints.len(), errors.len(), "two cases with one hint, or none: {hints:?}");
+        assert_eq!(hints.len(), errors.len(), "each error must have its own distinct hint: {hints:?}");
         let operator = errors[5].hint.as_deref().unwrap_or_default();
         assert!(operator.contains("`nodes:admin`") && operator.contains("operator"), "{operator}");
     }

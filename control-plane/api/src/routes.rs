@@ -54,29 +54,29 @@ fn method(methods: &[HttpMethod]) -> Method {
 
 /// Generates a PATCH route for every path that has a GET and a PUT with a JSON body.
 fn patch_routes(routes: &[Route]) -> Vec<Route> {
-    let is_read = |path: &str| routes.iter().any(|route| route.method == Method::GET && route.path == path);
-    let replaces = |route: &&Route| {
+    let has_get = |path: &str| routes.iter().any(|route| route.method == Method::GET && route.path == path);
+    let is_json_put = |route: &&Route| {
         let body = route.operation.request_body.as_ref();
         route.method == Method::PUT && matches!(body, Some(RefOr::T(body)) if body.content.contains_key("application/json"))
     };
-    let patch = |whole: &Route| {
-        let mut operation = whole.operation.clone();
+    let patch = |put: &Route| {
+        let mut operation = put.operation.clone();
         operation.operation_id = operation.operation_id.map(|id| id.replacen("set_", "patch_", 1));
         operation.summary = operation.summary.map(|summary| format!("Partial update: {summary}"));
         Route {
             method: Method::PATCH,
-            path: whole.path,
-            later_paths: whole.later_paths.clone(),
-            permission: whole.permission,
-            timeout: whole.timeout,
-            scope_source: whole.scope_source,
+            path: put.path,
+            later_paths: put.later_paths.clone(),
+            permission: put.permission,
+            timeout: put.timeout,
+            scope_source: put.scope_source,
             handler: |ctx| Box::pin(v1::patch::patch(ctx)),
             operation,
             schemas: |_| {},
             fields: OnceLock::new(),
         }
     };
-    routes.iter().filter(replaces).filter(|route| is_read(route.path)).map(patch).collect()
+    routes.iter().filter(is_json_put).filter(|route| has_get(route.path)).map(patch).collect()
 }
 
 /// Returns every route of the API. The table is built once per process, because it leaks its paths.
@@ -281,7 +281,7 @@ pub(crate) fn find(method: &Method, path: &str) -> Option<&'static Route> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::request::route::ENDS_WITH_V1;
+    use crate::request::route::V1_ONLY_ROUTES;
 
     #[test]
     fn route_exists_in_every_version_unless_deprecated() {
@@ -289,9 +289,9 @@ mod tests {
         assert_eq!(find("/v1/workloads").path_in(2), Some("/v2/workloads"));
         assert_eq!(find("/healthz").path_in(2), Some("/healthz"));
         assert_eq!(find("/v1/status").path_in(2), None);
-        for (ends, successor) in ENDS_WITH_V1 {
-            assert!(find(ends).later_paths.is_empty());
-            assert!(table().iter().any(|route| route.later_paths.contains(&successor)), "{successor} leads nowhere");
+        for (v1_path, successor) in V1_ONLY_ROUTES {
+            assert!(find(v1_path).later_paths.is_empty());
+            assert!(table().iter().any(|route| route.later_paths.contains(&successor)), "successor {successor} is not in the route table");
         }
     }
 
@@ -306,7 +306,7 @@ mod tests {
     #[test]
     fn only_health_version_and_login_routes_are_public() {
         let public: Vec<_> = table().iter().filter(|r| r.permission == Permission::Public).map(|r| r.path).collect();
-        let ways_in = [
+        let login_paths = [
             "/v1/sessions",
             "/v1/tokens",
             "/.well-known/jwks.json",
@@ -314,6 +314,6 @@ mod tests {
             "/v1/login-options",
             "/v1/identity-providers/{provider}:begin",
         ];
-        assert_eq!(public, [["/healthz", "/readyz", "/v1/version"].as_slice(), &ways_in].concat());
+        assert_eq!(public, [["/healthz", "/readyz", "/v1/version"].as_slice(), &login_paths].concat());
     }
 }

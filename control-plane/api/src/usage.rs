@@ -25,31 +25,31 @@ pub(crate) fn usage_rows(
     node: NodeId,
     usage: &NodeUsage,
     now: Duration,
-    of: UsageSubject,
-    wants: &dyn Fn(&WorkloadKey) -> bool,
+    subject: UsageSubject,
+    is_selected: &dyn Fn(&WorkloadKey) -> bool,
 ) -> Vec<UsageRow> {
     let Some(node) = state.nodes.get(&node) else { return vec![] };
-    let row = |measured: &UsageSample, allocation, cpu_limit, memory_limit| UsageRow {
+    let row = |sample: &UsageSample, allocation, cpu_limit, memory_limit| UsageRow {
         node: node.id,
         node_name: node.facts.name.clone(),
         allocation,
         age: now.saturating_sub(usage.received_at).into(),
-        cpu: measured.cpu,
+        cpu: sample.cpu,
         cpu_limit,
-        memory: measured.stats.memory_working().map(Bytes),
+        memory: sample.stats.memory_working().map(Bytes),
         memory_limit,
-        pids: measured.stats.pids,
+        pids: sample.stats.pids,
     };
-    let copies = || {
-        usage.allocs.iter().filter_map(|(id, measured)| {
-            let alloc = state.allocs.get(id).filter(|alloc| wants(&alloc.key))?;
+    let replica_rows = || {
+        usage.allocs.iter().filter_map(|(id, sample)| {
+            let alloc = state.allocs.get(id).filter(|alloc| is_selected(&alloc.key))?;
             let limits = state.release(&alloc.key, alloc.release)?.spec.resources;
-            let copy = UsageAllocation { id: *id, name: alloc.name(), key: alloc.key.clone() };
-            Some(row(measured, Some(copy), limits.cpu, limits.memory_limit))
+            let replica = UsageAllocation { id: *id, name: alloc.name(), key: alloc.key.clone() };
+            Some(row(sample, Some(replica), limits.cpu, limits.memory_limit))
         })
     };
-    match of {
+    match subject {
         UsageSubject::Nodes => vec![row(&usage.host, None, node.facts.cpu, node.facts.memory)],
-        UsageSubject::Allocations => copies().collect(),
+        UsageSubject::Allocations => replica_rows().collect(),
     }
 }

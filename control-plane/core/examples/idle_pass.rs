@@ -19,7 +19,7 @@ const PASSES: usize = 20;
 
 fn main() {
     let mut args = std::env::args().skip(1).map(|a| a.parse::<u32>().unwrap());
-    let (workloads, copies) = (args.next().unwrap_or(10_000), args.next().unwrap_or(3));
+    let (workloads, replicas) = (args.next().unwrap_or(10_000), args.next().unwrap_or(3));
     let mut now = Timestamp(1_800_000_000_000);
     let mut state = State::default();
     let mut index = 0;
@@ -50,7 +50,7 @@ fn main() {
         apply(&mut state, now, Command::NodeUp { node, facts });
     }
     let context = ParseContext { default_project: Name::new("shop").ok(), base_dir: "/srv".into(), environment: None };
-    let text = format!("name = \"web\"\nrun = \"x\"\nport = \"auto\"\ncopies = {copies}\n");
+    let text = format!("name = \"web\"\nrun = \"x\"\nport = \"auto\"\ncopies = {replicas}\n");
     let spec = Arc::new(parse_toml("optimus.toml", &text, &context).unwrap().spec.workloads.into_values().next().unwrap());
     let name = |n: &str| Name::new(n).unwrap();
     for n in 0..workloads {
@@ -83,7 +83,7 @@ fn main() {
             break;
         }
     }
-    let mut took: Vec<_> = (0..PASSES)
+    let mut durations: Vec<_> = (0..PASSES)
         .map(|_| {
             let began = Instant::now();
             let outcome = reconcile(&state, now, &mut || AllocId(Uuid::nil()));
@@ -91,6 +91,6 @@ fn main() {
             began.elapsed()
         })
         .collect();
-    took.sort();
-    println!("{workloads} workloads of {copies} copies at rest: {:.2} ms a pass", took[PASSES / 2].as_secs_f64() * 1000.0);
+    durations.sort();
+    println!("{workloads} workloads of {replicas} copies at rest: {:.2} ms a pass", durations[PASSES / 2].as_secs_f64() * 1000.0);
 }

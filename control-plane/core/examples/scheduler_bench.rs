@@ -21,7 +21,7 @@ const NOW: Timestamp = Timestamp(1_000_000);
 const ROUNDS: usize = 5;
 
 fn key(workload: &str) -> WorkloadKey {
-    let name = |text: &str| Name::new(text).expect("a good name");
+    let name = |text: &str| Name::new(text).expect("a valid name");
     WorkloadKey { project: name("bench"), environment: name("dev"), workload: name(workload) }
 }
 
@@ -86,24 +86,24 @@ impl Bench {
         Uuid::from_u128((self.ids << 32) | (self.ids.wrapping_mul(0x9E37_79B9) & 0xFFFF_FFFF))
     }
 
-    /// Returns placements per second for `evaluations` workloads of `copies` identical replicas, all placed in one
+    /// Returns placements per second for `evaluations` workloads of `replicas` identical replicas, all placed in one
     /// view.
-    fn measure_placement_rate(&mut self, spec: &WorkloadSpec, evaluations: usize, copies: usize) -> f64 {
+    fn measure_placement_rate(&mut self, spec: &WorkloadSpec, evaluations: usize, replicas: usize) -> f64 {
         let mut best = 0f64;
         for _ in 0..ROUNDS {
             let keys: Vec<WorkloadKey> = (0..evaluations).map(|n| key(&format!("e{n}"))).collect();
-            let ids: Vec<AllocId> = (0..evaluations * copies).map(|_| AllocId(self.id())).collect();
-            let begun = Instant::now();
+            let ids: Vec<AllocId> = (0..evaluations * replicas).map(|_| AllocId(self.id())).collect();
+            let started = Instant::now();
             let mut view = SchedulerView::new(&self.state, NOW);
             let mut ids = ids.into_iter();
             let mut placed = 0;
             for key in &keys {
-                for alloc in ids.by_ref().take(copies) {
+                for alloc in ids.by_ref().take(replicas) {
                     placed += usize::from(view.place(PlacementRequest { key, spec, alloc, avoid_nodes: &[] }).is_some());
                 }
             }
-            let seconds = begun.elapsed().as_secs_f64();
-            assert_eq!(placed, evaluations * copies, "every copy found a node");
+            let seconds = started.elapsed().as_secs_f64();
+            assert_eq!(placed, evaluations * replicas, "every replica must be placed");
             best = best.max(placed as f64 / seconds);
         }
         best
@@ -113,13 +113,13 @@ impl Bench {
     /// committing.
     fn fill(&mut self, workloads: usize, copies: u32, ready: bool) -> (f64, f64) {
         let spec = Arc::new(WorkloadSpec { copies: Some(copies), ..spec("port = \"auto\"") });
-        let (mut deciding, mut committing) = (0.0, 0.0);
+        let (mut scheduling, mut committing) = (0.0, 0.0);
         for n in 0..workloads {
             let key = key(&format!("w{n}"));
             let deployment = DeploymentId(self.id());
             self.apply(Command::Deploy { items: vec![DeployItem { key: key.clone(), spec: spec.clone(), source: None, deployment }] });
             let ids: Vec<AllocId> = (0..copies).map(|_| AllocId(self.id())).collect();
-            let begun = Instant::now();
+            let started = Instant::now();
             let mut view = SchedulerView::new(&self.state, NOW);
             let place: Vec<Placement> = ids
                 .iter()
@@ -130,11 +130,11 @@ impl Bench {
                 })
                 .collect();
             drop(view);
-            deciding += begun.elapsed().as_secs_f64();
-            assert_eq!(place.len(), copies as usize, "every copy found a node");
-            let begun = Instant::now();
+            scheduling += started.elapsed().as_secs_f64();
+            assert_eq!(place.len(), copies as usize, "every replica must be placed");
+            let started = Instant::now();
             self.apply(Command::Plan(Plan { place, ..Plan::default() }));
-            committing += begun.elapsed().as_secs_f64();
+            committing += started.elapsed().as_secs_f64();
             if ready {
                 for id in ids {
                     let node = self.state.allocs[&id].node;
@@ -147,7 +147,7 @@ impl Bench {
                 }));
             }
         }
-        (deciding, committing)
+        (scheduling, committing)
     }
 }
 
@@ -161,16 +161,16 @@ fn resident_mb() -> f64 {
 }
 
 fn main() {
-    let asked: Vec<usize> = std::env::args().skip(1).filter_map(|a| a.parse().ok()).collect();
-    let sizes = if asked.is_empty() { vec![100, 1000, 10_000] } else { asked };
+    let requested: Vec<usize> = std::env::args().skip(1).filter_map(|a| a.parse().ok()).collect();
+    let sizes = if requested.is_empty() { vec![100, 1000, 10_000] } else { requested };
     let rules = "constraints = [\"arch = amd64\", \"label.zone in a, b, c\", \"kernel.version >= 6.1\"]\nport = \"auto\"";
     let plain = spec("port = \"auto\"");
-    let ruled = spec(&format!("{rules}\nspread = [\"label.zone\"]\naffinity = [\"+50 label.disk = ssd\"]"));
+    let constrained = spec(&format!("{rules}\nspread = [\"label.zone\"]\naffinity = [\"+50 label.disk = ssd\"]"));
     let racks = spec(&format!("{rules}\nspread = [\"label.zone\", \"label.rack\"]"));
     for &nodes in &sizes {
         let mut bench = Bench::new(nodes);
-        let metric = |what: &str| format!("{what}, {nodes} nodes");
-        let rate = bench.measure_placement_rate(&ruled, 50, 100);
+        let metric = |scenario: &str| format!("{scenario}, {nodes} nodes");
+        let rate = bench.measure_placement_rate(&constrained, 50, 100);
         report(&metric("100 equal copies with constraints, affinity and spread"), "placements/s", rate);
         report(
             &metric("100 equal copies with constraints and spread over 3 zones and 20 racks"),
@@ -178,26 +178,30 @@ fn main() {
             bench.measure_placement_rate(&racks, 20, 100),
         );
         report(&metric("100 equal copies"), "placements/s", bench.measure_placement_rate(&plain, 50, 100));
-        report(&metric("1 copy with constraints, affinity and spread"), "placements/s", bench.measure_placement_rate(&ruled, 200, 1));
+        report(&metric("1 copy with constraints, affinity and spread"), "placements/s", bench.measure_placement_rate(&constrained, 200, 1));
         report(&metric("1 copy"), "placements/s", bench.measure_placement_rate(&plain, 200, 1));
-        let begun = Instant::now();
+        let started = Instant::now();
         let view = SchedulerView::new(&bench.state, NOW);
-        report(&metric("view of all nodes"), "ms", begun.elapsed().as_secs_f64() * 1000.0);
+        report(&metric("view of all nodes"), "ms", started.elapsed().as_secs_f64() * 1000.0);
         drop(view);
     }
-    let most = sizes.iter().copied().max().unwrap_or(100);
-    if most >= 10_000 {
-        let mut bench = Bench::new(most);
+    let max_nodes = sizes.iter().copied().max().unwrap_or(100);
+    if max_nodes >= 10_000 {
+        let mut bench = Bench::new(max_nodes);
         let before = resident_mb();
-        let (deciding, committing) = bench.fill(10_000, 100, false);
-        let held = bench.state.allocs.len();
-        assert_eq!(held, 1_000_000, "a million copies are held");
-        report(&format!("{held} copies placed, a view for each 100, {most} nodes"), "placements/s", held as f64 / deciding);
-        report(&format!("{held} copies committed, {most} nodes"), "placements/s", held as f64 / committing);
-        report(&format!("memory of {held} copies, {most} nodes"), "MB", resident_mb() - before);
+        let (scheduling, committing) = bench.fill(10_000, 100, false);
+        let replica_count = bench.state.allocs.len();
+        assert_eq!(replica_count, 1_000_000, "the state must hold a million replicas");
+        report(
+            &format!("{replica_count} copies placed, a view for each 100, {max_nodes} nodes"),
+            "placements/s",
+            replica_count as f64 / scheduling,
+        );
+        report(&format!("{replica_count} copies committed, {max_nodes} nodes"), "placements/s", replica_count as f64 / committing);
+        report(&format!("memory of {replica_count} copies, {max_nodes} nodes"), "MB", resident_mb() - before);
         drop(bench);
     }
-    let nodes = most.min(1000);
+    let nodes = max_nodes.min(1000);
     let mut bench = Bench::new(nodes);
     bench.fill(10_000, 2, true);
     let mut ids = 0;
@@ -208,12 +212,12 @@ fn main() {
         })
     };
     let outcome = pass();
-    assert!(outcome.plan.is_empty(), "nothing is to do");
-    let mut least = f64::MAX;
+    assert!(outcome.plan.is_empty(), "the plan must be empty in steady state");
+    let mut fastest = f64::MAX;
     for _ in 0..ROUNDS {
-        let begun = Instant::now();
+        let started = Instant::now();
         pass();
-        least = least.min(begun.elapsed().as_secs_f64() * 1000.0);
+        fastest = fastest.min(started.elapsed().as_secs_f64() * 1000.0);
     }
-    report(&format!("reconcile 10000 unchanged workloads of 2 copies, {nodes} nodes"), "ms", least);
+    report(&format!("reconcile 10000 unchanged workloads of 2 copies, {nodes} nodes"), "ms", fastest);
 }

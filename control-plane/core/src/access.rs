@@ -47,7 +47,7 @@ impl BuiltinRole {
     }
 
     pub fn from_name(role: &str) -> Option<BuiltinRole> {
-        BuiltinRole::ALL.into_iter().find(|rank| rank.as_str() == role)
+        BuiltinRole::ALL.into_iter().find(|builtin| builtin.as_str() == role)
     }
 
     pub fn permissions(self) -> Permissions {

@@ -48,7 +48,7 @@ pub struct BuildDecision {
 
 impl BuildDecision {
     fn wake(&mut self, at: Timestamp) {
-        self.wake_at = Some(self.wake_at.map_or(at, |before| before.min(at)));
+        self.wake_at = Some(self.wake_at.map_or(at, |current| current.min(at)));
     }
 }
 
@@ -140,10 +140,10 @@ fn missing_tools(state: &State, build: &Build) -> Option<String> {
     if state.nodes.is_empty() {
         return None;
     }
-    let is_somewhere =
+    let is_on_any_node =
         |rule: Constraint| state.nodes.values().any(|node| rule.test.evaluate(attribute_value(node, &rule.attribute).as_deref()));
     let tools = tools(&build.plan);
-    let missing = tools.iter().filter(|tool| !tool.constraint().is_none_or(is_somewhere));
+    let missing = tools.iter().filter(|tool| !tool.constraint().is_none_or(is_on_any_node));
     let named = missing.map(|tool| tool.version.as_ref().map_or(tool.name.clone(), |version| format!("{} {version}", tool.name)));
     Some(named.collect::<Vec<_>>().join(", ")).filter(|tools| !tools.is_empty())
 }
@@ -160,22 +160,22 @@ fn select_node(state: &State, build: &Build, busy: &BTreeMap<NodeId, u32>) -> Re
     if state.nodes.is_empty() {
         return Err(PlacementFailure::NoEligibleNode(Reason::NoNodes));
     }
-    let mut refused = Vec::new();
-    let mut able = Vec::new();
+    let mut infeasible = Vec::new();
+    let mut eligible = Vec::new();
     for node in state.nodes.values() {
         match check_eligible(node, build) {
-            Ok(()) => able.push(node),
-            Err(refusal) => refused.push(InfeasibleNode { node: node.facts.name.clone(), refusal }),
+            Ok(()) => eligible.push(node),
+            Err(refusal) => infeasible.push(InfeasibleNode { node: node.facts.name.clone(), refusal }),
         }
     }
-    if able.is_empty() {
-        refused.truncate(MAX_NODES_IN_REASON);
-        return Err(PlacementFailure::NoEligibleNode(Reason::NoNodeFits { nodes: refused, counts: vec![] }));
+    if eligible.is_empty() {
+        infeasible.truncate(MAX_NODES_IN_REASON);
+        return Err(PlacementFailure::NoEligibleNode(Reason::NoNodeFits { nodes: infeasible, counts: vec![] }));
     }
-    let works_on = |node: &Node| busy.get(&node.id).copied().unwrap_or(0);
+    let running_builds = |node: &Node| busy.get(&node.id).copied().unwrap_or(0);
     let free = |node: &Node| node.facts.memory.0.saturating_sub(scheduler::allocated_resources(state, node.id).memory);
-    let rank = |node: &&&Arc<Node>| (build.lost.contains(&node.id), works_on(node), std::cmp::Reverse(free(node)), node.id);
-    able.iter().filter(|node| works_on(node) < PER_NODE_MAX).min_by_key(rank).map(|node| node.id).ok_or(PlacementFailure::Busy)
+    let rank = |node: &&&Arc<Node>| (build.lost.contains(&node.id), running_builds(node), std::cmp::Reverse(free(node)), node.id);
+    eligible.iter().filter(|node| running_builds(node) < PER_NODE_MAX).min_by_key(rank).map(|node| node.id).ok_or(PlacementFailure::Busy)
 }
 
 /// Returns whether any node can run containers. An empty cluster is assumed to be able to.

@@ -32,7 +32,7 @@ pub struct PendingMembers {
 pub fn evaluate_rotation(state: &State) -> RotationDecision {
     let Some(rotation) = state.cluster.as_ref().and_then(|c| c.authorities.rotation.as_ref()) else { return RotationDecision::Idle };
     let new = rotation.number;
-    let late = rotation.remaining() == Span(0);
+    let timed_out = rotation.remaining() == Span(0);
     let servers = state.servers.values().filter(|row| match rotation.phase {
         RotationPhase::Announce => row.ca_trusted < new,
         RotationPhase::Sign => row.ca_trusted < new || row.ca_signer < new,
@@ -42,24 +42,24 @@ pub fn evaluate_rotation(state: &State) -> RotationDecision {
         // Nodes that are down count too, except those that an earlier rotation already left behind.
         RotationPhase::Sign => (row.ca_trusted < new || row.ca_signer < new) && (row.up || row.ca_trusted >= rotation.from),
     });
-    let left = PendingMembers { servers: servers.map(|row| row.id).collect(), nodes: nodes.map(|row| row.id).collect() };
+    let pending = PendingMembers { servers: servers.map(|row| row.id).collect(), nodes: nodes.map(|row| row.id).collect() };
     let is_up = |id: &NodeId| state.nodes.get(id).is_some_and(|row| row.up);
-    let nodes_hold = match rotation.phase {
+    let blocked_by_nodes = match rotation.phase {
         _ if rotation.force => false,
         // A node that is up is not locked out by a timeout. It has a problem that an operator should see.
-        RotationPhase::Sign if late => left.nodes.iter().any(is_up),
-        _ => !left.nodes.is_empty(),
+        RotationPhase::Sign if timed_out => pending.nodes.iter().any(is_up),
+        _ => !pending.nodes.is_empty(),
     };
     // A server that was left behind could not rejoin, so wait for it or for an operator to remove it.
-    if left.servers.is_empty() && !nodes_hold && !state.servers.is_empty() {
-        return RotationDecision::Advance(left);
+    if pending.servers.is_empty() && !blocked_by_nodes && !state.servers.is_empty() {
+        return RotationDecision::Advance(pending);
     }
     match rotation.phase {
-        RotationPhase::Announce if late => RotationDecision::Abort(left),
-        RotationPhase::Sign if late => {
-            RotationDecision::Wait(PendingMembers { nodes: left.nodes.into_iter().filter(is_up).collect(), ..left })
+        RotationPhase::Announce if timed_out => RotationDecision::Abort(pending),
+        RotationPhase::Sign if timed_out => {
+            RotationDecision::Wait(PendingMembers { nodes: pending.nodes.into_iter().filter(is_up).collect(), ..pending })
         }
-        _ => RotationDecision::Wait(left),
+        _ => RotationDecision::Wait(pending),
     }
 }
 
@@ -68,23 +68,23 @@ pub fn rotation_waits_for(state: &State) -> Vec<String> {
     let Some(rotation) = state.cluster.as_ref().and_then(|c| c.authorities.rotation.as_ref()) else { return vec![] };
     match evaluate_rotation(state) {
         RotationDecision::Idle | RotationDecision::Advance(_) => vec![],
-        RotationDecision::Wait(left) | RotationDecision::Abort(left) => describe_pending(state, rotation.phase, &left),
+        RotationDecision::Wait(pending) | RotationDecision::Abort(pending) => describe_pending(state, rotation.phase, &pending),
     }
 }
 
-fn describe_pending(state: &State, phase: RotationPhase, left: &PendingMembers) -> Vec<String> {
-    let what = match phase {
+fn describe_pending(state: &State, phase: RotationPhase, pending: &PendingMembers) -> Vec<String> {
+    let wording = match phase {
         RotationPhase::Announce => ("does not trust the new CA yet", "do not trust the new CA yet"),
         RotationPhase::Sign => ("still holds a certificate of the old CA", "still hold certificates of the old CA"),
     };
     let mut out = Vec::new();
-    if !left.servers.is_empty() {
+    if !pending.servers.is_empty() {
         let named =
-            left.servers.iter().map(|id| state.servers.get(id).map_or_else(|| id.to_string(), |row| format!("{id} ({})", row.name)));
-        out.push(describe_members("server", what, named.collect()));
+            pending.servers.iter().map(|id| state.servers.get(id).map_or_else(|| id.to_string(), |row| format!("{id} ({})", row.name)));
+        out.push(describe_members("server", wording, named.collect()));
     }
-    if !left.nodes.is_empty() {
-        out.push(describe_members("node", what, node_names(state, &left.nodes)));
+    if !pending.nodes.is_empty() {
+        out.push(describe_members("node", wording, node_names(state, &pending.nodes)));
     }
     out
 }
@@ -93,31 +93,33 @@ fn describe_pending(state: &State, phase: RotationPhase, left: &PendingMembers) 
 pub fn explain_rotation(state: &State) -> Option<String> {
     let rotation = state.cluster.as_ref()?.authorities.rotation.as_ref()?;
     // Round up to minutes, the resolution at which the leader measures.
-    let left = match rotation.remaining() {
+    let time_left = match rotation.remaining() {
         Span(0) => None,
-        Span(left) => Some(Span(left.div_ceil(60_000) * 60_000)),
+        Span(time_left) => Some(Span(time_left.div_ceil(60_000) * 60_000)),
     };
-    let (phase, until) = match (rotation.phase, left) {
-        (RotationPhase::Announce, Some(left)) => ("distributing the new CA, the old CA is still signing", format!("aborts in {left}")),
+    let (phase, until) = match (rotation.phase, time_left) {
+        (RotationPhase::Announce, Some(time_left)) => {
+            ("distributing the new CA, the old CA is still signing", format!("aborts in {time_left}"))
+        }
         (RotationPhase::Announce, None) => ("distributing the new CA, the old CA is still signing", "aborting now".to_owned()),
-        (RotationPhase::Sign, Some(left)) => (
+        (RotationPhase::Sign, Some(time_left)) => (
             "the new CA is signing, the old CA is still trusted",
-            format!("the old CA is retired in {left}, without waiting for offline nodes"),
+            format!("the old CA is retired in {time_left}, without waiting for offline nodes"),
         ),
         (RotationPhase::Sign, None) => {
             ("the new CA is signing, the old CA is still trusted", format!("overdue after {}", rotation.limit()))
         }
     };
-    let why = rotation_waits_for(state);
-    Some(match why.is_empty() {
+    let blockers = rotation_waits_for(state);
+    Some(match blockers.is_empty() {
         true => format!("CA rotation: {phase}"),
-        false => format!("CA rotation: {phase}; {}; {until}", why.join("; ")),
+        false => format!("CA rotation: {phase}; {}; {until}", blockers.join("; ")),
     })
 }
 
 /// Describes why the announcement was aborted.
-pub(crate) fn explain_abort(state: &State, left: &PendingMembers) -> String {
-    describe_pending(state, RotationPhase::Announce, left).join("; ")
+pub(crate) fn explain_abort(state: &State, pending: &PendingMembers) -> String {
+    describe_pending(state, RotationPhase::Announce, pending).join("; ")
 }
 
 /// Returns the display names of nodes.
@@ -130,6 +132,6 @@ pub(crate) fn describe_members(kind: &str, (one, many): (&str, &str), names: Vec
     let count = names.len();
     let more = if count > NAMED_MAX { format!(" and {} more", count - NAMED_MAX) } else { String::new() };
     let named = names.iter().take(NAMED_MAX).map(String::as_str).collect::<Vec<_>>().join(", ");
-    let (s, what) = if count == 1 { ("", one) } else { ("s", many) };
-    format!("{count} {kind}{s} {what}: {named}{more}")
+    let (s, predicate) = if count == 1 { ("", one) } else { ("s", many) };
+    format!("{count} {kind}{s} {predicate}: {named}{more}")
 }

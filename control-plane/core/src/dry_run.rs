@@ -86,9 +86,9 @@ pub fn plan_deploy(state: &State, items: Vec<DeployItem>, now: Timestamp) -> Res
     let mut waits: BTreeMap<WorkloadKey, Reason> =
         keys.iter().filter_map(|key| Some((key.clone(), simulation.unmet_precondition(key, &keys)?))).collect();
     waits.extend(held);
-    let cut_short = !simulation.run_to_completion(&keys);
+    let is_truncated = !simulation.run_to_completion(&keys);
     let workloads = keys.iter().map(|key| simulation.planned(key, state, &unchanged, waits.get(key).cloned())).collect();
-    Ok(DeployPlan { index, workloads, truncated: cut_short })
+    Ok(DeployPlan { index, workloads, truncated: is_truncated })
 }
 
 struct Simulation {
@@ -183,10 +183,10 @@ impl Simulation {
     }
 
     fn record_changes(&mut self, plan: &crate::state::Plan) {
-        let of = |id: &AllocId| self.state.allocs.get(id).cloned();
+        let find_alloc = |id: &AllocId| self.state.allocs.get(id).cloned();
         let mut found: Vec<(WorkloadKey, PlannedChange)> = Vec::new();
         for (id, reason) in &plan.stop {
-            if let Some(a) = of(id).filter(|a| !a.is_release_step()) {
+            if let Some(a) = find_alloc(id).filter(|a| !a.is_release_step()) {
                 found.push((
                     a.key.clone(),
                     PlannedChange { slot: a.index, release: a.release, node: a.node, kind: PlannedChangeKind::Stop(reason.clone()) },
@@ -194,7 +194,7 @@ impl Simulation {
             }
         }
         for (id, release) in &plan.adopt {
-            if let Some(a) = of(id) {
+            if let Some(a) = find_alloc(id) {
                 found.push((
                     a.key.clone(),
                     PlannedChange { slot: a.index, release: *release, node: a.node, kind: PlannedChangeKind::Adopt },
@@ -202,11 +202,11 @@ impl Simulation {
             }
         }
         for p in &plan.place {
-            let what = if p.index == RELEASE_SLOT { PlannedChangeKind::ReleaseCommand } else { PlannedChangeKind::Place };
-            found.push((p.key.clone(), PlannedChange { slot: p.index, release: p.release, node: p.node, kind: what }));
+            let change_kind = if p.index == RELEASE_SLOT { PlannedChangeKind::ReleaseCommand } else { PlannedChangeKind::Place };
+            found.push((p.key.clone(), PlannedChange { slot: p.index, release: p.release, node: p.node, kind: change_kind }));
         }
-        for (key, planning) in found {
-            self.changes.entry(key).or_default().push(planning);
+        for (key, change) in found {
+            self.changes.entry(key).or_default().push(change);
         }
     }
 

@@ -20,16 +20,16 @@ pub fn endpoint_set(state: &State, key: &WorkloadKey) -> Option<EndpointSet> {
     let workload = state.workload(key)?;
     let is_reachable = |a: &Alloc| state.nodes.get(&a.node).is_some_and(|n| n.up);
     let serves = |a: &&std::sync::Arc<Alloc>| a.run && a.is_ready() && a.draining_since.is_none() && !a.ports.is_empty();
-    let mut copies: Vec<&Alloc> = state.allocs_of(key).filter(serves).map(|a| &**a).collect();
+    let mut replicas: Vec<&Alloc> = state.allocs_of(key).filter(serves).map(|a| &**a).collect();
     // Clients may still reach a node that the control plane cannot, so a possibly dead endpoint is better than none.
-    if copies.iter().any(|a| is_reachable(a)) {
-        copies.retain(|a| is_reachable(a));
+    if replicas.iter().any(|a| is_reachable(a)) {
+        replicas.retain(|a| is_reachable(a));
     }
     let deployment = workload.deployment.and_then(|id| state.deployments.get(&id)).filter(|d| !d.phase.is_final());
     let share = deployment.and_then(|d| Some((d.release, d.weight?)));
     let (new, old) = weights(share.map(|(_, weight)| weight), || {
-        let new = copies.iter().filter(|a| share.is_some_and(|(release, _)| a.release == release)).count() as u32;
-        (new, copies.len() as u32 - new)
+        let new = replicas.iter().filter(|a| share.is_some_and(|(release, _)| a.release == release)).count() as u32;
+        (new, replicas.len() as u32 - new)
     });
     let to_endpoint = |a: &&Alloc| Endpoint {
         alloc: a.id,
@@ -40,7 +40,7 @@ pub fn endpoint_set(state: &State, key: &WorkloadKey) -> Option<EndpointSet> {
         weight: if share.is_some_and(|(release, _)| a.release == release) { new } else { old },
     };
     let generation = state.routes.get(key).copied().unwrap_or(0);
-    Some(EndpointSet { key: key.clone(), generation, endpoints: copies.iter().map(to_endpoint).collect() })
+    Some(EndpointSet { key: key.clone(), generation, endpoints: replicas.iter().map(to_endpoint).collect() })
 }
 
 /// Returns the per-replica weights of the new and old release, so that the new replicas together receive `percent` of
@@ -94,7 +94,7 @@ mod tests {
             let (all_new, all_old) = (u64::from(for_new) * u64::from(new), u64::from(for_old) * u64::from(old));
             assert_eq!(all_new * 100, (all_new + all_old) * u64::from(percent), "{percent} % of {new} and {old}");
         }
-        assert_eq!(weights(Some(0), || (3, 0)), (DEFAULT_WEIGHT, DEFAULT_WEIGHT), "nobody else is there");
+        assert_eq!(weights(Some(0), || (3, 0)), (DEFAULT_WEIGHT, DEFAULT_WEIGHT), "the only release with replicas gets all traffic");
         assert_eq!(weights(None, || (3, 3)), (DEFAULT_WEIGHT, DEFAULT_WEIGHT));
     }
 }

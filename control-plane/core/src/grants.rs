@@ -50,11 +50,11 @@ impl Grants {
     /// Like [`Self::for_user`], but returns the grants that a disabled user would have if enabled again.
     pub fn for_user_even_if_disabled(access: &Access, user: &UserName) -> Grants {
         let Some(row) = access.users.get(user) else { return Grants::default() };
-        let theirs = |subject: &Subject| match subject {
+        let applies_to_user = |subject: &Subject| match subject {
             Subject::User(name) => name == user,
             Subject::Group(name) => row.groups.contains(name),
         };
-        let bindings = access.bindings.keys().filter(|binding| theirs(&binding.subject));
+        let bindings = access.bindings.keys().filter(|binding| applies_to_user(&binding.subject));
         Grants(bindings.map(|binding| Grant { binding: binding.clone(), permissions: access.permissions(&binding.role) }).collect())
     }
 
@@ -80,7 +80,7 @@ impl Access {
     /// Returns the permissions of a role. An unknown role has none.
     pub fn permissions(&self, role: &Name) -> Permissions {
         match BuiltinRole::from_name(role.as_str()) {
-            Some(rank) => rank.permissions(),
+            Some(builtin) => builtin.permissions(),
             None => self.roles.get(role).map(|role| parse_known_permissions(&role.permissions)).unwrap_or_default(),
         }
     }

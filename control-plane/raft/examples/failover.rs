@@ -37,8 +37,8 @@ impl Machine for Numbers {
     }
 
     fn snapshot(&self) -> Capture {
-        let held = self.lock().clone();
-        Box::new(move || held.iter().flat_map(|n| n.to_le_bytes()).collect())
+        let numbers = self.lock().clone();
+        Box::new(move || numbers.iter().flat_map(|n| n.to_le_bytes()).collect())
     }
 
     fn restore(&mut self, bytes: &[u8]) -> Result<(), String> {
@@ -125,23 +125,23 @@ async fn wait_until(what: &str, mut condition: impl FnMut() -> bool) -> Result<(
 type AckLog = Arc<Mutex<Vec<(Instant, u64)>>>;
 
 async fn write(writer: u64, servers: Servers, acknowledged: AckLog) {
-    let mut at = 1;
+    let mut target = 1;
     for n in 0.. {
         let number = writer << 40 | n;
         loop {
-            let node = with_servers(&servers, |s| s.get(&at).map(|s| s.node.clone()));
-            let answer = match node {
+            let node = with_servers(&servers, |s| s.get(&target).map(|s| s.node.clone()));
+            let result = match node {
                 Some(node) => node.propose(number).await,
                 None => Err(ProposeError::NoLeader { leader: None }),
             };
-            match answer {
+            match result {
                 Ok(_) => {
                     acknowledged.lock().unwrap_or_else(std::sync::PoisonError::into_inner).push((Instant::now(), number));
                     break;
                 }
-                Err(ProposeError::NoLeader { leader: Some(leader) }) if leader != at => at = leader,
+                Err(ProposeError::NoLeader { leader: Some(leader) }) if leader != target => target = leader,
                 Err(_) => {
-                    at = at % with_servers(&servers, |s| s.keys().max().copied().unwrap_or(1)) + 1;
+                    target = target % with_servers(&servers, |s| s.keys().max().copied().unwrap_or(1)) + 1;
                     tokio::time::sleep(Duration::from_millis(1)).await;
                 }
             }
@@ -231,12 +231,12 @@ async fn main() -> Result<()> {
     print_percentiles("death", died);
 
     let acknowledged: Vec<u64> = acknowledged.lock().unwrap_or_else(std::sync::PoisonError::into_inner).iter().map(|(_, n)| *n).collect();
-    let holder = leader(&servers).context("a leader at the end")?;
-    let held: std::collections::BTreeSet<u64> = with_servers(&servers, |s| {
-        s.get(&holder).map(|s| s.numbers.lock().unwrap_or_else(std::sync::PoisonError::into_inner).iter().copied().collect())
+    let final_leader = leader(&servers).context("a leader at the end")?;
+    let stored: std::collections::BTreeSet<u64> = with_servers(&servers, |s| {
+        s.get(&final_leader).map(|s| s.numbers.lock().unwrap_or_else(std::sync::PoisonError::into_inner).iter().copied().collect())
     })
     .context("the leader's state")?;
-    let lost = acknowledged.iter().filter(|n| !held.contains(n)).count();
+    let lost = acknowledged.iter().filter(|n| !stored.contains(n)).count();
     println!("{} writes acknowledged, {lost} lost", acknowledged.len());
     let nodes = with_servers(&servers, |s| s.values().map(|s| s.node.clone()).collect::<Vec<_>>());
     for node in nodes {

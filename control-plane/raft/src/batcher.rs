@@ -67,28 +67,28 @@ pub(crate) struct Batcher<M: Machine> {
 impl<M: Machine> Batcher<M> {
     pub(crate) async fn run(mut self) {
         let mut waiting = VecDeque::new();
-        let mut taken = Vec::with_capacity(MAX_BATCH_COMMANDS);
+        let mut received = Vec::with_capacity(MAX_BATCH_COMMANDS);
         loop {
             if waiting.is_empty() {
                 let mut stop = self.stop.clone();
                 tokio::select! {
                     biased;
                     _ = stop.wait_for(|s| *s) => break,
-                    n = self.queue.recv_many(&mut taken, MAX_BATCH_COMMANDS) => if n == 0 { break },
+                    n = self.queue.recv_many(&mut received, MAX_BATCH_COMMANDS) => if n == 0 { break },
                 }
-                waiting.extend(taken.drain(..));
+                waiting.extend(received.drain(..));
             }
             let batch = next_batch(&mut waiting);
             self.write(batch).await;
         }
         self.queue.close();
-        let mut left: Vec<_> = waiting.into();
+        let mut unsent: Vec<_> = waiting.into();
         while let Some(proposal) = self.queue.recv().await {
-            left.push(proposal);
+            unsent.push(proposal);
         }
         // After a leadership transfer, these proposals were never appended and can be redirected to the new leader.
-        let elsewhere = self.cannot_lead().flatten().map(|leader| ProposeError::NoLeader { leader: Some(leader) });
-        fail_all(left, &elsewhere.unwrap_or(ProposeError::Stopped));
+        let redirect = self.cannot_lead().flatten().map(|leader| ProposeError::NoLeader { leader: Some(leader) });
+        fail_all(unsent, &redirect.unwrap_or(ProposeError::Stopped));
     }
 
     /// Proposes one entry and gives each proposer its share of the responses.
@@ -116,10 +116,10 @@ impl<M: Machine> Batcher<M> {
             Some(Err(e)) => return fail_all(batch, &self.map_write_error(e)),
             Some(Ok(response)) => response,
         };
-        let answers = response.data.0.and_then(|any| any.downcast::<Vec<M::Response>>().ok());
+        let responses = response.data.0.and_then(|any| any.downcast::<Vec<M::Response>>().ok());
         let expected: usize = batch.iter().map(|p| p.commands.len()).sum();
-        match answers {
-            Some(answers) if answers.len() == expected => fan_out(response.log_id.index, batch, *answers),
+        match responses {
+            Some(responses) if responses.len() == expected => fan_out(response.log_id.index, batch, *responses),
             // The state machine returns one response per command. Anything else is a bug that would give one client
             // another's response.
             _ => {
@@ -171,10 +171,10 @@ pub(crate) fn next_batch<A>(waiting: &mut VecDeque<Proposal<A>>) -> Vec<Proposal
     waiting.drain(..count.max(1).min(waiting.len())).collect()
 }
 
-fn fan_out<A>(index: u64, batch: Vec<Proposal<A>>, answers: Vec<A>) {
-    let mut answers = answers.into_iter();
+fn fan_out<A>(index: u64, batch: Vec<Proposal<A>>, responses: Vec<A>) {
+    let mut responses = responses.into_iter();
     for proposal in batch {
-        let own: Vec<A> = answers.by_ref().take(proposal.commands.len()).collect();
+        let own: Vec<A> = responses.by_ref().take(proposal.commands.len()).collect();
         // The proposer may have gone away.
         let _ = proposal.reply.send(Ok((index, own)));
     }
@@ -193,8 +193,8 @@ mod tests {
     use super::*;
 
     fn proposal(commands: usize, size: usize) -> (Proposal<u64>, oneshot::Receiver<Outcome<u64>>) {
-        let (reply, answer) = oneshot::channel();
-        (Proposal { commands: vec![Blob(vec![0; size].into()); commands], reply }, answer)
+        let (reply, receiver) = oneshot::channel();
+        (Proposal { commands: vec![Blob(vec![0; size].into()); commands], reply }, receiver)
     }
 
     proptest! {
@@ -211,16 +211,16 @@ mod tests {
                 let commands: usize = batch.iter().map(|p| p.commands.len()).sum();
                 prop_assert!(commands <= MAX_BATCH_COMMANDS || batch.len() == 1);
                 prop_assert!(batch.iter().map(Proposal::bytes).sum::<usize>() <= MAX_BATCH_BYTES || batch.len() == 1);
-                let answers = (next..next + commands as u64).collect();
+                let responses = (next..next + commands as u64).collect();
                 next += commands as u64;
                 entries += 1;
-                fan_out(entries, batch, answers);
+                fan_out(entries, batch, responses);
             }
             let mut expected = 0u64;
             for (reply, (n, _)) in replies.iter_mut().zip(&sizes) {
-                let (_, answers) = reply.try_recv().expect("every proposal is answered").expect("with success");
+                let (_, responses) = reply.try_recv().expect("every proposal must get a response").expect("with success");
                 let own: Vec<u64> = (expected..expected + *n as u64).collect();
-                prop_assert_eq!(answers, own);
+                prop_assert_eq!(responses, own);
                 expected += *n as u64;
             }
         }

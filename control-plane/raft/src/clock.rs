@@ -22,7 +22,7 @@ const TICKS_PER_HEARTBEAT: u32 = 2;
 const FLUSHES_PER_TIMEOUT: u32 = 10;
 /// The election timeout also stays above this many round trips. A call may take half of it
 /// ([`ElectionClock::call_ttl`]), which must be enough to detect and resend a lost packet.
-const TRIPS_PER_TIMEOUT: u32 = 8;
+const ROUND_TRIPS_PER_TIMEOUT: u32 = 8;
 /// 1.0 in the fixed-point format of the scale and the random draws.
 const ONE: u32 = 1000;
 
@@ -72,12 +72,12 @@ impl LatencyHistogram {
     pub(crate) fn p99(&self) -> Duration {
         let b = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         // With fewer than 100 samples this is the second slowest, so that the flush that creates the file is ignored.
-        let mut left = (b.total / 100).max(1);
+        let mut to_skip = (b.total / 100).max(1);
         for bucket in (0..BUCKETS).rev() {
-            if b.counts[bucket] > left {
+            if b.counts[bucket] > to_skip {
                 return upper_bound(bucket);
             }
-            left -= b.counts[bucket];
+            to_skip -= b.counts[bucket];
         }
         Duration::ZERO
     }
@@ -98,18 +98,18 @@ struct ClockState {
     /// Counted running time of this server.
     now: Duration,
     /// The leader that was last heard, and when.
-    heard: Option<(Vote, Duration)>,
+    last_contact: Option<(Vote, Duration)>,
     /// Start of the election timer: the last message from a leader, the last granted vote or this server's last
     /// candidacy.
-    since: Duration,
+    timer_start: Duration,
     /// When this server last granted its vote.
-    voted: Option<Duration>,
+    voted_at: Option<Duration>,
     /// Random position between the minimum and maximum timeout, in thousandths. `None` until it is drawn.
     draw: Option<u32>,
     /// Earliest time for an election, regardless of the draw.
     not_before: Duration,
     /// Number of the leader's appends that are being written.
-    writing: u32,
+    appends_in_progress: u32,
     /// The timers' scale factor minus one, in thousandths.
     stretch: u32,
 }
@@ -134,10 +134,10 @@ impl ElectionClock {
         self.tick
     }
 
-    /// Advances the clock. `trip` is the current longest round trip to a peer. The scale grows within a few ticks and
+    /// Advances the clock. `rtt` is the current longest round trip to a peer. The scale grows within a few ticks and
     /// shrinks within a few hundred.
-    pub(crate) fn advance(&self, elapsed: Duration, trip: Duration) {
-        let wanted = (self.latency.p99() * FLUSHES_PER_TIMEOUT).max(trip * TRIPS_PER_TIMEOUT);
+    pub(crate) fn advance(&self, elapsed: Duration, rtt: Duration) {
+        let wanted = (self.latency.p99() * FLUSHES_PER_TIMEOUT).max(rtt * ROUND_TRIPS_PER_TIMEOUT);
         let wanted = (wanted.as_micros() * u128::from(ONE) / self.min.as_micros().max(1)).min(u128::from(SCALE_MAX * ONE));
         let wanted = (wanted as u32).saturating_sub(ONE); // at most SCALE_MAX * ONE, by the previous line
         let mut s = self.state();
@@ -147,10 +147,10 @@ impl ElectionClock {
         } else {
             s.stretch -= (s.stretch - wanted).div_ceil(100);
         }
-        if s.writing > 0 {
-            s.since = s.now;
+        if s.appends_in_progress > 0 {
+            s.timer_start = s.now;
             let now = s.now;
-            if let Some((_, at)) = &mut s.heard {
+            if let Some((_, at)) = &mut s.last_contact {
                 *at = now;
             }
         }
@@ -169,22 +169,22 @@ impl ElectionClock {
     pub(crate) fn record_leader_contact(&self, leader: Vote) {
         let mut s = self.state();
         let now = s.now;
-        match &mut s.heard {
-            Some((known, _)) if leader.leader_id < known.leader_id => return,
-            Some((known, at)) if leader.leader_id == known.leader_id => *at = now,
+        match &mut s.last_contact {
+            Some((last_leader, _)) if leader.leader_id < last_leader.leader_id => return,
+            Some((last_leader, at)) if leader.leader_id == last_leader.leader_id => *at = now,
             other => {
                 *other = Some((leader, now));
                 // Draw again in each term, so that two servers with similar draws do not keep colliding.
                 s.draw = None;
             }
         }
-        s.since = now;
+        s.timer_start = now;
         s.not_before = Duration::ZERO;
     }
 
     /// Marks one of the leader's appends as being written until the guard is dropped.
     pub(crate) fn begin_write(&self) -> WriteGuard<'_> {
-        self.state().writing += 1;
+        self.state().appends_in_progress += 1;
         WriteGuard(self)
     }
 
@@ -192,14 +192,14 @@ impl ElectionClock {
     pub(crate) fn record_vote(&self) {
         self.restart();
         let mut s = self.state();
-        s.voted = Some(s.now);
+        s.voted_at = Some(s.now);
     }
 
     /// Whether the candidate that this server last voted for may still be about to announce its leadership.
     pub(crate) fn voted_recently(&self) -> bool {
         let lease = self.lease();
         let s = self.state();
-        s.voted.is_some_and(|at| s.now.saturating_sub(at) < lease)
+        s.voted_at.is_some_and(|at| s.now.saturating_sub(at) < lease)
     }
 
     /// The leader lease: four fifths of the minimum timeout, to allow for tick granularity.
@@ -210,7 +210,7 @@ impl ElectionClock {
     /// Restarts the election timer after granting a vote or starting a candidacy.
     pub(crate) fn restart(&self) {
         let mut s = self.state();
-        s.since = s.now;
+        s.timer_start = s.now;
         s.draw = None;
     }
 
@@ -225,7 +225,7 @@ impl ElectionClock {
         let mut s = self.state();
         let draw = *s.draw.get_or_insert_with(|| (random() % u64::from(ONE)) as u32);
         let timeout = self.min + (self.max - self.min) * draw / ONE;
-        let due = s.since + timeout * (ONE + s.stretch) / ONE;
+        let due = s.timer_start + timeout * (ONE + s.stretch) / ONE;
         due.max(s.not_before).saturating_sub(s.now)
     }
 
@@ -233,7 +233,7 @@ impl ElectionClock {
     pub(crate) fn lease_holds(&self, leader: Vote) -> bool {
         let lease = self.lease();
         let s = self.state();
-        s.heard.is_some_and(|(by, at)| by.leader_id == leader.leader_id && s.now.saturating_sub(at) < lease)
+        s.last_contact.is_some_and(|(by, at)| by.leader_id == leader.leader_id && s.now.saturating_sub(at) < lease)
     }
 
     /// The maximum election timeout at the current scale. A leader that has not reached a quorum for this long has
@@ -254,7 +254,7 @@ pub(crate) struct WriteGuard<'a>(&'a ElectionClock);
 
 impl Drop for WriteGuard<'_> {
     fn drop(&mut self) {
-        self.0.state().writing -= 1;
+        self.0.state().appends_in_progress -= 1;
     }
 }
 
@@ -271,9 +271,9 @@ mod tests {
         advance_ms_with_rtt(clock, ms, Duration::ZERO);
     }
 
-    fn advance_ms_with_rtt(clock: &ElectionClock, ms: u64, trip: Duration) {
+    fn advance_ms_with_rtt(clock: &ElectionClock, ms: u64, rtt: Duration) {
         for _ in 0..ms / 25 {
-            clock.advance(Duration::from_millis(25), trip);
+            clock.advance(Duration::from_millis(25), rtt);
         }
     }
 
@@ -334,7 +334,7 @@ mod tests {
         let mut before = clock.timeout_max();
         for _ in 0..100 {
             advance_ms(&clock, 25);
-            assert!(clock.timeout_max() >= before && clock.timeout_max() <= before * 2, "it jumped");
+            assert!(clock.timeout_max() >= before && clock.timeout_max() <= before * 2, "the timeout must grow gradually");
             before = clock.timeout_max();
         }
         assert!((Duration::from_millis(1000)..Duration::from_millis(1500)).contains(&before), "{before:?}");
@@ -364,7 +364,7 @@ mod tests {
     }
 
     #[test]
-    fn the_p99_is_within_a_bucket_of_the_truth() {
+    fn p99_is_accurate_to_one_bucket() {
         let latency = LatencyHistogram::default();
         assert_eq!(latency.p99(), Duration::ZERO);
         for i in 1..=1000u64 {
@@ -375,6 +375,6 @@ mod tests {
         let one = LatencyHistogram::default();
         one.record(Duration::from_secs(1));
         one.record(Duration::from_millis(1));
-        assert!(one.p99() < Duration::from_millis(2), "a single slow flush counts for nothing");
+        assert!(one.p99() < Duration::from_millis(2), "a single slow flush must not affect the p99");
     }
 }

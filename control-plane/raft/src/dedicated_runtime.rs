@@ -56,7 +56,7 @@ impl Drop for DedicatedRuntime {
 /// Panics if `task` panics or the runtime has shut down.
 pub async fn run_on<T: Send + 'static>(runtime: &Handle, task: impl Future<Output = T> + Send + 'static) -> T {
     match tokio_util::task::AbortOnDropHandle::new(runtime.spawn(task)).await {
-        Ok(done) => done,
+        Ok(output) => output,
         Err(error) => match error.try_into_panic() {
             Ok(panic) => std::panic::resume_unwind(panic),
             Err(error) => panic!("the runtime has shut down: {error}"),

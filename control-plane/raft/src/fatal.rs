@@ -22,12 +22,12 @@ impl FatalSignal {
     /// Raises the signal. The first reason is logged as an error, because it needs an operator.
     pub(crate) fn raise(&self, reason: impl Into<String>) {
         let reason = reason.into();
-        self.0.send_if_modified(|held| {
-            if held.is_some() {
+        self.0.send_if_modified(|current| {
+            if current.is_some() {
                 return false;
             }
             tracing::error!(%reason, "fatal error; this server must stop");
-            *held = Some(reason);
+            *current = Some(reason);
             true
         });
     }
@@ -45,8 +45,8 @@ impl FatalSignal {
 
     /// Resolves with the reason once raised; never resolves otherwise.
     pub(crate) async fn wait(&self) -> String {
-        let mut held = self.0.subscribe();
-        let raised = held.wait_for(Option::is_some).await.map(|reason| reason.clone()).ok().flatten();
+        let mut receiver = self.0.subscribe();
+        let raised = receiver.wait_for(Option::is_some).await.map(|reason| reason.clone()).ok().flatten();
         match raised {
             Some(reason) => reason,
             // The sender lives in `self`, so the channel cannot close while we wait.

@@ -33,11 +33,11 @@ use crate::types::Blob;
 
 /// A proposer's timeout as a multiple of the timeout for one entry. If a leader is lost with the proposal, there is
 /// time to try the next one.
-const TRIES: u32 = 2;
+const PROPOSAL_TIMEOUT_FACTOR: u32 = 2;
 
 /// Maximum number of concurrent requests to the leader: one being written, and the next so that the leader never waits.
 /// More would only make the batches smaller.
-const IN_FLIGHT: usize = 2;
+const MAX_IN_FLIGHT: usize = 2;
 
 /// A committed proposal: its index, its responses, and whether another server committed it.
 pub(crate) type Committed<A> = (u64, Vec<A>, bool);
@@ -66,17 +66,17 @@ impl<M: Machine> Proposer<M> {
     }
 
     async fn send(&self, queue: &mpsc::Sender<Proposal<M::Response>>, commands: Vec<Blob>) -> Outcome<M::Response> {
-        let (reply, answer) = oneshot::channel();
+        let (reply, response) = oneshot::channel();
         queue.try_send(Proposal { commands, reply }).map_err(|e| match e {
             mpsc::error::TrySendError::Full(_) => ProposeError::Overloaded,
             mpsc::error::TrySendError::Closed(_) => self.stopped(),
         })?;
-        answer.await.unwrap_or_else(|_| Err(self.stopped()))
+        response.await.unwrap_or_else(|_| Err(self.stopped()))
     }
 
     /// Proposes through the current leader, retrying until the timeout as long as that is safe.
     pub(crate) async fn propose(&self, commands: Vec<Blob>, retry_safe: bool) -> Result<Committed<M::Response>, ProposeError> {
-        let mut budget = RetryBudget::new(&self.tuning, self.tuning.request_timeout * TRIES);
+        let mut budget = RetryBudget::new(&self.tuning, self.tuning.request_timeout * PROPOSAL_TIMEOUT_FACTOR);
         let mut unknown = None;
         loop {
             if self.local_queue.is_closed() || self.fatal.get().is_some() {
@@ -96,7 +96,7 @@ impl<M: Machine> Proposer<M> {
                 }
             };
             let error = match outcome {
-                Ok((index, answers)) => return Ok((index, answers, leader != Some(self.locator.id))),
+                Ok((index, responses)) => return Ok((index, responses, leader != Some(self.locator.id))),
                 Err(error) => error,
             };
             match error {
@@ -120,17 +120,17 @@ impl<M: Machine> Proposer<M> {
             let leader = self.locator.leader();
             return Ok(forwarded::encode_outcomes(groups.iter().map(|_| ForwardOutcome::NotLeader { leader }).collect()));
         }
-        Counters::add(&self.counters.taken, groups.len());
+        Counters::add(&self.counters.received, groups.len());
         // Queue all groups before awaiting any, so that they share an entry.
         let waiting: Vec<_> = groups.into_iter().map(|commands| self.enqueue(commands)).collect();
-        let mut taken = Vec::with_capacity(waiting.len());
+        let mut outcomes = Vec::with_capacity(waiting.len());
         for group in waiting {
-            taken.push(match group {
+            outcomes.push(match group {
                 Err(refused) => refused,
-                Ok(answer) => self.encode_outcome(answer.await.unwrap_or_else(|_| Err(self.stopped()))),
+                Ok(response) => self.encode_outcome(response.await.unwrap_or_else(|_| Err(self.stopped()))),
             });
         }
-        Ok(forwarded::encode_outcomes(taken))
+        Ok(forwarded::encode_outcomes(outcomes))
     }
 
     /// Queues one group of commands, or returns the reason for rejecting it.
@@ -141,9 +141,9 @@ impl<M: Machine> Proposer<M> {
                 return Err(ForwardOutcome::Refused(format!("failed to decode the forwarded command: {e}")));
             }
         }
-        let (reply, answer) = oneshot::channel();
+        let (reply, response) = oneshot::channel();
         match self.local_queue.try_send(Proposal { commands, reply }) {
-            Ok(()) => Ok(answer),
+            Ok(()) => Ok(response),
             Err(mpsc::error::TrySendError::Full(_)) => Err(ForwardOutcome::Overloaded),
             Err(mpsc::error::TrySendError::Closed(_)) => Err(ForwardOutcome::NotLeader { leader: None }),
         }
@@ -151,11 +151,11 @@ impl<M: Machine> Proposer<M> {
 
     fn encode_outcome(&self, outcome: Outcome<M::Response>) -> ForwardOutcome {
         match outcome {
-            Ok((index, answers)) => {
-                let answers: Result<Vec<Blob>, _> =
-                    answers.iter().map(|a| to_msgpack_named(a).map(|b| Blob(Bytes::copy_from_slice(&b)))).collect();
-                match answers {
-                    Ok(answers) => ForwardOutcome::Done { index, answers },
+            Ok((index, responses)) => {
+                let responses: Result<Vec<Blob>, _> =
+                    responses.iter().map(|a| to_msgpack_named(a).map(|b| Blob(Bytes::copy_from_slice(&b)))).collect();
+                match responses {
+                    Ok(responses) => ForwardOutcome::Done { index, answers: responses },
                     Err(e) => {
                         tracing::error!(index, error = %e, "failed to encode the response to a forwarded proposal");
                         ForwardOutcome::Unknown
@@ -204,23 +204,23 @@ impl<M: Machine> Forwarder<M> {
 
     async fn forward_loop(&mut self) {
         let mut waiting: VecDeque<Proposal<M::Response>> = VecDeque::new();
-        let mut taken = Vec::with_capacity(MAX_BATCH_COMMANDS);
+        let mut received = Vec::with_capacity(MAX_BATCH_COMMANDS);
         let mut in_flight = FuturesUnordered::new();
         loop {
             // Skip proposals whose proposer has given up.
             waiting.retain(|p| !p.reply.is_closed());
-            if !waiting.is_empty() && in_flight.len() < IN_FLIGHT {
+            if !waiting.is_empty() && in_flight.len() < MAX_IN_FLIGHT {
                 in_flight.push(self.client.forward_batch::<M>(batcher::next_batch(&mut waiting)));
                 continue;
             }
             tokio::select! {
                 biased;
                 Some(()) = in_flight.next(), if !in_flight.is_empty() => {}
-                n = self.queue.recv_many(&mut taken, MAX_BATCH_COMMANDS), if waiting.is_empty() => {
+                n = self.queue.recv_many(&mut received, MAX_BATCH_COMMANDS), if waiting.is_empty() => {
                     if n == 0 {
                         return;
                     }
-                    waiting.extend(taken.drain(..));
+                    waiting.extend(received.drain(..));
                 }
             }
         }
@@ -243,28 +243,28 @@ impl ForwardClient {
 
     /// Sends one batch to the leader and gives each proposer its outcome.
     async fn forward_batch<M: Machine>(&self, batch: Vec<Proposal<M::Response>>) {
-        let known = self.locator.leader();
+        let known_leader = self.locator.leader();
         let hint = Some(self.hint.swap(0, Ordering::Relaxed)).filter(|id| *id != 0);
-        let Some(peer) = hint.or(known).and_then(|id| self.locator.peer(id)) else {
-            return batcher::fail_all(batch, &ProposeError::NoLeader { leader: known });
+        let Some(peer) = hint.or(known_leader).and_then(|id| self.locator.peer(id)) else {
+            return batcher::fail_all(batch, &ProposeError::NoLeader { leader: known_leader });
         };
         Counters::add(&self.counters.forwards, 1);
         Counters::add(&self.counters.forwarded, batch.len());
         let body = forwarded::encode_propose(peer.id, batch.iter().map(|p| p.commands.clone()).collect());
         let (asked, grace) = (peer.id, grace(&self.tuning));
-        let answer = self.locator.call(peer, PeerRpc::Propose, body, self.tuning.request_timeout, grace).await;
-        let error = match answer {
+        let response = self.locator.call(peer, PeerRpc::Propose, body, self.tuning.request_timeout, grace).await;
+        let error = match response {
             Ok(body) => match forwarded::decode_outcomes(&body).filter(|groups| groups.len() == batch.len()) {
                 Some(groups) => {
-                    for (proposal, taken) in batch.into_iter().zip(groups) {
+                    for (proposal, forwarded_outcome) in batch.into_iter().zip(groups) {
                         // Heartbeats still point to the wrong server, so try the one that it names, once.
-                        if let ForwardOutcome::NotLeader { leader: Some(leader) } = &taken
+                        if let ForwardOutcome::NotLeader { leader: Some(leader) } = &forwarded_outcome
                             && ![asked, self.locator.id].contains(leader)
-                            && known == Some(asked)
+                            && known_leader == Some(asked)
                         {
                             self.hint.store(*leader, Ordering::Relaxed);
                         }
-                        let outcome = decode_outcome::<M>(taken, proposal.commands.len());
+                        let outcome = decode_outcome::<M>(forwarded_outcome, proposal.commands.len());
                         let _ = proposal.reply.send(outcome); // the proposer may have gone away
                     }
                     return;
@@ -274,7 +274,7 @@ impl ForwardClient {
                     ProposeError::Unknown
                 }
             },
-            Err(PeerError::NotSent(_)) => ProposeError::NoLeader { leader: known },
+            Err(PeerError::NotSent(_)) => ProposeError::NoLeader { leader: known_leader },
             Err(PeerError::Timeout) => ProposeError::Timeout,
             // A refusal is ambiguous too, because it may only mean that the response could not be sent.
             Err(PeerError::Unreachable(_) | PeerError::Stopped(_) | PeerError::Refused(_)) => ProposeError::Unknown,
@@ -290,15 +290,15 @@ pub(crate) fn grace(tuning: &Tuning) -> Duration {
     tuning.heartbeat / 2
 }
 
-fn decode_outcome<M: Machine>(taken: ForwardOutcome, expected: usize) -> Outcome<M::Response> {
-    match taken {
-        ForwardOutcome::Done { index, answers } => {
-            let wrong = |reason: String| ProposeError::Answer { index, reason };
-            if answers.len() != expected {
-                return Err(wrong(format!("received {} responses for {expected} commands", answers.len())));
+fn decode_outcome<M: Machine>(outcome: ForwardOutcome, expected: usize) -> Outcome<M::Response> {
+    match outcome {
+        ForwardOutcome::Done { index, answers: responses } => {
+            let invalid_response = |reason: String| ProposeError::Answer { index, reason };
+            if responses.len() != expected {
+                return Err(invalid_response(format!("received {} responses for {expected} commands", responses.len())));
             }
-            let answers = answers.iter().map(|a| M::decode_response(&a.0)).collect::<Result<_, _>>();
-            answers.map(|answers| (index, answers)).map_err(|e| wrong(e.to_string()))
+            let responses = responses.iter().map(|a| M::decode_response(&a.0)).collect::<Result<_, _>>();
+            responses.map(|responses| (index, responses)).map_err(|e| invalid_response(e.to_string()))
         }
         ForwardOutcome::NotLeader { leader } => Err(ProposeError::NoLeader { leader }),
         ForwardOutcome::Overloaded => Err(ProposeError::Overloaded),

@@ -72,9 +72,9 @@ impl MemoryNetwork {
 
     /// Restores all links and unfreezes all servers. Requests accepted while frozen stay unanswered.
     pub fn heal(&self) {
-        let mut wires = self.lock();
-        wires.cut.clear();
-        wires.frozen.clear();
+        let mut state = self.lock();
+        state.cut.clear();
+        state.frozen.clear();
     }
 }
 
@@ -99,12 +99,12 @@ impl PeerTransport for MemoryTransport {
             if [from, to.id].iter().any(|id| network.lock().frozen.contains(id)) {
                 return std::future::pending().await;
             }
-            let answer = handler(from, kind, body).await?;
+            let response = handler(from, kind, body).await?;
             // The reverse link may be cut even though the request arrived.
             if is_cut(to.id, from) {
                 return Err(PeerError::Unreachable(format!("the link from {} to {from} is cut", to.id)));
             }
-            Ok(answer)
+            Ok(response)
         })
     }
 }

@@ -74,7 +74,7 @@ struct Inner<M: Machine> {
     reader: Reader,
     staleness: Staleness,
     applied: watch::Receiver<u64>,
-    leads: watch::Receiver<bool>,
+    is_leader: watch::Receiver<bool>,
     fatal: FatalSignal,
     tuning: Arc<Tuning>,
     transport: Arc<dyn PeerTransport>,
@@ -84,7 +84,7 @@ struct Inner<M: Machine> {
     receiver: std::sync::Mutex<Option<Arc<SnapshotReceiver>>>,
     stop: watch::Sender<bool>,
     /// Taken by the first `shutdown`. Concurrent calls wait on this lock.
-    parts: tokio::sync::Mutex<Option<BackgroundTasks>>,
+    background_tasks: tokio::sync::Mutex<Option<BackgroundTasks>>,
     /// Serializes membership changes. openraft may report success for two concurrent changes and end up with neither.
     membership: tokio::sync::Mutex<()>,
     /// Set once a change of voters has been requested. openraft's metrics about the voters may be stale from then on.
@@ -120,20 +120,20 @@ impl<M: Machine> RaftNode<M> {
         let (mut log, writer) = LogStore::open(disk, node_id, snapshots.gate(), fatal.clone(), tuning.io).await?;
         let (clock, log_reader) = (Arc::new(ElectionClock::new(&tuning, log.flushes())), log.reader());
 
-        let early = Arc::new(AppendPipeline::new(node_id, network.clone(), clock.clone()));
-        log.set_pipeline(early.clone());
+        let append_pipeline = Arc::new(AppendPipeline::new(node_id, network.clone(), clock.clone()));
+        log.set_pipeline(append_pipeline.clone());
 
         let at_start = newest.as_ref().and_then(|s| snapshot_summary(&s.meta));
         log.report_opened(at_start);
         let purged = log.bounds().0.map(|id| id.index);
-        let reached = newest.as_ref().and_then(|s| s.meta.last_log_id).map(|id| id.index);
-        if let Some(purged) = purged.filter(|p| reached.is_none_or(|r| r < *p)) {
+        let snapshot_index = newest.as_ref().and_then(|s| s.meta.last_log_id).map(|id| id.index);
+        if let Some(purged) = purged.filter(|p| snapshot_index.is_none_or(|r| r < *p)) {
             writer.stop().await;
-            return Err(StartError::SnapshotMissing { purged, snapshot: reached.unwrap_or(0) });
+            return Err(StartError::SnapshotMissing { purged, snapshot: snapshot_index.unwrap_or(0) });
         }
 
         let applied = watch::Sender::new(0);
-        let applied_seen = applied.subscribe();
+        let applied_rx = applied.subscribe();
         let snapshot_id = newest.as_ref().map(|s| s.meta.snapshot_id.clone()).unwrap_or_default();
         let machine = match StateMachine::new(machine, newest, snapshots, applied, fatal.clone(), tuning.io) {
             Ok(machine) => machine,
@@ -143,15 +143,15 @@ impl<M: Machine> RaftNode<M> {
             }
         };
         let contacts = Contacts::default();
-        let (pace, snapshot_ttl) = (Arc::new(SnapshotThrottle::new(tuning.snapshot_rate)), tuning.snapshot_ttl);
-        let (transport, contacts_in, clock_in) = (network.clone(), contacts.clone(), clock.clone());
+        let (snapshot_throttle, snapshot_ttl) = (Arc::new(SnapshotThrottle::new(tuning.snapshot_rate)), tuning.snapshot_ttl);
+        let (transport, peer_contacts, peer_clock) = (network.clone(), contacts.clone(), clock.clone());
         let peers = PeerNetwork {
             transport,
             snapshot_ttl,
-            clock: clock_in,
-            contacts: contacts_in,
-            pipeline: early,
-            throttle: pace,
+            clock: peer_clock,
+            contacts: peer_contacts,
+            pipeline: append_pipeline,
+            throttle: snapshot_throttle,
             io: tuning.io,
             fatal: fatal.clone(),
         };
@@ -178,41 +178,41 @@ impl<M: Machine> RaftNode<M> {
         };
         let batcher = Runtime::spawn(fatal.clone().guard("batcher", batcher.run()));
 
-        let compass = LeaderLocator { id: node_id, raft: raft.clone(), transport: network.clone() };
+        let leader_locator = LeaderLocator { id: node_id, raft: raft.clone(), transport: network.clone() };
         let (jitter, counters) = (Arc::new(Jitter::new()), Arc::new(Counters::default()));
-        let (away, queue) = mpsc::channel(tuning.queue);
-        let carrier = ForwardClient::new(compass.clone(), tuning.clone(), counters.clone());
-        let forwarder = Forwarder::<M> { client: carrier, queue, stop: stopping.clone() };
+        let (forward_tx, queue) = mpsc::channel(tuning.queue);
+        let forward_client = ForwardClient::new(leader_locator.clone(), tuning.clone(), counters.clone());
+        let forwarder = Forwarder::<M> { client: forward_client, queue, stop: stopping.clone() };
         let forwarder = Runtime::spawn(fatal.clone().guard("forwarder", forwarder.run()));
-        let (asks, asked) = mpsc::channel(tuning.queue);
-        let rounds = ReadBatcher {
-            locator: compass.clone(),
-            queue: asked,
+        let (read_tx, read_rx) = mpsc::channel(tuning.queue);
+        let read_batcher = ReadBatcher {
+            locator: leader_locator.clone(),
+            queue: read_rx,
             stop: stopping.clone(),
             tuning: tuning.clone(),
             fatal: fatal.clone(),
             counters: counters.clone(),
         };
-        let rounds = Runtime::spawn(fatal.clone().guard("rounds of reads", rounds.run()));
+        let read_batcher = Runtime::spawn(fatal.clone().guard("rounds of reads", read_batcher.run()));
         let proposer = Proposer {
-            locator: compass.clone(),
+            locator: leader_locator.clone(),
             local_queue: proposals,
-            forward_queue: away,
+            forward_queue: forward_tx,
             tuning: tuning.clone(),
             fatal: fatal.clone(),
             jitter: jitter.clone(),
             counters: counters.clone(),
         };
-        let reader = Reader { locator: compass, queue: asks, fatal: fatal.clone(), jitter, counters };
+        let reader = Reader { locator: leader_locator, queue: read_tx, fatal: fatal.clone(), jitter, counters };
 
-        let (leads_now, leads) = watch::channel(false);
-        let follow = watch_metrics(raft.clone(), clock.clone(), leads_now, stopping.clone(), fatal.clone());
-        let guard = watch_core(raft.clone(), busy, receiver.clone(), applied_seen.clone(), stopping.clone(), fatal.clone());
-        let watcher = Runtime::spawn(fatal.clone().guard("watcher", async { _ = tokio::join!(follow, guard) }));
-        let elector = Arc::new(Elector::new(node_id, raft.clone(), log_reader.clone(), clock, network.clone(), leads.clone()));
+        let (is_leader_tx, is_leader_rx) = watch::channel(false);
+        let metrics_watcher = watch_metrics(raft.clone(), clock.clone(), is_leader_tx, stopping.clone(), fatal.clone());
+        let guard = watch_core(raft.clone(), busy, receiver.clone(), applied_rx.clone(), stopping.clone(), fatal.clone());
+        let watcher = Runtime::spawn(fatal.clone().guard("watcher", async { _ = tokio::join!(metrics_watcher, guard) }));
+        let elector = Arc::new(Elector::new(node_id, raft.clone(), log_reader.clone(), clock, network.clone(), is_leader_rx.clone()));
         let elections = Runtime::spawn(fatal.clone().guard("elections", elector.clone().run(stopping)));
         let tasks =
-            vec![("elections", elections), ("forwarder", forwarder), ("rounds", rounds), ("batcher", batcher), ("watcher", watcher)];
+            vec![("elections", elections), ("forwarder", forwarder), ("rounds", read_batcher), ("batcher", batcher), ("watcher", watcher)];
         let membership = tokio::sync::Mutex::new(());
         let inner = Inner {
             id: node_id,
@@ -221,8 +221,8 @@ impl<M: Machine> RaftNode<M> {
             proposer,
             reader,
             staleness: Staleness::default(),
-            applied: applied_seen,
-            leads,
+            applied: applied_rx,
+            is_leader: is_leader_rx,
             fatal,
             tuning,
             transport: network,
@@ -230,7 +230,7 @@ impl<M: Machine> RaftNode<M> {
             handler: std::sync::OnceLock::new(),
             receiver: std::sync::Mutex::new(Some(receiver)),
             stop,
-            parts: tokio::sync::Mutex::new(Some(BackgroundTasks { tasks, writer })),
+            background_tasks: tokio::sync::Mutex::new(Some(BackgroundTasks { tasks, writer })),
             membership,
             voters_changed: AtomicBool::new(false),
             elector,
@@ -306,12 +306,12 @@ impl<M: Machine> RaftNode<M> {
         if encoded.is_empty() {
             return Ok((*self.inner.applied.borrow(), Vec::new()));
         }
-        let (index, answers, elsewhere) = self.inner.proposer.propose(encoded, retry_safe).await?;
+        let (index, responses, was_forwarded) = self.inner.proposer.propose(encoded, retry_safe).await?;
         // Wait for the local apply, so that the caller can read its own write here. The entry is committed either way.
-        if elsewhere && let Err(error) = self.wait_applied(index).await {
+        if was_forwarded && let Err(error) = self.wait_applied(index).await {
             tracing::warn!(index, %error, "responding to a proposal before this server has applied it");
         }
-        Ok((index, answers))
+        Ok((index, responses))
     }
 
     /// Like [`propose`](Self::propose), but never forwards, because a leader's decisions are void once it is deposed.
@@ -343,11 +343,11 @@ impl<M: Machine> RaftNode<M> {
         let m = metrics.borrow();
         // Being the sole voter is not enough. A leader that removed its own vote keeps leading briefly, and just after
         // startup there is no leader and the last acknowledged writes may not be applied yet.
-        let leads = m.running_state.is_ok() && m.current_leader == Some(m.id);
+        let is_leader = m.running_state.is_ok() && m.current_leader == Some(m.id);
         // Writes acknowledged in earlier terms precede this term's first entry.
         let caught_up = m.last_applied.is_some_and(|id| id.leader_id.term == m.current_term);
         let alone = m.membership_config.membership().voter_ids().eq([m.id]);
-        leads && caught_up && alone && !self.inner.voters_changed.load(Ordering::Acquire)
+        is_leader && caught_up && alone && !self.inner.voters_changed.load(Ordering::Acquire)
     }
 
     /// Returns the index that a linearizable read must wait for, confirmed by this server with a quorum.
@@ -400,8 +400,8 @@ impl<M: Machine> RaftNode<M> {
 
     /// Returns this node's status.
     pub fn status(&self) -> Status {
-        let Inner { raft, contacts, elector, fatal, staleness: heard, applied, .. } = &*self.inner;
-        let heard_ms = heard.age_ms(*applied.borrow());
+        let Inner { raft, contacts, elector, fatal, staleness: staleness_tracker, applied, .. } = &*self.inner;
+        let heard_ms = staleness_tracker.age_ms(*applied.borrow());
         Status::new(&raft.metrics().borrow(), heard_ms, contacts.ages_ms(), &elector.clock, fatal.get())
     }
 
@@ -418,7 +418,7 @@ impl<M: Machine> RaftNode<M> {
     /// Watches whether this server believes that it is the leader. Use it to start and stop leader loops, never to
     /// validate a read.
     pub fn is_leader(&self) -> watch::Receiver<bool> {
-        self.inner.leads.clone()
+        self.inner.is_leader.clone()
     }
 
     /// Resolves with the reason when this server must stop. The caller then exits the process.
@@ -427,8 +427,8 @@ impl<M: Machine> RaftNode<M> {
     }
 
     /// Runs an essential task that cannot be restarted. If it exits before `end` is cancelled, the server must stop.
-    pub async fn run_essential(&self, name: &'static str, end: CancellationToken, part: impl Future<Output = ()>) {
-        self.inner.fatal.clone().guard(name, part).await;
+    pub async fn run_essential(&self, name: &'static str, end: CancellationToken, task: impl Future<Output = ()>) {
+        self.inner.fatal.clone().guard(name, task).await;
         if !end.is_cancelled() {
             self.inner.fatal.raise(format!("the {name} task exited unexpectedly"));
         }
@@ -513,8 +513,8 @@ impl<M: Machine> RaftNode<M> {
         }
     }
 
-    fn fatal_reason_or(&self, otherwise: String) -> String {
-        self.inner.fatal.get().unwrap_or(otherwise)
+    fn fatal_reason_or(&self, fallback: String) -> String {
+        self.inner.fatal.get().unwrap_or(fallback)
     }
 
     /// Sets the handler for requests other than Raft's own ([`PeerRpc::Leases`], [`PeerRpc::Admin`]). Only the first
@@ -572,15 +572,15 @@ impl<M: Machine> RaftNode<M> {
                 // G3, the receiver's side.
                 check_append(&request).map_err(|refusal| PeerError::Refused(refusal.to_string()))?;
                 let (at, committed) = (Instant::now(), request.leader_commit.map_or(0, |id| id.index));
-                let answer = raft.append_entries(request).await.map_err(|e| stopped(e.to_string()))?;
-                if !matches!(answer, AppendEntriesResponse::HigherVote(_)) {
+                let response = raft.append_entries(request).await.map_err(|e| stopped(e.to_string()))?;
+                if !matches!(response, AppendEntriesResponse::HigherVote(_)) {
                     self.inner.staleness.record_commit(at, committed, *self.inner.applied.borrow());
                 }
-                Ok(Reply::encode_append(&answer))
+                Ok(Reply::encode_append(&response))
             }
             Request::Vote(request) => {
-                let answer = self.inner.elector.vote(request).await.map_err(|e| stopped(e.to_string()))?;
-                Ok(Reply::encode_vote(&answer))
+                let response = self.inner.elector.vote(request).await.map_err(|e| stopped(e.to_string()))?;
+                Ok(Reply::encode_vote(&response))
             }
             Request::Snapshot { vote, part } => {
                 let receiver = self.inner.receiver.lock().unwrap_or_else(PoisonError::into_inner).clone();
@@ -609,17 +609,17 @@ impl<M: Machine> RaftNode<M> {
     /// Returns when all tasks and threads have ended, or after at most three seconds if the node has failed.
     /// Idempotent.
     pub async fn shutdown(&self) {
-        let mut parts = self.inner.parts.lock().await;
-        if parts.is_some() && *self.inner.leads.borrow() {
+        let mut tasks = self.inner.background_tasks.lock().await;
+        if tasks.is_some() && *self.inner.is_leader.borrow() {
             // Failures are logged by the transfer. Without a successor, the others elect a leader.
             let _ = Runtime::timeout(transfer::MAX_PAUSE, self.transfer_leader(None)).await;
         }
         self.inner.stop.send_replace(true);
-        let Some(parts) = parts.take() else { return };
+        let Some(tasks) = tasks.take() else { return };
         if self.inner.fatal.get().is_none() {
-            return self.join_all(parts).await;
+            return self.join_all(tasks).await;
         }
-        if Runtime::timeout(FAILED_SHUTDOWN_TIMEOUT, self.join_all(parts)).await.is_err() {
+        if Runtime::timeout(FAILED_SHUTDOWN_TIMEOUT, self.join_all(tasks)).await.is_err() {
             tracing::error!("timed out waiting for raft tasks to stop after a failure; abandoning them");
         }
     }
@@ -638,9 +638,9 @@ impl<M: Machine> RaftNode<M> {
     }
 }
 
-fn single<A>((index, mut answers): (u64, Vec<A>)) -> Result<(u64, A), ProposeError> {
-    match answers.pop() {
-        Some(answer) => Ok((index, answer)),
+fn single<A>((index, mut responses): (u64, Vec<A>)) -> Result<(u64, A), ProposeError> {
+    match responses.pop() {
+        Some(response) => Ok((index, response)),
         None => Err(ProposeError::Fatal("a command returned no response".to_owned())),
     }
 }
@@ -669,35 +669,35 @@ async fn watch_core(
 async fn watch_metrics(
     raft: Raft,
     clock: Arc<ElectionClock>,
-    leads: watch::Sender<bool>,
+    is_leader: watch::Sender<bool>,
     mut stop: watch::Receiver<bool>,
     fatal: FatalSignal,
 ) {
     // openraft updates its full metrics several times per write. Wake only for changes of leader or voters, and poll
     // the age of the quorum's confirmation.
     let (mut metrics, mut server) = (raft.metrics(), raft.server_metrics());
-    let mut seen = Now::now();
+    let mut metrics_updated_at = Now::now();
     // When this server was first seen to be elected, if it currently is.
-    let mut since: Option<Now> = None;
+    let mut elected_at: Option<Now> = None;
     loop {
         let now = Now::now();
         if metrics.has_changed().unwrap_or(false) {
-            seen = now;
+            metrics_updated_at = now;
         }
         let ack_age = metrics.borrow_and_update().millis_since_quorum_ack;
         let (elected, alone) = {
             let m = server.borrow_and_update();
             (m.current_leader == Some(m.id), m.membership_config.membership().voter_ids().eq([m.id]))
         };
-        since = elected.then(|| since.unwrap_or(now));
+        elected_at = elected.then(|| elected_at.unwrap_or(now));
         // The last confirmation keeps ageing when openraft publishes nothing, because its core may be waiting for the
         // disk. For a new leader, which may never get a response, count from its election.
         let silence = match ack_age {
-            Some(ms) => Duration::from_millis(ms) + (now - seen),
-            None => now - since.unwrap_or(now),
+            Some(ms) => Duration::from_millis(ms) + (now - metrics_updated_at),
+            None => now - elected_at.unwrap_or(now),
         };
         let leading = elected && (alone || silence <= clock.timeout_max());
-        leads.send_if_modified(|held| std::mem::replace(held, leading) != leading);
+        is_leader.send_if_modified(|current| std::mem::replace(current, leading) != leading);
         tokio::select! {
             biased;
             _ = stop.wait_for(|s| *s) => break,
@@ -710,7 +710,7 @@ async fn watch_metrics(
             () = Runtime::sleep(clock.tick() * 2), if elected => {}
         }
     }
-    leads.send_replace(false);
+    is_leader.send_replace(false);
 }
 
 /// A Raft node handles its peers' requests itself.

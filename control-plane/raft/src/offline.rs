@@ -185,9 +185,9 @@ pub fn salvage<M: Machine>(disk: Arc<dyn Disk>, mut machine: M) -> Result<Salvag
         last = loaded.meta.last_log_id;
         membership = loaded.meta.last_membership.membership().clone();
     }
-    let reached = last.map_or(0, |id: LogId| id.index);
+    let snapshot_index = last.map_or(0, |id: LogId| id.index);
     if let Some(purged) = store.opened.purged.filter(|p| last.is_none_or(|l| l.index < p.index)) {
-        return Err(SalvageError::Gap { purged: purged.index, snapshot: reached });
+        return Err(SalvageError::Gap { purged: purged.index, snapshot: snapshot_index });
     }
     let end = store.opened.last.map_or(0, |id| id.index);
     let mut next = last.map_or(0, |id| id.index + 1);
@@ -195,7 +195,7 @@ pub fn salvage<M: Machine>(disk: Arc<dyn Disk>, mut machine: M) -> Result<Salvag
         let entries = store.read(next..=end, READ_BYTES)?;
         let (Some(first), Some(newest)) = (entries.first(), entries.last().map(|e| e.log_id)) else { break };
         if first.log_id.index != next {
-            return Err(SalvageError::Gap { purged: first.log_id.index - 1, snapshot: reached });
+            return Err(SalvageError::Gap { purged: first.log_id.index - 1, snapshot: snapshot_index });
         }
         for entry in entries {
             apply(&mut machine, &entry)?;
@@ -210,13 +210,13 @@ pub fn salvage<M: Machine>(disk: Arc<dyn Disk>, mut machine: M) -> Result<Salvag
     }
     let last = last.ok_or(SalvageError::Empty)?;
     machine.published(last.index);
-    let seen = store.opened.vote.map_or(0, |v| v.leader_id.term);
+    let vote_term = store.opened.vote.map_or(0, |v| v.leader_id.term);
     Ok(Salvaged {
         machine,
         node_id: store.owner,
-        term: seen.max(last.leader_id.term),
+        term: vote_term.max(last.leader_id.term),
         last: (last.leader_id.term, last.index),
-        committed: store.opened.committed.map_or(0, |id| id.index).max(reached),
+        committed: store.opened.committed.map_or(0, |id| id.index).max(snapshot_index),
         lost: store.lost,
         voters: membership.get_joint_config().clone(),
         members: membership.nodes().map(|(id, node)| (*id, node.addr.clone())).collect(),

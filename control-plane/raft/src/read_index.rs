@@ -47,12 +47,12 @@ impl Reader {
     }
 
     async fn enqueue(&self, here: bool) -> Result<u64, ReadError> {
-        let (reply, answer) = oneshot::channel();
+        let (reply, response) = oneshot::channel();
         self.queue.try_send(PendingRead { local_only: here, reply }).map_err(|e| match e {
             mpsc::error::TrySendError::Full(_) => ReadError::Overloaded,
             mpsc::error::TrySendError::Closed(_) => self.stopped(),
         })?;
-        answer.await.unwrap_or_else(|_| Err(self.stopped()))
+        response.await.unwrap_or_else(|_| Err(self.stopped()))
     }
 
     fn stopped(&self) -> ReadError {
@@ -82,13 +82,13 @@ impl Reader {
     /// Handles another server's read index request. It is never forwarded again.
     pub(crate) async fn serve(&self, from: u64, body: &[u8]) -> Result<Bytes, PeerError> {
         forwarded::decode_read_index(self.locator.id, from, body)?;
-        let at = match self.local_index().await {
+        let response = match self.local_index().await {
             Ok(index) => ReadIndexResponse::Index(index),
             Err(ReadError::NoLeader { leader }) => ReadIndexResponse::NotLeader { leader },
             Err(ReadError::Stopped | ReadError::Fatal(_)) => return Err(PeerError::Stopped("the server is stopping".to_owned())),
             Err(ReadError::Overloaded | ReadError::Timeout) => ReadIndexResponse::NotLeader { leader: None },
         };
-        Ok(forwarded::encode_read_index_response(at))
+        Ok(forwarded::encode_read_index_response(response))
     }
 }
 
@@ -118,16 +118,16 @@ impl ReadBatcher {
         while self.queue.recv_many(&mut waiting, ROUND_MAX).await > 0 {
             waiting.retain(|read| !read.reply.is_closed());
             let leader = self.locator.leader();
-            let leads = leader == Some(self.locator.id);
+            let is_leader = leader == Some(self.locator.id);
             // Immediately reject requests from servers that wrongly believe that this one is the leader.
-            for read in waiting.extract_if(.., |read| read.local_only && !leads) {
+            for read in waiting.extract_if(.., |read| read.local_only && !is_leader) {
                 let _ = read.reply.send(Err(ReadError::NoLeader { leader }));
             }
             if waiting.is_empty() {
                 continue;
             }
             let index = match leader {
-                Some(_) if leads => self.confirm().await,
+                Some(_) if is_leader => self.confirm().await,
                 Some(other) => self.request_from_leader(other).await,
                 None => Err(ReadError::NoLeader { leader: None }),
             };
@@ -160,8 +160,8 @@ impl ReadBatcher {
     async fn request_from_leader(&self, leader: u64) -> Result<u64, ReadError> {
         let Some(peer) = self.locator.peer(leader) else { return Err(ReadError::NoLeader { leader: None }) };
         let body = forwarded::encode_read_index(leader);
-        let answer = self.locator.call(peer, PeerRpc::ReadIndex, body, self.tuning.request_timeout, grace(&self.tuning)).await;
-        match answer.map(|body| forwarded::decode_read_index_response(&body)) {
+        let response = self.locator.call(peer, PeerRpc::ReadIndex, body, self.tuning.request_timeout, grace(&self.tuning)).await;
+        match response.map(|body| forwarded::decode_read_index_response(&body)) {
             Ok(Some(ReadIndexResponse::Index(index))) => Ok(index),
             Ok(Some(ReadIndexResponse::NotLeader { leader })) => Err(ReadError::NoLeader { leader }),
             Err(PeerError::Timeout) => Err(ReadError::Timeout),

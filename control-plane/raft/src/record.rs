@@ -9,7 +9,7 @@
 //! checksum but not stored, so an intact record under the wrong key is refused too. Kind numbers are never reused.
 
 /// Length of the envelope before the payload, in bytes.
-pub(crate) const HEADER: usize = 16;
+pub(crate) const HEADER_LEN: usize = 16;
 const MAGIC: &[u8; 4] = b"OPTR";
 const FORMAT: u8 = 1;
 
@@ -61,7 +61,7 @@ fn checksum(header: &[u8], position: u64, payload: &[u8]) -> u32 {
 
 /// Wraps a payload in an envelope. Callers keep payloads far below 4 GiB.
 pub(crate) fn seal(kind: Kind, version: u16, position: u64, payload: &[u8]) -> Vec<u8> {
-    let mut out = Vec::with_capacity(HEADER + payload.len());
+    let mut out = Vec::with_capacity(HEADER_LEN + payload.len());
     out.extend_from_slice(MAGIC);
     out.extend_from_slice(&[FORMAT, kind as u8]);
     out.extend_from_slice(&version.to_le_bytes());
@@ -79,8 +79,8 @@ pub(crate) fn has_magic(bytes: &[u8]) -> bool {
 
 /// Returns the declared length of the envelope at the start of `bytes`, including its header.
 pub(crate) fn length(bytes: &[u8]) -> Option<usize> {
-    let header = bytes.first_chunk::<HEADER>().filter(|h| has_magic(*h))?;
-    (u32::from_le_bytes([header[8], header[9], header[10], header[11]]) as usize).checked_add(HEADER)
+    let header = bytes.first_chunk::<HEADER_LEN>().filter(|h| has_magic(*h))?;
+    (u32::from_le_bytes([header[8], header[9], header[10], header[11]]) as usize).checked_add(HEADER_LEN)
 }
 
 /// Verifies the envelope and returns the version and the payload.
@@ -88,13 +88,13 @@ pub(crate) fn length(bytes: &[u8]) -> Option<usize> {
 /// # Errors
 /// Returns the [`Damage`]. Never panics, whatever the bytes.
 pub(crate) fn open(kind: Kind, position: u64, bytes: &[u8]) -> Result<(u16, &[u8]), Damage> {
-    let Some((header, payload)) = bytes.split_at_checked(HEADER) else { return Err(Damage::Short(bytes.len())) };
+    let Some((header, payload)) = bytes.split_at_checked(HEADER_LEN) else { return Err(Damage::Short(bytes.len())) };
     if &header[..4] != MAGIC {
         return Err(Damage::Magic);
     }
-    let said = u32::from_le_bytes([header[8], header[9], header[10], header[11]]) as usize;
-    if said != payload.len() {
-        return Err(Damage::Length { said, has: payload.len() });
+    let declared = u32::from_le_bytes([header[8], header[9], header[10], header[11]]) as usize;
+    if declared != payload.len() {
+        return Err(Damage::Length { said: declared, has: payload.len() });
     }
     let crc = u32::from_le_bytes([header[12], header[13], header[14], header[15]]);
     if crc != checksum(&header[4..12], position, payload) {

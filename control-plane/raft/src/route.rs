@@ -46,7 +46,7 @@ pub struct Traffic {
 pub(crate) struct Counters {
     pub forwarded: AtomicU64,
     pub forwards: AtomicU64,
-    pub taken: AtomicU64,
+    pub received: AtomicU64,
     pub read_rounds: AtomicU64,
     pub reads: AtomicU64,
     pub retries: AtomicU64,
@@ -58,15 +58,15 @@ impl Counters {
     }
 
     pub(crate) fn snapshot(&self) -> Traffic {
-        let of = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
-        let Self { forwarded, forwards, taken, read_rounds, reads, retries } = self;
+        let load = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
+        let Self { forwarded, forwards, received: taken, read_rounds, reads, retries } = self;
         Traffic {
-            forwarded: of(forwarded),
-            forwards: of(forwards),
-            taken: of(taken),
-            read_rounds: of(read_rounds),
-            reads: of(reads),
-            retries: of(retries),
+            forwarded: load(forwarded),
+            forwards: load(forwards),
+            taken: load(taken),
+            read_rounds: load(read_rounds),
+            reads: load(reads),
+            retries: load(retries),
         }
     }
 }
@@ -139,16 +139,16 @@ impl LeaderLocator {
 
     /// Calls `peer`, giving up `grace` after a leader change, because a partitioned former leader never responds.
     pub(crate) async fn call(&self, peer: Peer, kind: PeerRpc, body: Bytes, ttl: Duration, grace: Duration) -> Result<Bytes, PeerError> {
-        let seen = self.leader();
+        let initial_leader = self.leader();
         let call = self.transport.call(peer, kind, body, ttl);
-        let moved = async {
-            self.leader_changed(seen).await;
+        let leader_moved = async {
+            self.leader_changed(initial_leader).await;
             Runtime::sleep(grace).await;
         };
         tokio::select! {
             biased;
-            answer = Runtime::timeout(ttl, call) => answer.map_err(|_| PeerError::Timeout)?,
-            () = moved => Err(PeerError::Unreachable("the server is no longer the leader".to_owned())),
+            response = Runtime::timeout(ttl, call) => response.map_err(|_| PeerError::Timeout)?,
+            () = leader_moved => Err(PeerError::Unreachable("the server is no longer the leader".to_owned())),
         }
     }
 }
@@ -176,14 +176,19 @@ impl Jitter {
 pub(crate) struct RetryBudget {
     pub deadline: Instant,
     /// The time at which to stop waiting for a leader. Set at the first retry.
-    leader_by: Option<Instant>,
+    leader_deadline: Option<Instant>,
     leader_wait: Duration,
     pause: Duration,
 }
 
 impl RetryBudget {
     pub(crate) fn new(tuning: &Tuning, total: Duration) -> Self {
-        Self { deadline: Instant::now() + total, leader_by: None, leader_wait: LEADER_WAIT.min(tuning.request_timeout), pause: PAUSE_MIN }
+        Self {
+            deadline: Instant::now() + total,
+            leader_deadline: None,
+            leader_wait: LEADER_WAIT.min(tuning.request_timeout),
+            pause: PAUSE_MIN,
+        }
     }
 
     pub(crate) fn remaining(&self) -> Duration {
@@ -194,7 +199,7 @@ impl RetryBudget {
     /// Waits before the next attempt, returning early if `leader` changes. Returns false when it is time to give up.
     pub(crate) async fn backoff(&mut self, locator: &LeaderLocator, jitter: &Jitter, leader: Option<u64>) -> bool {
         let now = Instant::now();
-        let until = (*self.leader_by.get_or_insert(now + self.leader_wait)).min(self.deadline);
+        let until = (*self.leader_deadline.get_or_insert(now + self.leader_wait)).min(self.deadline);
         if now >= until {
             return false;
         }
@@ -222,7 +227,7 @@ mod tests {
         assert_eq!(staleness.age_ms(9), None);
         tokio::time::advance(7 * second).await;
         staleness.record_commit(Instant::now(), 20, 9);
-        assert_eq!(staleness.age_ms(10), Some(7000), "what was committed meanwhile is not here");
+        assert_eq!(staleness.age_ms(10), Some(7000), "entries committed in the meantime are not applied yet");
         staleness.record_commit(Instant::now(), 20, 12);
         assert_eq!(staleness.age_ms(19), Some(7000));
         assert_eq!(staleness.age_ms(20), Some(0));

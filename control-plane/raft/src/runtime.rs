@@ -131,7 +131,7 @@ pub(crate) async fn disk_delay() {
 
 /// Yields to the tasks that are ready now and those that they wake. Unlike Tokio's `yield_now`, it waits neither for
 /// tasks that arrive meanwhile nor for the I/O driver.
-pub(crate) async fn let_others_run() {
+pub(crate) async fn yield_once() {
     let mut waited = false;
     std::future::poll_fn(|cx| {
         if std::mem::replace(&mut waited, true) {

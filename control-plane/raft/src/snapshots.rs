@@ -31,9 +31,9 @@ pub(crate) const KEEP: usize = 2;
 /// File name of the snapshot that is being received, until it is complete.
 pub(crate) const RECEIVING: &str = "receiving.part";
 /// Maximum header size. The membership has only a few servers, and a corrupt length must not allocate gigabytes.
-const HEAD_MAX: u64 = 1 << 20;
+const HEADER_SIZE_MAX: u64 = 1 << 20;
 /// Size of the first read, which covers almost every header.
-const HEAD_USUAL: u64 = 4 << 10;
+const HEADER_SIZE_TYPICAL: u64 = 4 << 10;
 /// Bytes read or written at a time.
 const IO_CHUNK: usize = 1 << 20;
 /// Bytes written between flushes. Flushing a gigabyte at once would stall every log flush on the same disk.
@@ -62,7 +62,7 @@ pub(crate) struct OpenSnapshot {
     file: Box<dyn DiskFile>,
     head: SnapshotHeadV1,
     /// Offset of the content.
-    start: u64,
+    content_offset: u64,
     /// Whether the content has been verified against its hash.
     checked: AtomicBool,
 }
@@ -78,15 +78,15 @@ impl OpenSnapshot {
             let mut bytes = vec![0; length.min(limit) as usize];
             file.read_at(0, &mut bytes).map(|()| bytes).map_err(io)
         };
-        let (head, start) = match split_head(&beginning(HEAD_USUAL)?) {
+        let (head, start) = match split_head(&beginning(HEADER_SIZE_TYPICAL)?) {
             Ok(split) => split,
-            Err(_) => split_head(&beginning(HEAD_MAX)?).map_err(damaged)?,
+            Err(_) => split_head(&beginning(HEADER_SIZE_MAX)?).map_err(damaged)?,
         };
         if length != start.saturating_add(head.length) {
-            let said = usize::try_from(head.length).unwrap_or(usize::MAX);
-            return Err(damaged(Damage::Length { said, has: length.saturating_sub(start) as usize }));
+            let declared = usize::try_from(head.length).unwrap_or(usize::MAX);
+            return Err(damaged(Damage::Length { said: declared, has: length.saturating_sub(start) as usize }));
         }
-        Ok(Self { name: name.to_owned(), file, head, start, checked: AtomicBool::new(false) })
+        Ok(Self { name: name.to_owned(), file, head, content_offset: start, checked: AtomicBool::new(false) })
     }
 
     pub(crate) fn name(&self) -> &str {
@@ -104,12 +104,12 @@ impl OpenSnapshot {
 
     /// Length of the header in bytes.
     pub(crate) fn header_len(&self) -> u64 {
-        self.start
+        self.content_offset
     }
 
     /// Length of the file, in bytes.
     pub(crate) fn file_len(&self) -> u64 {
-        self.start + self.head.length
+        self.content_offset + self.head.length
     }
 
     /// Reads up to `length` bytes of the file at `offset`.
@@ -130,18 +130,18 @@ impl OpenSnapshot {
     /// Reads and verifies the whole content.
     pub(crate) fn load(&self) -> Result<LoadedSnapshot, StoreError> {
         let mut content = Vec::with_capacity(self.head.length as usize);
-        self.read_verified(|piece| content.extend_from_slice(piece))?;
+        self.read_verified(|chunk| content.extend_from_slice(chunk))?;
         Ok(LoadedSnapshot { meta: self.meta(), content: content.into() })
     }
 
     fn read_verified(&self, mut visit: impl FnMut(&[u8])) -> Result<(), StoreError> {
         let mut hash = blake3::Hasher::new();
-        let mut at = self.start;
+        let mut at = self.content_offset;
         while at < self.file_len() {
-            let piece = self.read(at, IO_CHUNK)?;
-            hash.update(&piece);
-            visit(&piece);
-            at += piece.len() as u64;
+            let chunk = self.read(at, IO_CHUNK)?;
+            hash.update(&chunk);
+            visit(&chunk);
+            at += chunk.len() as u64;
         }
         if hash.finalize().as_bytes() != &self.head.hash {
             return Err(StoreError::damaged(&self.name, "(snapshot)", index_of(&self.name), Damage::Checksum));
@@ -159,7 +159,7 @@ pub(crate) struct SnapshotStore {
     /// The newest snapshot, opened once and shared by all senders.
     newest: Mutex<Option<Arc<OpenSnapshot>>>,
     /// Serializes renames, because one snapshot may be built while another is received.
-    naming: Mutex<()>,
+    rename_lock: Mutex<()>,
 }
 
 /// Parses `snapshot-<20 digits>-<6 digits>` into a key that sorts by index, then by number.
@@ -183,13 +183,13 @@ impl SnapshotStore {
     /// # Errors
     /// Fails if the newest snapshot is damaged. An older one does not help, because the log after it has been purged.
     pub(crate) fn open(disk: Arc<dyn Disk>) -> Result<(Self, Option<LoadedSnapshot>), StoreError> {
-        let store = Self { disk, durable: watch::Sender::new(None), newest: Mutex::new(None), naming: Mutex::new(()) };
+        let store = Self { disk, durable: watch::Sender::new(None), newest: Mutex::new(None), rename_lock: Mutex::new(()) };
         let names = store.disk.list().map_err(|e| StoreError::io("list", "snapshots", e))?;
         let unfinished = |n: &str| (n.starts_with("snapshot-") && n.ends_with(TEMPORARY)) || n == RECEIVING;
         for name in names.iter().filter(|n| unfinished(n)) {
             store.disk.remove(name).map_err(|e| StoreError::io("remove", name, e))?;
         }
-        let newest = store.newest()?.map(|held| held.load()).transpose()?;
+        let newest = store.newest()?.map(|snapshot| snapshot.load()).transpose()?;
         store.durable.send_replace(newest.as_ref().and_then(|s| s.meta.last_log_id).map(|id| id.index));
         store.prune()?;
         Ok((store, newest))
@@ -217,7 +217,7 @@ impl SnapshotStore {
         let Some(name) = self.names()?.pop() else { return Ok(None) };
         let mut newest = self.newest.lock().unwrap_or_else(PoisonError::into_inner);
         match &*newest {
-            Some(held) if held.name == name => Ok(Some(held.clone())),
+            Some(cached) if cached.name == name => Ok(Some(cached.clone())),
             _ => Ok(Some(newest.insert(Arc::new(OpenSnapshot::open(&*self.disk, &name)?)).clone())),
         }
     }
@@ -231,10 +231,10 @@ impl SnapshotStore {
         let head = seal_head(meta, content);
         file.write_at(0, &head).map_err(|e| fail("write", e))?;
         let (mut at, mut unflushed) = (head.len() as u64, 0);
-        for piece in content.chunks(IO_CHUNK) {
-            file.write_at(at, piece).map_err(|e| fail("write", e))?;
-            at += piece.len() as u64;
-            unflushed += piece.len() as u64;
+        for chunk in content.chunks(IO_CHUNK) {
+            file.write_at(at, chunk).map_err(|e| fail("write", e))?;
+            at += chunk.len() as u64;
+            unflushed += chunk.len() as u64;
             if unflushed >= FLUSH_EVERY {
                 file.sync_data().map_err(|e| fail("flush", e))?;
                 unflushed = 0;
@@ -254,16 +254,16 @@ impl SnapshotStore {
     }
 
     fn publish(&self, from: &str, meta: &SnapshotMeta) -> Result<(), StoreError> {
-        let _one = self.naming.lock().unwrap_or_else(PoisonError::into_inner);
+        let _one = self.rename_lock.lock().unwrap_or_else(PoisonError::into_inner);
         let index = meta.last_log_id.map_or(0, |id| id.index);
-        let same = self.names()?.iter().filter_map(|n| parse(n)).filter(|p| p.0 == index).map(|p| p.1 + 1).max();
-        let name = format!("snapshot-{index:020}-{:06}{SUFFIX}", same.unwrap_or(0));
+        let next_number = self.names()?.iter().filter_map(|n| parse(n)).filter(|p| p.0 == index).map(|p| p.1 + 1).max();
+        let name = format!("snapshot-{index:020}-{:06}{SUFFIX}", next_number.unwrap_or(0));
         failpoint::hit("snapshot.before_rename");
         self.disk.rename(from, &name).map_err(|e| StoreError::io("rename", from, e))?;
         failpoint::hit("snapshot.after_rename");
         self.disk.sync_dir().map_err(|e| StoreError::io("flush the directory of", &name, e))?;
         failpoint::hit("snapshot.durable");
-        self.durable.send_modify(|held| *held = (*held).max(meta.last_log_id.map(|id| id.index)));
+        self.durable.send_modify(|current| *current = (*current).max(meta.last_log_id.map(|id| id.index)));
         if let Some(last) = snapshot_summary(meta) {
             emit_store_event(|| StoreEvent::Snapshot { last, installed: from == RECEIVING });
         }
@@ -298,7 +298,7 @@ pub(crate) fn seal_head(meta: &SnapshotMeta, content: &[u8]) -> Vec<u8> {
 /// Decodes the header at the start of `bytes`, and returns it with its length.
 fn split_head(bytes: &[u8]) -> Result<(SnapshotHeadV1, u64), Damage> {
     let length = bytes.get(8..12).and_then(|b| b.try_into().ok()).map(u32::from_le_bytes).ok_or(Damage::Short(bytes.len()))?;
-    let end = record::HEADER.saturating_add(length as usize);
+    let end = record::HEADER_LEN.saturating_add(length as usize);
     let record = bytes.get(..end).ok_or(Damage::Length { said: length as usize, has: bytes.len() })?;
     Ok((decode(Kind::Snapshot, 0, record)?, end as u64))
 }
@@ -368,7 +368,7 @@ mod tests {
     }
 
     #[test]
-    fn every_damaged_byte_is_refused_by_name() {
+    fn any_corrupt_byte_is_rejected_with_the_file_name() {
         let disk = MemDisk::new();
         open(&disk).0.save(&meta(5), b"some state").unwrap();
         let name = disk.list().unwrap().remove(0);

@@ -93,10 +93,10 @@ impl<M: Machine> StateMachine<M> {
         }
         // openraft 0.9.25 does not notice a panic here until the next command, and the proposer would wait forever.
         let applied = catch_panic("apply a command", || Ok(commands.into_iter().map(|c| self.machine.apply(id.index, c)).collect()));
-        let answers: Vec<M::Response> = applied.map_err(|reason| {
+        let responses: Vec<M::Response> = applied.map_err(|reason| {
             self.fail(ErrorSubject::Apply(id), ErrorVerb::Write, format!("log entry {} was not applied: {reason}", id.index))
         })?;
-        Ok(BatchResponses(Some(Box::new(answers))))
+        Ok(BatchResponses(Some(Box::new(responses))))
     }
 
     fn fail(&self, subject: ErrorSubject<u64>, verb: ErrorVerb, reason: String) -> StorageError {
@@ -106,10 +106,10 @@ impl<M: Machine> StateMachine<M> {
 }
 
 /// Runs the machine's code and turns a panic into a fatal error, because the state may be half updated.
-fn catch_panic<T>(what: &str, work: impl FnOnce() -> Result<T, String>) -> Result<T, String> {
+fn catch_panic<T>(action: &str, work: impl FnOnce() -> Result<T, String>) -> Result<T, String> {
     std::panic::catch_unwind(std::panic::AssertUnwindSafe(work)).unwrap_or_else(|panic| {
         let message = panic.downcast_ref::<String>().map(String::as_str).or(panic.downcast_ref::<&str>().copied());
-        Err(format!("the state machine panicked while trying to {what}: {}", message.unwrap_or("no message")))
+        Err(format!("the state machine panicked while trying to {action}: {}", message.unwrap_or("no message")))
     })
 }
 
@@ -133,7 +133,7 @@ impl<M: Machine> RaftStateMachine<Types> for StateMachine<M> {
         let mut all = Vec::new();
         failpoint::hit("apply.before");
         for entry in entries {
-            let answers = match entry.payload {
+            let responses = match entry.payload {
                 EntryPayload::Blank => BatchResponses::default(),
                 EntryPayload::Normal(batch) => self.apply_batch(entry.log_id, &batch)?,
                 EntryPayload::Membership(membership) => {
@@ -142,7 +142,7 @@ impl<M: Machine> RaftStateMachine<Types> for StateMachine<M> {
                 }
             };
             self.last = Some(entry.log_id);
-            all.push(answers);
+            all.push(responses);
         }
         if let Some(reason) = self.machine.version_error() {
             return Err(self.fail(ErrorSubject::StateMachine, ErrorVerb::Write, reason));
@@ -176,18 +176,19 @@ impl<M: Machine> RaftStateMachine<Types> for StateMachine<M> {
             tracing::warn!(snapshot = %meta, "ignored a snapshot older than the applied state");
             return Ok(());
         }
-        let Some(held) = snapshot.0 else {
+        let Some(file) = snapshot.0 else {
             return Err(self.fail(ErrorSubject::Snapshot(None), ErrorVerb::Read, format!("snapshot {} has no file", meta.snapshot_id)));
         };
-        let received = held.name() == RECEIVING;
-        let loaded = self.io.run(move || held.load()).await.map_err(|e| snapshot_error(&self.fatal, ErrorVerb::Read, &e))?;
+        let received = file.name() == RECEIVING;
+        let loaded = self.io.run(move || file.load()).await.map_err(|e| snapshot_error(&self.fatal, ErrorVerb::Read, &e))?;
         // Restore before saving, so that a snapshot the machine refuses never becomes the one that a restart loads.
         if let Err(reason) = catch_panic("restore a snapshot", || self.machine.restore(&loaded.content)) {
             let reason = format!("the state machine rejected snapshot {}: {reason}", meta.snapshot_id);
             return Err(self.fail(ErrorSubject::Snapshot(None), ErrorVerb::Write, reason));
         }
-        let (snapshots, copy) = (self.snapshots.clone(), meta.clone());
-        let saved = self.io.run(move || if received { snapshots.adopt(&copy) } else { snapshots.save(&copy, &loaded.content) }).await;
+        let (snapshots, owned_meta) = (self.snapshots.clone(), meta.clone());
+        let saved =
+            self.io.run(move || if received { snapshots.adopt(&owned_meta) } else { snapshots.save(&owned_meta, &loaded.content) }).await;
         saved.map_err(|e| snapshot_error(&self.fatal, ErrorVerb::Write, &e))?;
         // Publish only after saving, so that a restart cannot lose state that readers have seen.
         self.restored(meta);
@@ -202,8 +203,8 @@ impl<M: Machine> RaftStateMachine<Types> for StateMachine<M> {
     }
 }
 
-fn to_snapshot(held: Arc<OpenSnapshot>) -> Snapshot<Types> {
-    Snapshot { meta: held.meta(), snapshot: Box::new(SnapshotFile(Some(held))) }
+fn to_snapshot(file: Arc<OpenSnapshot>) -> Snapshot<Types> {
+    Snapshot { meta: file.meta(), snapshot: Box::new(SnapshotFile(Some(file))) }
 }
 
 /// Writes out a captured state while newer entries are being applied.

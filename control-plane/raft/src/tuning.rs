@@ -109,8 +109,8 @@ impl Tuning {
             return Err(StartError::Settings("`queue` and `snapshot_every` must be at least 1".to_owned()));
         }
         if self.heartbeat * 2 > self.election_min {
-            let (beat, least) = (self.heartbeat, self.election_min);
-            return Err(StartError::Settings(format!("`heartbeat` {beat:?} must be at most half of `election_min` {least:?}")));
+            let (heartbeat, election_min) = (self.heartbeat, self.election_min);
+            return Err(StartError::Settings(format!("`heartbeat` {heartbeat:?} must be at most half of `election_min` {election_min:?}")));
         }
         if self.heartbeat.is_zero() || self.election_min >= self.election_max {
             let (min, max) = (self.election_min, self.election_max);
@@ -118,8 +118,8 @@ impl Tuning {
                 "`heartbeat` must not be zero and `election_min` {min:?} must be below `election_max` {max:?}"
             )));
         }
-        // `election.rs` drives heartbeats and elections. openraft uses these three values only as timeouts for peer
-        // calls. The effective timeouts are shorter and adapt to disk and network (`ElectionClock::call_ttl`).
+        // The `election` module drives heartbeats and elections. openraft uses these three values only as timeouts for
+        // peer calls. The effective timeouts are shorter and adapt to disk and network (`ElectionClock::call_ttl`).
         let call = ms(self.election_min * SCALE_MAX / 2);
         let config = Config {
             cluster_name: "optimus".to_owned(),

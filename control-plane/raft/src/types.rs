@@ -24,13 +24,13 @@ pub struct Batch(pub Arc<Vec<Blob>>);
 pub struct Blob(pub Bytes);
 
 impl Serialize for Blob {
-    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
-        to.serialize_bytes(&self.0)
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_bytes(&self.0)
     }
 }
 
 impl<'de> Deserialize<'de> for Blob {
-    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         struct Visitor;
         impl serde::de::Visitor<'_> for Visitor {
             type Value = Blob;
@@ -44,7 +44,7 @@ impl<'de> Deserialize<'de> for Blob {
                 Ok(Blob(v.into()))
             }
         }
-        from.deserialize_byte_buf(Visitor)
+        deserializer.deserialize_byte_buf(Visitor)
     }
 }
 

@@ -14,7 +14,7 @@ use crate::fatal::FatalSignal;
 use crate::runtime::Runtime;
 
 /// Interval between probes, and the unit of the limits below. A pause of the whole process counts as one tick.
-const TICK: Duration = Duration::from_secs(1);
+const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// The core is stuck after this many ticks without a response while the log store is idle.
 const STUCK_CORE_TICKS: u32 = 5;
 /// The disk is considered dead after this many ticks without a response.
@@ -38,22 +38,22 @@ pub(crate) async fn watch<A, E>(
     A: Future<Output = Result<u64, String>>,
     E: Future<Output = ()>,
 {
-    let (mut seen, mut unapplied) = (0, 0);
+    let (mut last_applied, mut stalled_ticks) = (0, 0);
     while fatal.get().is_none() {
         tokio::select! {
             biased;
             _ = stop.wait_for(|s| *s) => return,
-            () = Runtime::sleep(TICK) => {}
+            () = Runtime::sleep(PROBE_INTERVAL) => {}
         }
         on_tick().await;
-        let mut answer = std::pin::pin!(probe());
+        let mut response = std::pin::pin!(probe());
         let (mut silent, mut waited) = (0, 0);
         let committed = loop {
             tokio::select! {
                 biased;
                 _ = stop.wait_for(|s| *s) => return,
-                committed = &mut answer => break committed,
-                () = Runtime::sleep(TICK) => {}
+                committed = &mut response => break committed,
+                () = Runtime::sleep(PROBE_INTERVAL) => {}
             }
             waited += 1;
             silent = if busy() { 0 } else { silent + 1 };
@@ -64,15 +64,15 @@ pub(crate) async fn watch<A, E>(
                 return fatal.raise(format!("the raft core has not responded for {DEAD_DISK_TICKS} s: a disk write or flush is stuck"));
             }
         };
-        let at = *applied.borrow();
+        let applied_index = *applied.borrow();
         match committed {
             Err(reason) => return fatal.raise(format!("the raft core has stopped: {reason}")),
-            Ok(committed) if committed > at && at == seen => unapplied += 1,
-            Ok(_) => unapplied = 0,
+            Ok(committed) if committed > applied_index && applied_index == last_applied => stalled_ticks += 1,
+            Ok(_) => stalled_ticks = 0,
         }
-        seen = at;
-        if unapplied == STALLED_APPLY_TICKS {
-            return fatal.raise(format!("the state machine has been stuck at log entry {at} for {STALLED_APPLY_TICKS} s"));
+        last_applied = applied_index;
+        if stalled_ticks == STALLED_APPLY_TICKS {
+            return fatal.raise(format!("the state machine has been stuck at log entry {applied_index} for {STALLED_APPLY_TICKS} s"));
         }
     }
 }
@@ -98,7 +98,7 @@ mod tests {
         let probe = || async {
             loop {
                 match core(second()) {
-                    Some(answer) => return answer,
+                    Some(response) => return response,
                     None => Runtime::sleep(Duration::from_millis(100)).await,
                 }
             }

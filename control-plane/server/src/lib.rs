@@ -46,10 +46,10 @@ pub struct Server {
     raft: RaftNode<CoreMachine>,
     peer_transport: Arc<QuicPeers>,
     peer_server: PeerServer,
-    left: watch::Sender<Option<String>>,
+    leave_reason: watch::Sender<Option<String>>,
     tasks: Tasks,
     /// The runtime for consensus and QUIC, and the data directory's lock. Dropped last.
-    base: Option<(DedicatedRuntime, DataDirLock)>,
+    runtime_and_lock: Option<(DedicatedRuntime, DataDirLock)>,
 }
 
 impl Server {
@@ -82,16 +82,16 @@ impl Server {
             raft: consensus.raft,
             peer_transport,
             peer_server,
-            left,
+            leave_reason: left,
             tasks,
-            base: Some((consensus.runtime, lock)),
+            runtime_and_lock: Some((consensus.runtime, lock)),
         })
     }
 
     /// Resolves with the reason when this server has left or been removed from the cluster, and so has nothing more to
     /// do.
     pub async fn left(&self) -> String {
-        let mut left = self.left.subscribe();
+        let mut left = self.leave_reason.subscribe();
         match left.wait_for(Option::is_some).await {
             Ok(why) => why.clone().unwrap_or_default(),
             Err(_) => std::future::pending().await,
@@ -110,6 +110,6 @@ impl Server {
         // Close the peer connections last, because the leadership transfer needs them.
         self.peer_server.close(CLOSE_TIMEOUT).await;
         self.peer_transport.close_endpoint().await;
-        drop(self.base.take());
+        drop(self.runtime_and_lock.take());
     }
 }

@@ -34,16 +34,16 @@ impl PeerHandler for PeerDispatcher {
                 })
             }
             PeerRpc::Admin => {
-                if let Some(answer) = admin::handle_clock_request(&body, self.env.clock.now()) {
-                    return Box::pin(async { Ok(answer) });
+                if let Some(response) = admin::handle_clock_request(&body, self.env.clock.now()) {
+                    return Box::pin(async { Ok(response) });
                 }
-                if let Some(answer) = admin::handle_rates_request(from, &body, &self.rate_limits) {
-                    return Box::pin(async { Ok(answer) });
+                if let Some(response) = admin::handle_rates_request(from, &body, &self.rate_limits) {
+                    return Box::pin(async { Ok(response) });
                 }
                 let (admin, identity) = (RaftAdmin(self.admin.0.clone()), self.identity.clone());
                 Box::pin(async move {
                     match admin::handle_root_key_request(&body, &identity) {
-                        Some(answer) => Ok(answer),
+                        Some(response) => Ok(response),
                         None => admin.handle(&body).await,
                     }
                 })

@@ -121,9 +121,9 @@ impl Services {
         }
         http.spawn(self.api_deps(config, webhooks), &mut tasks);
         if let Some(archive) = self.recovery.archive.clone() {
-            let with = (self.raft.clone(), self.store.clone(), archive);
-            tasks.spawn_supervised("archive", with, |(raft, store, (options, disk, metrics)), end| {
-                Archiver::new(raft, store, disk, options.lock, options.keep, metrics).run(end)
+            let deps = (self.raft.clone(), self.store.clone(), archive);
+            tasks.spawn_supervised("archive", deps, |(raft, store, (options, disk, metrics)), end| {
+                Archiver::new(raft, store, disk, options.encryption_key, options.keep, metrics).run(end)
             });
         }
         tasks
@@ -132,19 +132,23 @@ impl Services {
     /// Starts the tasks that work on every server, whether or not it is the leader.
     fn spawn_server_tasks(&self, tasks: &mut Tasks, left: watch::Sender<Option<String>>) {
         let (store, gateway) = (&self.store, self.network.gateway.clone());
-        let with = (self.identity.clone(), store.clone());
-        tasks.spawn_supervised("identity", with, |(identity, store), end| async move { identity.run(store, end).await });
+        let deps = (self.identity.clone(), store.clone());
+        tasks.spawn_supervised("identity", deps, |(identity, store), end| async move { identity.run(store, end).await });
         tasks.spawn_essential("gateway", |end| async move { gateway.run(end).await });
         tasks.spawn_supervised("artifacts", self.artifacts.clone(), artifacts::reconciler::run);
         tasks.spawn_supervised("clock", (store.clone(), self.raft.clone()), |(store, raft), end| {
             let me = raft.id();
             clock_skew::run(store, RaftAdmin(raft), me, end)
         });
-        tasks.spawn_supervised("announce", (store.clone(), self.registration.clone(), left), |(store, own, left), end| async move {
-            if let Some(why) = self_registration::run(store, own, end).await {
-                left.send_replace(Some(why));
-            }
-        });
+        tasks.spawn_supervised(
+            "announce",
+            (store.clone(), self.registration.clone(), left),
+            |(store, registration, left), end| async move {
+                if let Some(why) = self_registration::run(store, registration, end).await {
+                    left.send_replace(Some(why));
+                }
+            },
+        );
     }
 
     fn leader_deps(&self, webhooks: WebhookSender) -> LeaderDeps {
@@ -169,7 +173,12 @@ impl Services {
             joins: gateway.clone(),
             secrets: identity.clone(),
             artifacts: self.artifacts.clone(),
-            cluster: Arc::new(ServerAdmin { raft, identity: identity.clone(), store: store.clone(), shares: self.rate_limits.clone() }),
+            cluster: Arc::new(ServerAdmin {
+                raft,
+                identity: identity.clone(),
+                store: store.clone(),
+                rate_limits: self.rate_limits.clone(),
+            }),
             metrics: self.metrics.clone(),
             breakers: gateway.breakers(),
             webhooks,
@@ -202,8 +211,15 @@ impl Recovery {
             Ok(Arc::new(HostDisk::open(&dir).map_err(step(format!("open {} for exports", dir.display())))?))
         };
         let (export_metrics, archive_metrics) = RecoveryMetrics::register(metrics.registry());
-        let exports = config.recovery.schedule.clone().map(|ScheduleOptions { dir, lock, every, keep }| {
-            open_dir(&dir).map(|disk| Schedule { store: consensus.store.clone(), disk, lock, every, keep, metrics: export_metrics })
+        let exports = config.recovery.schedule.clone().map(|ScheduleOptions { dir, encryption_key: lock, every, keep }| {
+            open_dir(&dir).map(|disk| Schedule {
+                store: consensus.store.clone(),
+                disk,
+                encryption_key: lock,
+                every,
+                keep,
+                metrics: export_metrics,
+            })
         });
         let exports = exports.transpose()?;
         let archive = config.recovery.archive.clone().map(|options| open_dir(&options.dir).map(|disk| (options, disk, archive_metrics)));

@@ -24,15 +24,15 @@ impl Tasks {
 
     /// Spawns a loop that is restarted if it panics. Each loop works from the current state, so a restart continues
     /// where it left off.
-    pub fn spawn_supervised<S, F>(&mut self, name: &'static str, with: S, run: impl Fn(S, CancellationToken) -> F + Send + 'static)
+    pub fn spawn_supervised<S, F>(&mut self, name: &'static str, deps: S, run: impl Fn(S, CancellationToken) -> F + Send + 'static)
     where
         S: Clone + Send + 'static,
         F: Future<Output = ()> + Send + 'static,
     {
         let (clock, end) = (self.clock.clone(), self.shutdown.child_token());
-        let until = end.clone();
-        let begin = move || run(with.clone(), until.clone());
-        self.tasks.push((name, tokio::spawn(async move { restart_on_panic(name, &*clock, &end, begin).await })));
+        let task_end = end.clone();
+        let start = move || run(deps.clone(), task_end.clone());
+        self.tasks.push((name, tokio::spawn(async move { restart_on_panic(name, &*clock, &end, start).await })));
     }
 
     /// Spawns a task that cannot be restarted because it owns a port. If it ends early, the server must stop so that
@@ -43,8 +43,8 @@ impl Tasks {
         run: impl FnOnce(CancellationToken) -> F,
     ) {
         let (raft, end) = (self.raft.clone(), self.shutdown.child_token());
-        let part = run(end.clone());
-        self.tasks.push((name, tokio::spawn(async move { raft.run_essential(name, end, part).await })));
+        let task = run(end.clone());
+        self.tasks.push((name, tokio::spawn(async move { raft.run_essential(name, end, task).await })));
     }
 
     /// Cancels all tasks and waits for them in reverse order.

@@ -101,19 +101,19 @@ impl ArtifactFiles {
 
     /// Deletes files that are not `wanted` once their grace period has passed, and abandoned partial uploads.
     pub fn sweep(&self, wanted: impl Fn(Digest) -> bool) -> io::Result<()> {
-        let older = |path: &Path, than: Duration| {
+        let is_older = |path: &Path, max_age: Duration| {
             let age =
                 fs::metadata(path).and_then(|meta| meta.modified()).map(|at| SystemTime::now().duration_since(at).unwrap_or_default());
-            age.is_ok_and(|age| age >= than)
+            age.is_ok_and(|age| age >= max_age)
         };
         for digest in self.list()?.into_keys() {
-            if !wanted(digest) && older(&self.path(digest), UNREGISTERED_TTL) {
+            if !wanted(digest) && is_older(&self.path(digest), UNREGISTERED_TTL) {
                 self.remove(digest)?;
             }
         }
         for entry in fs::read_dir(self.dir.join(PARTIAL))? {
             let path = entry?.path();
-            if older(&path, PARTIAL_TTL) {
+            if is_older(&path, PARTIAL_TTL) {
                 fs::remove_file(path)?;
             }
         }
@@ -131,19 +131,19 @@ impl ArtifactFiles {
         let claim = UploadGuard { files: self.clone(), digest };
         let path = self.partial_path(digest);
         let mut file = tokio::fs::OpenOptions::new().write(true).create(true).truncate(false).open(&path).await?;
-        let here = file.metadata().await?.len();
-        if offset > here.min(size.0) {
-            return Err(ReceiveError::Offset { wanted: here.min(size.0), given: offset });
+        let received = file.metadata().await?.len();
+        if offset > received.min(size.0) {
+            return Err(ReceiveError::Offset { wanted: received.min(size.0), given: offset });
         }
-        let left = size.0 - offset;
+        let remaining = size.0 - offset;
         let disk = rustix::fs::statvfs(&self.dir).map_err(io::Error::from)?;
         let free = disk.f_bavail.saturating_mul(disk.f_frsize);
-        if free < left.saturating_add(RESERVED_SPACE) {
-            return Err(ReceiveError::NoSpace { free: Bytes(free), wanted: Bytes(left) });
+        if free < remaining.saturating_add(RESERVED_SPACE) {
+            return Err(ReceiveError::NoSpace { free: Bytes(free), wanted: Bytes(remaining) });
         }
         file.set_len(offset).await?;
         file.seek(io::SeekFrom::Start(offset)).await?;
-        Ok(Upload { claim, size, at: offset, file })
+        Ok(Upload { guard: claim, size, offset: offset, file })
     }
 }
 
@@ -161,31 +161,31 @@ impl Drop for UploadGuard {
 
 /// An upload in progress. Dropping it keeps the bytes written so far.
 pub struct Upload {
-    claim: UploadGuard,
+    guard: UploadGuard,
     size: Bytes,
-    at: u64,
+    offset: u64,
     file: tokio::fs::File,
 }
 
 impl Upload {
     /// Offset of the next expected byte.
     pub fn offset(&self) -> u64 {
-        self.at
+        self.offset
     }
 
     pub async fn write(&mut self, bytes: &[u8]) -> Result<(), ReceiveError> {
-        let after = self.at + bytes.len() as u64;
+        let after = self.offset + bytes.len() as u64;
         if after > self.size.0 {
             return Err(ReceiveError::Size(Bytes(after)));
         }
         self.file.write_all(bytes).await?;
-        self.at = after;
+        self.offset = after;
         Ok(())
     }
 
     /// Finishes this part. Returns true if the artifact is now complete, verified and synced.
     pub async fn finish(self) -> Result<bool, ReceiveError> {
-        let Upload { claim, size, at, mut file } = self;
+        let Upload { guard: claim, size, offset: at, mut file } = self;
         file.flush().await?;
         if at < size.0 {
             return Ok(false);
@@ -240,8 +240,8 @@ mod tests {
 
         let other = Digest([7; 32]);
         assert!(matches!(put(&files, other, 3, 0, b"bad").await, Err(ReceiveError::Corrupt(_))));
-        assert_eq!(files.received(other), Bytes(0), "nothing is left to go on with");
+        assert_eq!(files.received(other), Bytes(0), "a corrupt upload must be discarded");
         files.sweep(|_| false).unwrap();
-        assert_eq!(files.complete_size(digest), Some(size), "it may be about to be told");
+        assert_eq!(files.complete_size(digest), Some(size), "a recent unregistered file must be kept");
     }
 }

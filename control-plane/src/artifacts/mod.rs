@@ -44,8 +44,8 @@ pub trait ArtifactPeers: Send + Sync + 'static {
 }
 
 impl ArtifactPeers for RaftNode<CoreMachine> {
-    fn request(&self, server: u64, body: Body, within: Duration) -> BoxFuture<'_, Result<Body, PeerError>> {
-        Box::pin(RaftNode::call_peer(self, server, PeerRpc::Artifact, body, within))
+    fn request(&self, server: u64, body: Body, timeout: Duration) -> BoxFuture<'_, Result<Body, PeerError>> {
+        Box::pin(RaftNode::call_peer(self, server, PeerRpc::Artifact, body, timeout))
     }
 }
 
@@ -98,11 +98,11 @@ impl Artifacts {
     }
 
     /// Records this server as a holder of an artifact, which makes the other servers fetch it.
-    pub async fn register_held(&self, digest: Digest, size: Bytes, made_of: Option<ArtifactProvenance>) -> Result<(), RegisterError> {
+    pub async fn register_held(&self, digest: Digest, size: Bytes, provenance: Option<ArtifactProvenance>) -> Result<(), RegisterError> {
         let clock = &self.store.env.clock;
         let until = clock.monotonic() + VERSION_WAIT;
         loop {
-            let change = ArtifactChange::Held { digest, size, server: self.server_id(), made_of: made_of.clone() };
+            let change = ArtifactChange::Held { digest, size, server: self.server_id(), made_of: provenance.clone() };
             match self.store.propose(Command::Artifact(change)).await? {
                 ApplyResult::Refused(CommandError::NotYet { .. }) if clock.monotonic() < until => clock.sleep(RETRY_INTERVAL).await,
                 ApplyResult::Refused(refusal) => return Err(refusal.into()),
@@ -143,11 +143,14 @@ impl Artifacts {
     /// Whether a node needs an artifact for a replica, its replacement or a build. Agents are served no other
     /// artifacts.
     pub fn is_needed_by(state: &State, node: optimus_common::NodeId, digest: Digest) -> bool {
-        let names = |key: &WorkloadKey, release| state.release(key, release).is_some_and(|r| r.spec.artifact == Some(digest));
+        let uses_artifact = |key: &WorkloadKey, release| state.release(key, release).is_some_and(|r| r.spec.artifact == Some(digest));
         // A node prefetches the next release's artifact while the previous release still runs there.
-        let follows = |key: &WorkloadKey| state.workload(key).is_some_and(|workload| names(key, workload.release));
-        let builds = || state.builds.values().any(|build| is_building_on(build, node) && build.source == digest);
-        state.allocs_on(node).any(|alloc| !alloc.has_ended() && (names(&alloc.key, alloc.release) || follows(&alloc.key))) || builds()
+        let target_uses_artifact = |key: &WorkloadKey| state.workload(key).is_some_and(|workload| uses_artifact(key, workload.release));
+        let is_build_source = || state.builds.values().any(|build| is_building_on(build, node) && build.source == digest);
+        state
+            .allocs_on(node)
+            .any(|alloc| !alloc.has_ended() && (uses_artifact(&alloc.key, alloc.release) || target_uses_artifact(&alloc.key)))
+            || is_build_source()
     }
 }
 

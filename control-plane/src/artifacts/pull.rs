@@ -40,9 +40,9 @@ pub fn serve_chunk(files: &ArtifactFiles, body: &[u8]) -> Result<Body, PeerError
     let read = || {
         let mut file = files.read(digest)?;
         file.seek(io::SeekFrom::Start(offset))?;
-        let mut part = Vec::with_capacity(length as usize);
-        file.take(u64::from(length)).read_to_end(&mut part)?;
-        Ok::<_, io::Error>(part.into())
+        let mut chunk = Vec::with_capacity(length as usize);
+        file.take(u64::from(length)).read_to_end(&mut chunk)?;
+        Ok::<_, io::Error>(chunk.into())
     };
     read().map_err(|error| PeerError::Refused(format!("artifact {digest}: {error}")))
 }
@@ -70,30 +70,30 @@ impl Artifacts {
     async fn pull_from(&self, server: u64, digest: Digest, row: &Artifact) -> Result<(), String> {
         let peers = self.peers.get().ok_or("the peer transport is not ready yet")?;
         peers.request(server, encode_request(digest, 0, 1), FIRST_BYTE_TIMEOUT).await.map_err(|error| error.to_string())?;
-        let mut receiving = loop {
+        let mut upload = loop {
             if self.files.complete_size(digest) == Some(row.size) {
                 return Ok(()); // another task finished it first
             }
             let offset = self.files.received(digest).0.min(row.size.0);
             match self.files.receive(digest, row.size, offset).await {
-                Ok(receiving) => break receiving,
+                Ok(upload) => break upload,
                 Err(ReceiveError::Busy(_)) => self.store.env.clock.sleep(BUSY_PAUSE).await,
                 Err(error) => return Err(ErrorChain(&error).to_string()),
             }
         };
-        let offsets = (receiving.offset()..row.size.0).step_by(CHUNK_SIZE as usize);
+        let offsets = (upload.offset()..row.size.0).step_by(CHUNK_SIZE as usize);
         let fetch_chunk =
             |offset| async move { (offset, peers.request(server, encode_request(digest, offset, CHUNK_SIZE), CHUNK_TIMEOUT).await) };
-        let mut parts = std::pin::pin!(stream::iter(offsets.map(fetch_chunk)).buffered(PIPELINE_DEPTH));
-        while let Some((offset, part)) = parts.next().await {
-            let part = part.map_err(|error| error.to_string())?;
+        let mut chunks = std::pin::pin!(stream::iter(offsets.map(fetch_chunk)).buffered(PIPELINE_DEPTH));
+        while let Some((offset, chunk)) = chunks.next().await {
+            let chunk = chunk.map_err(|error| error.to_string())?;
             let expected = (row.size.0 - offset).min(u64::from(CHUNK_SIZE));
-            if part.len() as u64 != expected {
-                return Err(format!("received {} bytes, expected {expected}", part.len()));
+            if chunk.len() as u64 != expected {
+                return Err(format!("received {} bytes, expected {expected}", chunk.len()));
             }
-            receiving.write(&part).await.map_err(|error| ErrorChain(&error).to_string())?;
+            upload.write(&chunk).await.map_err(|error| ErrorChain(&error).to_string())?;
         }
-        match receiving.finish().await {
+        match upload.finish().await {
             Ok(true) => Ok(()),
             Ok(false) => Err("the artifact is incomplete".into()),
             Err(error) => Err(ErrorChain(&error).to_string()),

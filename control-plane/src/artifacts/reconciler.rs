@@ -57,33 +57,33 @@ pub async fn run(artifacts: Arc<Artifacts>, stop: CancellationToken) {
 async fn reconcile_loop(artifacts: &Arc<Artifacts>) -> std::convert::Infallible {
     let (store, clock) = (&artifacts.store, &artifacts.store.env.clock);
     let mut applied = store.applied();
-    let mut settled: Option<Arc<State>> = None;
+    let mut last_reconciled: Option<Arc<State>> = None;
     let mut sweep_at = clock.monotonic() + SWEEP_INTERVAL;
     loop {
         applied.mark_unchanged();
         let state = store.state();
-        let same = settled.as_ref().is_some_and(|before| before.artifacts.ptr_eq(&state.artifacts));
-        if !same {
-            settled = reconcile(artifacts, &state).await.then_some(state);
+        let is_unchanged = last_reconciled.as_ref().is_some_and(|before| before.artifacts.ptr_eq(&state.artifacts));
+        if !is_unchanged {
+            last_reconciled = reconcile(artifacts, &state).await.then_some(state);
         }
         if clock.monotonic() >= sweep_at {
             sweep_at = clock.monotonic() + SWEEP_INTERVAL;
             sweep(artifacts).await;
         }
-        let quiet = async {
+        let artifacts_changed = async {
             // Most state changes do not affect artifacts.
             while applied.changed().await.is_ok() {
-                if settled.as_ref().is_none_or(|before| !before.artifacts.ptr_eq(&store.state().artifacts)) {
+                if last_reconciled.as_ref().is_none_or(|before| !before.artifacts.ptr_eq(&store.state().artifacts)) {
                     return;
                 }
             }
             std::future::pending().await // the server is stopping
         };
         tokio::select! {
-            () = quiet => {}
-            () = artifacts.wake.notified() => settled = None,
+            () = artifacts_changed => {}
+            () = artifacts.wake.notified() => last_reconciled = None,
             // Files may be deleted externally, and an unreachable holder may have returned.
-            () = clock.sleep(POLL_INTERVAL) => settled = None,
+            () = clock.sleep(POLL_INTERVAL) => last_reconciled = None,
         }
     }
 }

@@ -33,7 +33,7 @@ pub struct SourceAnalysisError {
 /// A [`SourceAnalyzer`] with a concurrency limit.
 #[derive(Clone)]
 pub struct Sources {
-    reader: Arc<dyn SourceAnalyzer>,
+    analyzer: Arc<dyn SourceAnalyzer>,
     permits: Arc<Semaphore>,
 }
 
@@ -45,13 +45,13 @@ impl std::fmt::Debug for Sources {
 
 impl Sources {
     pub fn new(reader: impl SourceAnalyzer) -> Self {
-        Sources { reader: Arc::new(reader), permits: Arc::new(Semaphore::new(MAX_CONCURRENT)) }
+        Sources { analyzer: Arc::new(reader), permits: Arc::new(Semaphore::new(MAX_CONCURRENT)) }
     }
 
     pub async fn read(&self, bundle: File, request: ReadFileRequest, containers: bool) -> Result<ReadFileResponse, SourceAnalysisError> {
         let _permit = self.permits.acquire().await;
-        let reader = self.reader.clone();
-        let read = tokio::task::spawn_blocking(move || reader.read(bundle, &request, containers)).await;
+        let analyzer = self.analyzer.clone();
+        let read = tokio::task::spawn_blocking(move || analyzer.read(bundle, &request, containers)).await;
         read.unwrap_or_else(|error| {
             Err(SourceAnalysisError { detail: format!("folder analysis was interrupted: {error}"), ..SourceAnalysisError::default() })
         })

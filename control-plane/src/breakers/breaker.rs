@@ -142,9 +142,9 @@ mod tests {
         let mut breaker = open_breaker();
         assert_eq!(breaker.try_acquire(PAUSE), Ok(()));
         assert_eq!(breaker.state(), BreakerState::HalfOpen);
-        assert!(breaker.try_acquire(PAUSE).is_err(), "a second one beside the probe");
+        assert!(breaker.try_acquire(PAUSE).is_err(), "only one probe may be in flight");
         breaker.record(false, PAUSE);
-        assert_eq!(breaker.try_acquire(PAUSE), Err(BreakerOpen(2 * PAUSE)), "longer than before");
+        assert_eq!(breaker.try_acquire(PAUSE), Err(BreakerOpen(2 * PAUSE)), "a failed probe must double the pause");
         assert_eq!(breaker.try_acquire(3 * PAUSE), Ok(()));
         breaker.record(true, 3 * PAUSE);
         assert!(breaker.is_healthy());
@@ -158,7 +158,7 @@ mod tests {
         assert_eq!(breaker.try_acquire(PAUSE), Ok(()));
         breaker.record(true, PAUSE);
         breaker.abandon(PAUSE);
-        assert!(breaker.is_healthy(), "it says nothing against it");
+        assert!(breaker.is_healthy(), "abandoning a request must not affect a closed breaker");
     }
 
     #[test]

@@ -56,33 +56,33 @@ impl fmt::Display for Downstream {
 /// The set of circuit breakers, keyed by downstream.
 pub struct Breakers {
     clock: Arc<dyn Clock>,
-    held: Mutex<BTreeMap<Downstream, Breaker>>,
-    open: IntGaugeVec,
+    breakers: Mutex<BTreeMap<Downstream, Breaker>>,
+    open_gauge: IntGaugeVec,
 }
 
 impl Breakers {
     pub fn new(clock: Arc<dyn Clock>) -> Self {
         let open = IntGaugeVec::new(Opts::new("optimus_breakers_open", "Circuit breakers that are not closed, by downstream."), &["of"]);
-        Breakers { clock, held: Mutex::default(), open: open.expect("the metric name and label are valid constants") }
+        Breakers { clock, breakers: Mutex::default(), open_gauge: open.expect("the metric name and label are valid constants") }
     }
 
     /// # Errors
     /// Fails if the metric name is already registered.
     pub fn register(&self, registry: &Registry) -> Result<(), prometheus::Error> {
-        registry.register(Box::new(self.open.clone()))
+        registry.register(Box::new(self.open_gauge.clone()))
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<Downstream, Breaker>> {
-        self.held.lock().unwrap_or_else(PoisonError::into_inner)
+        self.breakers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Checks whether a request may be sent now. If so, report its result with [`Breakers::record`].
     ///
     /// # Errors
     /// Returns the time to wait if the breaker is open.
-    pub fn try_acquire(&self, of: &Downstream) -> Result<(), Duration> {
-        let mut held = self.lock();
-        match held.get_mut(of) {
+    pub fn try_acquire(&self, target: &Downstream) -> Result<(), Duration> {
+        let mut breakers = self.lock();
+        match breakers.get_mut(target) {
             None => Ok(()),
             Some(breaker) => breaker.try_acquire(self.clock.monotonic()).map_err(|BreakerOpen(pause)| pause),
         }
@@ -92,50 +92,54 @@ impl Breakers {
     ///
     /// # Errors
     /// Returns the time to wait if the breaker is open.
-    pub fn try_acquire_permit<'a>(&'a self, of: &'a Downstream) -> Result<BreakerPermit<'a>, Duration> {
-        self.try_acquire(of)?;
-        Ok(BreakerPermit { breakers: self, downstream: Some(of) })
+    pub fn try_acquire_permit<'a>(&'a self, target: &'a Downstream) -> Result<BreakerPermit<'a>, Duration> {
+        self.try_acquire(target)?;
+        Ok(BreakerPermit { breakers: self, downstream: Some(target) })
     }
 
     /// Records whether the downstream responded.
-    pub fn record(&self, of: &Downstream, answered: bool) {
-        let mut held = self.lock();
-        if answered && !held.contains_key(of) {
+    pub fn record(&self, of: &Downstream, responded: bool) {
+        let mut breakers = self.lock();
+        if responded && !breakers.contains_key(of) {
             return;
         }
-        let breaker = held.entry(of.clone()).or_default();
+        let breaker = breakers.entry(of.clone()).or_default();
         let before = breaker.state();
-        breaker.record(answered, self.clock.monotonic());
+        breaker.record(responded, self.clock.monotonic());
         let after = breaker.state();
         if before != after {
             tracing::info!(of = %of, from = before.as_str(), to = after.as_str(), "circuit breaker changed state");
         }
         if breaker.is_healthy() {
-            held.remove(of);
+            breakers.remove(of);
         }
         // Drop the breakers of former leaders.
         if let Downstream::Leader(_) = of {
-            held.retain(|other, _| !matches!(other, Downstream::Leader(_)) || other == of);
+            breakers.retain(|other, _| !matches!(other, Downstream::Leader(_)) || other == of);
         }
-        self.update_gauge(&held, of.kind());
+        self.update_gauge(&breakers, of.kind());
     }
 
     /// Discards the failures recorded for a downstream.
-    pub fn reset(&self, of: &Downstream) {
-        let mut held = self.lock();
-        if held.remove(of).is_some() {
-            self.update_gauge(&held, of.kind());
+    pub fn reset(&self, target: &Downstream) {
+        let mut breakers = self.lock();
+        if breakers.remove(target).is_some() {
+            self.update_gauge(&breakers, target.kind());
         }
     }
 
-    fn update_gauge(&self, held: &BTreeMap<Downstream, Breaker>, kind: &str) {
-        let open = held.iter().filter(|(of, breaker)| of.kind() == kind && breaker.state() != BreakerState::Closed).count();
-        self.open.with_label_values(&[kind]).set(open as i64);
+    fn update_gauge(&self, breakers: &BTreeMap<Downstream, Breaker>, kind: &str) {
+        let open = breakers.iter().filter(|(target, breaker)| target.kind() == kind && breaker.state() != BreakerState::Closed).count();
+        self.open_gauge.with_label_values(&[kind]).set(open as i64);
     }
 
     /// Returns the breakers that are not closed.
     pub fn open(&self) -> Vec<(Downstream, BreakerState)> {
-        self.lock().iter().map(|(of, breaker)| (of.clone(), breaker.state())).filter(|(_, state)| *state != BreakerState::Closed).collect()
+        self.lock()
+            .iter()
+            .map(|(target, breaker)| (target.clone(), breaker.state()))
+            .filter(|(_, state)| *state != BreakerState::Closed)
+            .collect()
     }
 }
 
@@ -147,17 +151,17 @@ pub struct BreakerPermit<'a> {
 }
 
 impl BreakerPermit<'_> {
-    pub fn record(mut self, answered: bool) {
-        if let Some(of) = self.downstream.take() {
-            self.breakers.record(of, answered);
+    pub fn record(mut self, responded: bool) {
+        if let Some(target) = self.downstream.take() {
+            self.breakers.record(target, responded);
         }
     }
 }
 
 impl Drop for BreakerPermit<'_> {
     fn drop(&mut self) {
-        let Some(of) = self.downstream else { return };
-        if let Some(breaker) = self.breakers.lock().get_mut(of) {
+        let Some(target) = self.downstream else { return };
+        if let Some(breaker) = self.breakers.lock().get_mut(target) {
             breaker.abandon(self.breakers.clock.monotonic());
         }
     }
@@ -187,11 +191,11 @@ impl GuardedConsensus {
         let leader = Downstream::Leader(leader);
         let permit =
             self.breakers.try_acquire_permit(&leader).map_err(|pause| ProposeError::NoLeader { retry_after: Span::from(pause) })?;
-        let answer = request.await;
+        let result = request.await;
         // "Overloaded" and "stopping" count as responses.
-        let silent = matches!(answer, Err(ProposeError::NoLeader { .. } | ProposeError::Unknown { .. } | ProposeError::TimedOut(_)));
-        permit.record(!silent);
-        answer
+        let no_response = matches!(result, Err(ProposeError::NoLeader { .. } | ProposeError::Unknown { .. } | ProposeError::TimedOut(_)));
+        permit.record(!no_response);
+        result
     }
 }
 
@@ -270,7 +274,7 @@ mod tests {
         for _ in 0..3 * FAILURE_THRESHOLD {
             assert!(matches!(store.read_barrier().await, Err(ProposeError::NoLeader { .. })));
         }
-        assert_eq!(silent.0.load(std::sync::atomic::Ordering::Relaxed), FAILURE_THRESHOLD, "asked although it is open");
+        assert_eq!(silent.0.load(std::sync::atomic::Ordering::Relaxed), FAILURE_THRESHOLD, "an open breaker must not let requests through");
         assert_eq!(breakers.open(), [(Downstream::Leader(Some(2)), BreakerState::Open)]);
         // A new leader is tried immediately.
         silent.1.store(3, std::sync::atomic::Ordering::Relaxed);
@@ -306,7 +310,7 @@ mod tests {
         assert_eq!(breakers.open(), [(Downstream::Leader(Some(2)), BreakerState::Open)]);
         clock.0.store(PAUSE.as_secs(), std::sync::atomic::Ordering::Relaxed);
         for _ in 0..3 {
-            assert!(store.read_barrier().now_or_never().is_none(), "refused, and nobody is asking");
+            assert!(store.read_barrier().now_or_never().is_none(), "a cancelled probe must not block the next request");
         }
     }
 }

@@ -112,9 +112,9 @@ enum Reply {
 }
 
 /// Returns the reply to `body` if it is a `Rates` request from server `from`.
-pub fn handle_rates_request(from: u64, body: &[u8], shares: &RateLimitSync) -> Option<Bytes> {
-    let Ok(Request::Rates(busy)) = codec::from_msgpack(body) else { return None };
-    Some(codec::to_msgpack(&Reply::Rates(shares.exchange(from, busy))).into())
+pub fn handle_rates_request(from: u64, body: &[u8], rate_limits: &RateLimitSync) -> Option<Bytes> {
+    let Ok(Request::Rates(counts)) = codec::from_msgpack(body) else { return None };
+    Some(codec::to_msgpack(&Reply::Rates(rate_limits.exchange(from, counts))).into())
 }
 
 /// Returns the reply to `body` if it asks this server to store a root key.
@@ -133,7 +133,7 @@ pub struct ServerAdmin<M: Machine> {
     pub identity: Arc<Identity>,
     pub store: Store,
     /// Used only while this server is the leader.
-    pub shares: Arc<RateLimitSync>,
+    pub rate_limits: Arc<RateLimitSync>,
 }
 
 impl<M: Machine> ServerAdmin<M> {
@@ -142,19 +142,23 @@ impl<M: Machine> ServerAdmin<M> {
         let (key, mut rewrap) = self.identity.next_root_key(&state).map_err(|e| AdminError::Refused(ErrorChain(&e).to_string()))?;
         let body = Bytes::from(codec::to_msgpack(&Request::HoldRootKey(Secret(key.to_text().as_bytes().to_vec()))));
         for row in state.servers.values().filter(|row| row.id != self.identity.server()) {
-            let who = format!("server {} ({})", row.id, row.name);
-            let without = |why: String| {
+            let server = format!("server {} ({})", row.id, row.name);
+            let not_accepted = |why: String| {
                 AdminError::Refused(format!(
-                    "{who} did not accept the new root key, so the old key remains in use: {why}; bring the server back online or \
+                    "{server} did not accept the new root key, so the old key remains in use: {why}; bring the server back online or \
                      remove it"
                 ))
             };
-            let answer =
-                self.raft.0.call_peer(row.id, PeerRpc::Admin, body.clone(), REQUEST_TIMEOUT).await.map_err(|e| without(e.to_string()))?;
-            match codec::from_msgpack(&answer) {
+            let response = self
+                .raft
+                .0
+                .call_peer(row.id, PeerRpc::Admin, body.clone(), REQUEST_TIMEOUT)
+                .await
+                .map_err(|e| not_accepted(e.to_string()))?;
+            match codec::from_msgpack(&response) {
                 Ok(Reply::Held(fingerprint)) if fingerprint == rewrap.root_key => rewrap.holders.push(row.id),
-                Ok(Reply::Refused(why)) => return Err(without(why)),
-                _ => return Err(without("unexpected response".into())),
+                Ok(Reply::Refused(why)) => return Err(not_accepted(why)),
+                _ => return Err(not_accepted("unexpected response".into())),
             }
         }
         Ok(rewrap)
@@ -174,14 +178,14 @@ impl<M: Machine> ClusterAdmin for ServerAdmin<M> {
         Box::pin(self.distribute_root_key())
     }
 
-    fn share_rates(&self, busy: RequestCounts) -> AdminFuture<'_, RequestCounts> {
+    fn share_rates(&self, counts: RequestCounts) -> AdminFuture<'_, RequestCounts> {
         Box::pin(async move {
             if *self.raft.0.is_leader().borrow() {
-                return Ok(self.shares.exchange(self.identity.server(), busy));
+                return Ok(self.rate_limits.exchange(self.identity.server(), counts));
             }
-            let body = Bytes::from(codec::to_msgpack(&Request::Rates(busy)));
-            let answer = self.raft.0.call_leader(PeerRpc::Admin, body, REPORT_TIMEOUT).await;
-            match codec::from_msgpack(&answer.map_err(|e| AdminError::NoLeader(e.to_string()))?) {
+            let body = Bytes::from(codec::to_msgpack(&Request::Rates(counts)));
+            let response = self.raft.0.call_leader(PeerRpc::Admin, body, REPORT_TIMEOUT).await;
+            match codec::from_msgpack(&response.map_err(|e| AdminError::NoLeader(e.to_string()))?) {
                 Ok(Reply::Rates(others)) => Ok(others),
                 _ => Err(AdminError::Refused("the leader does not support shared rate limits".into())),
             }
@@ -198,12 +202,12 @@ pub fn handle_clock_request(body: &[u8], now: Timestamp) -> Option<Bytes> {
 pub struct RaftAdmin<M: Machine>(pub RaftNode<M>);
 
 impl<M: Machine> RaftAdmin<M> {
-    async fn call_leader(&self, request: Request, within: Duration) -> Result<Reply, AdminError> {
+    async fn call_leader(&self, request: Request, timeout: Duration) -> Result<Reply, AdminError> {
         if *self.0.is_leader().borrow() {
             return Ok(self.execute(request).await);
         }
         let body = Bytes::from(codec::to_msgpack(&request));
-        match self.0.call_leader(PeerRpc::Admin, body, within).await {
+        match self.0.call_leader(PeerRpc::Admin, body, timeout).await {
             Ok(bytes) => {
                 codec::from_msgpack(&bytes).map_err(|e| AdminError::Refused(format!("failed to decode the leader's response: {e}")))
             }
@@ -219,17 +223,17 @@ impl<M: Machine> RaftAdmin<M> {
         let probe = async |id: u64| {
             let me = id == status.node_id;
             // Any response shows that the server is alive, even if it is still starting.
-            let answers = me || self.0.call_peer(id, PeerRpc::Admin, body.clone(), PROBE_TIMEOUT).await.is_ok();
-            MemberReport { id, voter: status.voters.contains(&id), silent_ms: answers.then_some(0), behind: None }
+            let is_alive = me || self.0.call_peer(id, PeerRpc::Admin, body.clone(), PROBE_TIMEOUT).await.is_ok();
+            MemberReport { id, voter: status.voters.contains(&id), silent_ms: is_alive.then_some(0), behind: None }
         };
         let members = futures_util::future::join_all(status.members.keys().map(|id| probe(*id))).await;
         ClusterReport { leader: 0, term: status.term, last_log: status.last_log.unwrap_or(0), members }
     }
 
     /// Queries the wall clock of the leader, which must be another server.
-    pub async fn leader_clock(&self, within: Duration) -> Result<Timestamp, AdminError> {
+    pub async fn leader_clock(&self, timeout: Duration) -> Result<Timestamp, AdminError> {
         let body = Bytes::from(codec::to_msgpack(&Request::Clock));
-        let bytes = self.0.call_leader(PeerRpc::Admin, body, within).await.map_err(|e| AdminError::NoLeader(e.to_string()))?;
+        let bytes = self.0.call_leader(PeerRpc::Admin, body, timeout).await.map_err(|e| AdminError::NoLeader(e.to_string()))?;
         match codec::from_msgpack(&bytes) {
             Ok(Reply::Clock(at)) => Ok(at),
             _ => Err(AdminError::Refused("the leader did not report its time".into())),
@@ -358,26 +362,26 @@ const MAX_NODES_LISTED: usize = 5;
 
 /// Warns that a restored cluster is on hold, and lists the unknown replicas that resuming will stop.
 fn recovery_hold_warning(state: &State) -> Option<String> {
-    let rest = state.cluster.as_ref()?.rest.as_ref()?;
+    let hold = state.cluster.as_ref()?.rest.as_ref()?;
     let mut nodes: BTreeMap<NodeId, usize> = BTreeMap::new();
-    rest.strangers.iter().for_each(|(node, _)| *nodes.entry(*node).or_default() += 1);
+    hold.strangers.iter().for_each(|(node, _)| *nodes.entry(*node).or_default() += 1);
     let name = |id: &NodeId| state.nodes.get(id).map_or_else(|| id.to_string(), |node| node.facts.name.clone());
-    let there: Vec<String> = nodes.iter().take(MAX_NODES_LISTED).map(|(node, count)| format!("{count} on {}", name(node))).collect();
-    let strangers = match rest.strangers.len() {
+    let per_node: Vec<String> = nodes.iter().take(MAX_NODES_LISTED).map(|(node, count)| format!("{count} on {}", name(node))).collect();
+    let unknown_replicas = match hold.strangers.len() {
         0 => "no unknown replicas are running".to_owned(),
-        count => format!("resuming will stop unknown replicas ({count} in total): {}", there.join(", ")),
+        count => format!("resuming will stop unknown replicas ({count} in total): {}", per_node.join(", ")),
     };
     Some(format!(
         "the cluster was restored at {} and is paused until you run `optimus cluster resume`; on the nodes that have reconnected, \
-         {strangers}",
-        rest.since
+         {unknown_replicas}",
+        hold.since
     ))
 }
 
 /// Warns that, without a recovery key, losing the servers would make the backups unreadable.
 fn recovery_key_warning(state: &State) -> Option<String> {
-    let lost = state.recovery_key.is_none() && state.backups.values().any(|row| !row.points.is_empty());
-    lost.then(|| {
+    let is_at_risk = state.recovery_key.is_none() && state.backups.values().any(|row| !row.points.is_empty());
+    is_at_risk.then(|| {
         "there is no recovery key, so backups cannot be decrypted if these servers are lost; create one with `optimus backup keys \
          create`"
             .into()
@@ -385,19 +389,19 @@ fn recovery_key_warning(state: &State) -> Option<String> {
 }
 
 fn ca_rotation_view(state: &State) -> Option<CaRotation> {
-    let held = state.cluster.as_ref()?.authorities.rotation.as_ref()?;
+    let rotation = state.cluster.as_ref()?.authorities.rotation.as_ref()?;
     Some(CaRotation {
-        from: held.from,
-        to: held.number,
-        phase: match held.phase {
+        from: rotation.from,
+        to: rotation.number,
+        phase: match rotation.phase {
             RotationPhase::Announce => CaPhase::Announce,
             RotationPhase::Sign => CaPhase::Sign,
         },
-        started_at: held.started_at,
-        phase_since: held.phase_at,
-        waited: held.waited,
-        left: held.remaining(),
-        overlap: held.overlap,
+        started_at: rotation.started_at,
+        phase_since: rotation.phase_at,
+        waited: rotation.waited,
+        left: rotation.remaining(),
+        overlap: rotation.overlap,
         waits_for: rotation_waits_for(state),
         text: explain_rotation(state)?,
     })
@@ -410,11 +414,14 @@ const MAX_CLOCKS_LISTED: usize = 5;
 fn clock_skew_warnings(state: &State) -> Vec<String> {
     let servers = state.servers.values().filter_map(|s| Some((format!("server {} ({})", s.id, s.name), s.clock_skew_ms?)));
     let nodes = state.nodes.values().filter(|n| n.up).filter_map(|n| Some((n.facts.name.clone(), n.clock_skew_ms?)));
-    let mut off: Vec<(String, i64)> = servers.chain(nodes).collect();
-    off.sort_by_key(|(_, skew)| std::cmp::Reverse(skew.unsigned_abs()));
-    let more = off.len().saturating_sub(MAX_CLOCKS_LISTED);
-    let mut out: Vec<String> =
-        off.iter().take(MAX_CLOCKS_LISTED).map(|(who, skew)| format!("the clock of {who} is {}", clock_skew::format_skew(*skew))).collect();
+    let mut skewed: Vec<(String, i64)> = servers.chain(nodes).collect();
+    skewed.sort_by_key(|(_, skew)| std::cmp::Reverse(skew.unsigned_abs()));
+    let more = skewed.len().saturating_sub(MAX_CLOCKS_LISTED);
+    let mut out: Vec<String> = skewed
+        .iter()
+        .take(MAX_CLOCKS_LISTED)
+        .map(|(who, skew)| format!("the clock of {who} is {}", clock_skew::format_skew(*skew)))
+        .collect();
     if more > 0 {
         out.push(format!("{more} more clocks are skewed; run `optimus nodes` for details"));
     }
@@ -426,10 +433,10 @@ fn membership_warnings(version: u32, servers: &[ServerView], report: &ClusterRep
     let dead: Vec<&ServerView> = servers.iter().filter(|s| voters.contains(&s.id) && !s.alive).collect();
     let mut out = Vec::new();
     let (spare, needed) = (voters.len().saturating_sub(1) / 2, voters.len() / 2 + 1);
-    let (with_vote, answer) = (voters.len(), voters.len() - dead.len().min(voters.len()));
-    if answer < needed {
+    let (voter_count, reachable) = (voters.len(), voters.len() - dead.len().min(voters.len()));
+    if reachable < needed {
         out.push(format!(
-            "no quorum: {answer} of {with_vote} voting servers are reachable and {needed} are required, so no changes can be made; \
+            "no quorum: {reachable} of {voter_count} voting servers are reachable and {needed} are required, so no changes can be made; \
              bring a server back online, or run `optimus cluster recover` if they are permanently lost"
         ));
     } else if report.leader == 0 {
@@ -443,7 +450,7 @@ fn membership_warnings(version: u32, servers: &[ServerView], report: &ClusterRep
     for server in &dead {
         out.push(format!("server {} ({}) is not responding", server.id, server.name));
     }
-    if !dead.is_empty() && answer >= needed && dead.len() >= spare {
+    if !dead.is_empty() && reachable >= needed && dead.len() >= spare {
         let more = spare.saturating_sub(dead.len());
         out.push(match more {
             0 => "losing one more server will block all changes".to_owned(),
@@ -518,7 +525,7 @@ mod tests {
             "{:?}",
             cluster_view.warnings
         );
-        assert_eq!(cluster_view.warnings.len(), 3, "nothing about one more loss");
+        assert_eq!(cluster_view.warnings.len(), 3, "there must be no warning about one more failure without a quorum");
         let electing = vec![member(1, true, Some(0)), member(2, true, Some(0)), member(3, true, None)];
         let cluster_view =
             view(&state, &ClusterReport { leader: 0, term: 4, last_log: 10, members: electing }).unwrap_or_else(|| panic!("a cluster"));

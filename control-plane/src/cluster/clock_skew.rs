@@ -40,12 +40,12 @@ async fn measure<M: Machine>(store: &Store, admin: &RaftAdmin<M>, me: u64, skew:
     let clock = &store.env.clock;
     let began = clock.monotonic();
     // The leader's clock is the reference, so it has no skew by definition.
-    let theirs = if leader == me { Ok(clock.now()) } else { admin.leader_clock(REQUEST_TIMEOUT).await };
+    let leader_time = if leader == me { Ok(clock.now()) } else { admin.leader_clock(REQUEST_TIMEOUT).await };
     let rtt = clock.monotonic().saturating_sub(began);
-    let Ok(theirs) = theirs else { return };
+    let Ok(leader_time) = leader_time else { return };
     // Here the local clock is the one being measured. The leader's reading is half a round trip old.
     let rtt = u64::try_from(rtt.as_millis()).unwrap_or(u64::MAX);
-    skew.sample(rtt, theirs.0.saturating_add(rtt / 2).saturating_add(rtt / 2), clock.now().0);
+    skew.sample(rtt, leader_time.0.saturating_add(rtt / 2).saturating_add(rtt / 2), clock.now().0);
     let Some(skew_ms) = skew.significant_change(row.clock_skew_ms) else { return };
     let command = Command::MemberClock { member: ClusterMember::Server(me), skew_ms };
     if state.cluster.as_ref().is_none_or(|c| c.version < command.level()) {

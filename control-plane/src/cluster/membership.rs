@@ -41,9 +41,9 @@ pub(crate) struct MembershipView {
     /// Each member's replication lag in entries; absent if unknown.
     behind: BTreeMap<u64, u64>,
     /// Time since each other member responded; absent if it never has.
-    silent: BTreeMap<u64, Duration>,
+    silence: BTreeMap<u64, Duration>,
     /// How long this server has been the leader.
-    leading: Duration,
+    leader_for: Duration,
     /// The cluster version, and the highest version that all servers support.
     version: (u32, u32),
 }
@@ -65,11 +65,11 @@ impl MembershipView {
     /// Returns how long a member has been silent, counting only this leadership. Before it, this server sent no
     /// requests, and a response may date from an earlier term.
     fn silent_for(&self, id: u64) -> Duration {
-        if id == self.me { Duration::ZERO } else { self.silent.get(&id).map_or(self.leading, |silent| self.leading.min(*silent)) }
+        if id == self.me { Duration::ZERO } else { self.silence.get(&id).map_or(self.leader_for, |silent| self.leader_for.min(*silent)) }
     }
 
     fn is_alive(&self, id: u64) -> bool {
-        id == self.me || self.silent.get(&id).is_some_and(|s| *s <= ALIVE_WINDOW)
+        id == self.me || self.silence.get(&id).is_some_and(|s| *s <= ALIVE_WINDOW)
     }
 }
 
@@ -85,20 +85,20 @@ pub(crate) fn decide(v: &MembershipView) -> Option<Step> {
     if !v.servers.is_empty() {
         // A demoted server must learn of its demotion from the log, because nothing tells it later. Unresponsive
         // servers are not waited for.
-        let is_over = |id: &u64| v.up_to_date.contains(id) || v.silent_for(*id) > ALIVE_WINDOW;
-        if let Some(id) = v.learners.iter().find(|id| leaving(id) && is_over(id)) {
+        let can_remove = |id: &u64| v.up_to_date.contains(id) || v.silent_for(*id) > ALIVE_WINDOW;
+        if let Some(id) = v.learners.iter().find(|id| leaving(id) && can_remove(id)) {
             return Some(Step::RemoveLearner(*id));
         }
-        let mut stay: BTreeSet<u64> = v.voters.iter().copied().filter(|id| !leaving(id)).collect();
-        if stay.len() < v.voters.len() && !stay.is_empty() {
+        let mut remaining: BTreeSet<u64> = v.voters.iter().copied().filter(|id| !leaving(id)).collect();
+        if remaining.len() < v.voters.len() && !remaining.is_empty() {
             // The leader goes last. Otherwise two leaving servers could transfer leadership back and forth forever.
-            if stay.len() + 1 < v.voters.len() && leaving(&v.me) {
-                stay.insert(v.me);
+            if remaining.len() + 1 < v.voters.len() && leaving(&v.me) {
+                remaining.insert(v.me);
             }
             // A majority of the remaining voters must be alive to commit the change.
-            let living = stay.iter().filter(|id| v.is_alive(**id)).count();
-            if living * 2 > stay.len() {
-                return Some(if stay.contains(&v.me) { Step::SetVoters(stay) } else { Step::HandOver });
+            let alive = remaining.iter().filter(|id| v.is_alive(**id)).count();
+            if alive * 2 > remaining.len() {
+                return Some(if remaining.contains(&v.me) { Step::SetVoters(remaining) } else { Step::HandOver });
             }
         }
     }
@@ -126,11 +126,11 @@ pub(crate) fn decide(v: &MembershipView) -> Option<Step> {
 
     // Remove a dead voter once it has been replaced or has been dead for very long. Enough voters must be alive without
     // it.
-    let living = v.voters.iter().filter(|id| v.is_alive(**id)).count();
-    if living >= MIN_LIVE_VOTERS {
+    let alive = v.voters.iter().filter(|id| v.is_alive(**id)).count();
+    if alive >= MIN_LIVE_VOTERS {
         let replaced = |id: u64, silent: Duration| {
-            let came_since = |(leaving, joined): &(bool, Duration)| !*leaving && *joined < silent;
-            let newer = |other: &u64| *other != id && v.is_alive(*other) && v.servers.get(other).is_some_and(came_since);
+            let joined_since = |(leaving, joined): &(bool, Duration)| !*leaving && *joined < silent;
+            let newer = |other: &u64| *other != id && v.is_alive(*other) && v.servers.get(other).is_some_and(joined_since);
             v.voters.iter().chain(&v.learners).any(newer)
         };
         let dead = v.voters.iter().copied().find(|id| {
@@ -183,8 +183,8 @@ pub(crate) fn view(state: &State, status: &Status, tenure: &Tenure) -> Membershi
         changing: status.changing,
         up_to_date: status.replicated.iter().filter(|(_, at)| **at >= status.members_since).map(|(id, _)| *id).collect(),
         behind: status.replicated.iter().filter_map(|(id, at)| Some((*id, end.saturating_sub((*at)?)))).collect(),
-        silent: status.contact_age_ms.iter().map(|(id, ms)| (*id, Duration::from_millis(*ms))).collect(),
-        leading: tenure.last_pass.saturating_sub(tenure.began),
+        silence: status.contact_age_ms.iter().map(|(id, ms)| (*id, Duration::from_millis(*ms))).collect(),
+        leader_for: tenure.last_pass.saturating_sub(tenure.began),
         version: (state.cluster.as_ref().map_or(u32::MAX, |c| c.version), state.servers.values().map(|s| s.level).min().unwrap_or(0)),
     }
 }
@@ -202,8 +202,8 @@ mod tests {
             me: 1,
             servers: voters.iter().map(|id| (*id, (false, LONG))).collect(),
             voters: voters.iter().copied().collect(),
-            silent: voters.iter().filter(|id| **id != 1).map(|id| (*id, Duration::ZERO)).collect(),
-            leading: LONG,
+            silence: voters.iter().filter(|id| **id != 1).map(|id| (*id, Duration::ZERO)).collect(),
+            leader_for: LONG,
             version: (2, 2),
             ..MembershipView::default()
         }
@@ -220,14 +220,14 @@ mod tests {
         v.servers.insert(5, (false, Duration::ZERO));
         assert_eq!(decide(&v), Some(Step::AddLearner(5)));
         v.learners.insert(5);
-        assert_eq!(decide(&v), None, "not heard of yet");
-        v.silent.insert(5, Duration::ZERO);
+        assert_eq!(decide(&v), None, "a learner that has never responded must not be promoted");
+        v.silence.insert(5, Duration::ZERO);
         v.behind.insert(5, MAX_PROMOTION_LAG + 1);
         assert_eq!(decide(&v), None, "behind");
         v.behind.insert(5, MAX_PROMOTION_LAG);
         assert_eq!(decide(&v), voters(&[1, 5]));
-        v.silent.insert(5, ALIVE_WINDOW + Duration::from_millis(1));
-        assert_eq!(decide(&v), None, "silent again");
+        v.silence.insert(5, ALIVE_WINDOW + Duration::from_millis(1));
+        assert_eq!(decide(&v), None, "an unresponsive learner must not be promoted");
     }
 
     #[test]
@@ -235,7 +235,7 @@ mod tests {
         let mut v = cluster(&[1, 2, 3, 4, 5]);
         v.servers.insert(6, (false, Duration::ZERO));
         v.learners.insert(6);
-        v.silent.insert(6, Duration::ZERO);
+        v.silence.insert(6, Duration::ZERO);
         v.behind.insert(6, 0);
         assert_eq!(decide(&v), None);
         v.servers.insert(2, (true, LONG));
@@ -252,9 +252,9 @@ mod tests {
         v.changing = true;
         assert_eq!(decide(&v), voters(&[1, 2, 3]));
         v.servers.insert(3, (true, LONG));
-        assert_eq!(decide(&v), voters(&[1, 2]), "it was on its way out");
-        v.silent.insert(2, Duration::from_secs(60));
-        assert_eq!(decide(&v), voters(&[1, 2, 3]), "1 alone of 1 and 2 is no majority, with 3 it is one");
+        assert_eq!(decide(&v), voters(&[1, 2]), "a leaving server must lose its vote");
+        v.silence.insert(2, Duration::from_secs(60));
+        assert_eq!(decide(&v), voters(&[1, 2, 3]), "server 3 must stay, because server 1 alone is not a majority of 1 and 2");
     }
 
     #[test]
@@ -269,9 +269,9 @@ mod tests {
         let mut v = cluster(&[1, 2, 3, 4, 5]);
         v.servers.insert(1, (true, LONG));
         v.servers.insert(2, (true, LONG));
-        assert_eq!(decide(&v), voters(&[1, 3, 4, 5]), "2 would take over, and hand over to 1");
+        assert_eq!(decide(&v), voters(&[1, 3, 4, 5]), "server 2 must be removed first, or it could transfer leadership back to 1");
         v.voters.remove(&2);
-        assert_eq!(decide(&v), Some(Step::HandOver), "to one that stays");
+        assert_eq!(decide(&v), Some(Step::HandOver), "the leader must transfer leadership to a remaining server");
     }
 
     #[test]
@@ -279,52 +279,52 @@ mod tests {
         let mut v = cluster(&[1, 3, 4]);
         v.servers.insert(2, (true, LONG));
         v.learners.insert(2);
-        v.silent.insert(2, Duration::ZERO);
+        v.silence.insert(2, Duration::ZERO);
         v.behind.insert(2, 1);
-        assert_eq!(decide(&v), None, "it is not given its vote again either");
+        assert_eq!(decide(&v), None, "a demoted server must be neither removed nor promoted yet");
         v.up_to_date.insert(2);
         assert_eq!(decide(&v), Some(Step::RemoveLearner(2)));
         v.up_to_date.clear();
-        v.silent.insert(2, ALIVE_WINDOW + Duration::from_millis(1));
-        assert_eq!(decide(&v), Some(Step::RemoveLearner(2)), "it does not answer");
+        v.silence.insert(2, ALIVE_WINDOW + Duration::from_millis(1));
+        assert_eq!(decide(&v), Some(Step::RemoveLearner(2)), "an unresponsive server must not be waited for");
     }
 
     #[test]
     fn voter_is_not_removed_without_a_live_majority() {
         let mut v = cluster(&[1, 2, 3]);
         v.servers.insert(2, (true, LONG));
-        v.silent.insert(3, Duration::from_secs(60));
-        assert_eq!(decide(&v), None, "1 alone of 1 and 3 is no majority");
-        v.silent.insert(3, Duration::ZERO);
+        v.silence.insert(3, Duration::from_secs(60));
+        assert_eq!(decide(&v), None, "server 1 alone is not a majority of 1 and 3");
+        v.silence.insert(3, Duration::ZERO);
         assert_eq!(decide(&v), voters(&[1, 3]));
     }
 
     #[test]
     fn dead_voter_is_removed_when_replaced_but_never_below_three() {
         let mut v = cluster(&[1, 2, 3]);
-        v.silent.insert(2, DEAD_AFTER + Duration::from_secs(1));
-        assert_eq!(decide(&v), None, "two living are too few");
+        v.silence.insert(2, DEAD_AFTER + Duration::from_secs(1));
+        assert_eq!(decide(&v), None, "two live voters are too few for automatic removal");
         // A replacement joins.
         let mut v = cluster(&[1, 2, 3, 9]);
-        v.silent.insert(2, REPLACED_AFTER + Duration::from_secs(1));
-        assert_eq!(decide(&v), None, "9 joined long before 2 died");
+        v.silence.insert(2, REPLACED_AFTER + Duration::from_secs(1));
+        assert_eq!(decide(&v), None, "server 9 is not a replacement, because it joined long before 2 died");
         v.servers.insert(9, (false, Duration::from_secs(1)));
         assert_eq!(decide(&v), Some(Step::RemoveServer(2)));
-        v.silent.insert(2, ALIVE_WINDOW);
+        v.silence.insert(2, ALIVE_WINDOW);
         assert_eq!(decide(&v), None);
         let mut five = cluster(&[1, 2, 3, 4, 5]);
-        five.silent.insert(2, REPLACED_AFTER * 2);
-        assert_eq!(decide(&five), None, "it may come back");
-        five.silent.insert(2, DEAD_AFTER * 2);
+        five.silence.insert(2, REPLACED_AFTER * 2);
+        assert_eq!(decide(&five), None, "a voter without a replacement must be given time to return");
+        five.silence.insert(2, DEAD_AFTER * 2);
         assert_eq!(decide(&five), Some(Step::RemoveServer(2)));
     }
 
     #[test]
     fn silence_counts_only_while_this_server_leads() {
         let mut v = cluster(&[1, 2, 3, 4, 5]);
-        v.leading = Duration::from_millis(250);
+        v.leader_for = Duration::from_millis(250);
         // Server 2 responded during this server's previous leadership, and this one has just started.
-        v.silent.insert(2, DEAD_AFTER * 2);
+        v.silence.insert(2, DEAD_AFTER * 2);
         assert_eq!(decide(&v), None);
     }
 
@@ -336,7 +336,7 @@ mod tests {
         tenure.observe(at(130), [1, 2].into_iter());
         tenure.observe(at(150), [1, 2, 9].into_iter());
         let joined = [1, 2, 9].map(|id| tenure.since_joined(id));
-        assert_eq!(joined, [at(50), at(50), at(20)], "9 may have joined right after the look before");
+        assert_eq!(joined, [at(50), at(50), at(20)], "server 9 may have joined right after the previous pass");
     }
 
     #[test]

@@ -53,10 +53,10 @@ mod tests {
 
     #[test]
     fn exchange_returns_only_other_servers_counts() {
-        let shares = RateLimitSync::new(HostEnv::new().clock);
-        assert_eq!(shares.exchange(1, vec![(7, 10), (8, 1)]), []);
-        assert_eq!(shares.exchange(2, vec![(7, 5)]), [(7, 10), (8, 1)]);
-        assert_eq!(shares.exchange(3, vec![]), [(7, 15), (8, 1)]);
-        assert_eq!(shares.exchange(1, vec![(7, 11)]), [(7, 5)]);
+        let sync = RateLimitSync::new(HostEnv::new().clock);
+        assert_eq!(sync.exchange(1, vec![(7, 10), (8, 1)]), []);
+        assert_eq!(sync.exchange(2, vec![(7, 5)]), [(7, 10), (8, 1)]);
+        assert_eq!(sync.exchange(3, vec![]), [(7, 15), (8, 1)]);
+        assert_eq!(sync.exchange(1, vec![(7, 11)]), [(7, 5)]);
     }
 }

@@ -7,7 +7,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::store::Store;
 
-const RETRY: Duration = Duration::from_millis(500);
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// A leaving server that hears from no leader for this long logs why it is still running.
 const LEAVE_WARN_AFTER: Duration = Duration::from_secs(5);
 
@@ -27,26 +27,26 @@ fn row_matches(row: &ServerRow, facts: &ServerFacts) -> bool {
 }
 
 /// Runs until `shutdown`, or until this server has left the cluster, in which case it returns the reason.
-pub async fn run(store: Store, own: ServerRegistration, shutdown: CancellationToken) -> Option<String> {
+pub async fn run(store: Store, registration: ServerRegistration, shutdown: CancellationToken) -> Option<String> {
     let mut applied = store.applied();
-    let mut belonged = false;
+    let mut was_member = false;
     loop {
         applied.mark_unchanged();
         let state = store.state();
-        let id = own.server;
+        let id = registration.server;
         let command = match state.servers.get(&id) {
             Some(row) if row.leaving => {
                 return wait_until_voteless(&store, &shutdown).await.then(|| format!("server {id} has left the cluster"));
             }
             Some(row) => {
-                belonged = true;
-                (!row_matches(row, &own.facts)).then(|| Command::ServerUp { id, server: own.facts.clone() })
+                was_member = true;
+                (!row_matches(row, &registration.facts)).then(|| Command::ServerUp { id, server: registration.facts.clone() })
             }
-            None if belonged => return Some(format!("server {id} was removed from the cluster")),
+            None if was_member => return Some(format!("server {id} was removed from the cluster")),
             // In any other case, the local state has not yet caught up to the entry that admits this server.
-            None if own.sole_voter && state.cluster.is_some() && state.servers.is_empty() => {
-                let key_fingerprint = own.key_fingerprint.to_vec();
-                Some(Command::AdmitServer { token: None, server: own.facts.clone(), key_fingerprint })
+            None if registration.sole_voter && state.cluster.is_some() && state.servers.is_empty() => {
+                let key_fingerprint = registration.key_fingerprint.to_vec();
+                Some(Command::AdmitServer { token: None, server: registration.facts.clone(), key_fingerprint })
             }
             None => None,
         };
@@ -55,12 +55,12 @@ pub async fn run(store: Store, own: ServerRegistration, shutdown: CancellationTo
             Some(command) => match store.propose(command).await {
                 Ok(ApplyResult::Refused(refusal)) => {
                     tracing::warn!(%refusal, "this server's registration was rejected");
-                    RETRY
+                    RETRY_INTERVAL
                 }
                 Ok(_) => Duration::MAX,
                 Err(error) => {
                     tracing::debug!(%error, "failed to register this server; retrying");
-                    RETRY
+                    RETRY_INTERVAL
                 }
             },
         };
@@ -79,7 +79,7 @@ pub async fn run(store: Store, own: ServerRegistration, shutdown: CancellationTo
 async fn wait_until_voteless(store: &Store, shutdown: &CancellationToken) -> bool {
     let clock = &store.env.clock;
     let began = clock.monotonic();
-    let mut explained = false;
+    let mut warned = false;
     loop {
         let status = store.status();
         if status.is_voteless {
@@ -87,18 +87,18 @@ async fn wait_until_voteless(store: &Store, shutdown: &CancellationToken) -> boo
         }
         let waited = clock.monotonic().saturating_sub(began);
         let silent = status.leader_age.map_or(waited, |age| age.min(waited));
-        if !explained && !status.is_leader && silent > LEAVE_WARN_AFTER {
+        if !warned && !status.is_leader && silent > LEAVE_WARN_AFTER {
             // A server that was unreachable during its removal receives no more entries, so only the others know about
             // the removal.
             tracing::warn!(
                 "this server is leaving the cluster but has no contact with a leader: it may NOT have left yet, so keep its data; \
                  once `optimus cluster members` no longer lists it, stop it and remove its data"
             );
-            explained = true;
+            warned = true;
         }
         tokio::select! {
             () = shutdown.cancelled() => return false,
-            () = clock.sleep(RETRY / 5) => {}
+            () = clock.sleep(RETRY_INTERVAL / 5) => {}
         }
     }
 }
@@ -188,8 +188,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn server_leaves_only_once_its_log_removes_its_vote() {
-        let (consensus, store, own) = leaving();
-        let mut running = pin!(run(store, own, CancellationToken::new()));
+        let (consensus, store, registration) = leaving();
+        let mut running = pin!(run(store, registration, CancellationToken::new()));
         assert!(timeout(LEAVE_WARN_AFTER * 100, running.as_mut()).await.is_err(), "the others may need its vote and its data");
         consensus.is_voteless.store(true, Ordering::Relaxed);
         assert_eq!(running.await.as_deref(), Some("server 2 has left the cluster"));
@@ -197,9 +197,9 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn leaving_server_can_be_shut_down() {
-        let (_, store, own) = leaving();
+        let (_, store, registration) = leaving();
         let end = CancellationToken::new();
         end.cancel();
-        assert_eq!(run(store, own, end).await, None);
+        assert_eq!(run(store, registration, end).await, None);
     }
 }

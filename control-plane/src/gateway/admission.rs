@@ -22,7 +22,7 @@ const FAILURE_ADDRESSES: usize = 4096;
 
 #[derive(Default)]
 struct Inner {
-    taken: usize,
+    pending: usize,
     by_address: BTreeMap<IpAddr, usize>,
     /// The start of each address's window, and the number of failures in it.
     failures: BTreeMap<IpAddr, (Duration, u32)>,
@@ -48,21 +48,21 @@ impl Admission {
     }
 
     pub fn is_busy(&self) -> bool {
-        self.inner().taken >= BUSY_THRESHOLD
+        self.inner().pending >= BUSY_THRESHOLD
     }
 
     /// Takes a permit for a peer, or returns `None` if a limit is reached.
     pub fn try_acquire(self: &Arc<Self>, address: IpAddr) -> Option<AdmissionPermit> {
         let mut inner = self.inner();
-        if inner.taken >= MAX_PENDING {
+        if inner.pending >= MAX_PENDING {
             return None;
         }
-        let from_here = inner.by_address.entry(address).or_default();
-        if *from_here >= MAX_PENDING_PER_ADDRESS {
+        let address_count = inner.by_address.entry(address).or_default();
+        if *address_count >= MAX_PENDING_PER_ADDRESS {
             return None;
         }
-        *from_here += 1;
-        inner.taken += 1;
+        *address_count += 1;
+        inner.pending += 1;
         Some(AdmissionPermit { admission: self.clone(), address })
     }
 
@@ -94,7 +94,7 @@ impl Admission {
 impl Drop for AdmissionPermit {
     fn drop(&mut self) {
         let mut inner = self.admission.inner();
-        inner.taken -= 1;
+        inner.pending -= 1;
         if let Some(count) = inner.by_address.get_mut(&self.address) {
             *count -= 1;
             if *count == 0 {
@@ -117,12 +117,12 @@ mod tests {
     fn permits_are_bounded_and_released() {
         let admission = Admission::new();
         let held: Vec<AdmissionPermit> = (0..MAX_PENDING_PER_ADDRESS).map(|_| admission.try_acquire(address(1)).unwrap()).collect();
-        assert!(admission.try_acquire(address(1)).is_none(), "one address cannot take more");
+        assert!(admission.try_acquire(address(1)).is_none(), "the limit per address must be enforced");
         assert!(admission.is_busy());
         let rest: Vec<AdmissionPermit> =
             (2..=4).flat_map(|n| [n; MAX_PENDING_PER_ADDRESS]).filter_map(|n| admission.try_acquire(address(n))).collect();
         assert_eq!(held.len() + rest.len(), MAX_PENDING);
-        assert!(admission.try_acquire(address(9)).is_none(), "all are taken");
+        assert!(admission.try_acquire(address(9)).is_none(), "the total limit must be enforced");
         drop((held, rest));
         assert!(!admission.is_busy());
         assert!(admission.try_acquire(address(1)).is_some());

@@ -33,14 +33,14 @@ pub(super) async fn serve(shared: &Arc<Shared>, connection: &Connection, node: N
     let Some(artifacts) = shared.artifacts.get().filter(|_| version >= VERSION_ARTIFACTS) else {
         return std::future::pending().await;
     };
-    let mut open = JoinSet::new(); // dropped with the session, which aborts the tasks; the transport bounds their number
+    let mut stream_tasks = JoinSet::new(); // dropped with the session, which aborts the tasks; the transport bounds their number
     loop {
         tokio::select! {
             stream = connection.accept_bi() => match stream {
-                Ok((send, receive)) => drop(open.spawn(serve_stream(shared.clone(), artifacts.clone(), node, send, receive))),
+                Ok((send, receive)) => drop(stream_tasks.spawn(serve_stream(shared.clone(), artifacts.clone(), node, send, receive))),
                 Err(_) => return std::future::pending().await, // the session's reader reports the cause
             },
-            Some(ended) = open.join_next() => if ended.is_err_and(|e| e.is_panic()) {
+            Some(ended) = stream_tasks.join_next() => if ended.is_err_and(|e| e.is_panic()) {
                 tracing::error!(%node, "agent request handler panicked");
             },
         }
@@ -54,8 +54,8 @@ async fn serve_stream(shared: Arc<Shared>, artifacts: Arc<Artifacts>, node: Node
         Ok(Ok(Some(Message::ArtifactRequest(request)))) => start_download(&shared, &artifacts, node, request, &mut writer).await,
         Ok(Ok(Some(Message::RepositoryOpen(request)))) => return repositories::open(&shared, node, request, reader, writer).await,
         Ok(Ok(Some(Message::ArtifactOffer(offer)))) => {
-            let taken = receive_upload(&shared, &artifacts, node, offer, reader, &mut writer).await;
-            let sent = match taken {
+            let received = receive_upload(&shared, &artifacts, node, offer, reader, &mut writer).await;
+            let sent = match received {
                 Ok(()) => writer.send(ArtifactAck {}).await,
                 Err(why) => writer.send(PeerRejection { code: code::CONFLICT.code.into(), message: why }).await,
             };
@@ -102,16 +102,16 @@ async fn start_download(
     Ok((file, offset))
 }
 
-async fn send_file(file: File, offset: u64, mut to: SendStream) -> std::io::Result<()> {
+async fn send_file(file: File, offset: u64, mut stream: SendStream) -> std::io::Result<()> {
     let mut file = tokio::fs::File::from_std(file);
     file.seek(std::io::SeekFrom::Start(offset)).await?;
     let mut buffer = vec![0; CHUNK_SIZE];
     loop {
         let n = file.read(&mut buffer).await?;
         if n == 0 {
-            return Ok(to.finish()?);
+            return Ok(stream.finish()?);
         }
-        tokio::time::timeout(STALL_TIMEOUT, to.write_all(&buffer[..n])).await??;
+        tokio::time::timeout(STALL_TIMEOUT, stream.write_all(&buffer[..n])).await??;
     }
 }
 
@@ -130,7 +130,7 @@ async fn receive_upload(
     let build = state.builds.get(&build).filter(|row| is_building_on(row, node)).ok_or("the build is not running on this node")?;
     if artifacts.files.complete_size(digest) != Some(size) {
         let offset = artifacts.files.received(digest).0.min(size.0);
-        let mut receiving = artifacts.files.receive(digest, size, offset).await.map_err(|e| text(&e))?;
+        let mut upload = artifacts.files.receive(digest, size, offset).await.map_err(|e| text(&e))?;
         writer.send(ArtifactAccept { offset }).await.map_err(|e| text(&e))?;
         let mut stream = reader.into_stream();
         loop {
@@ -138,16 +138,16 @@ async fn receive_upload(
                 .await
                 .map_err(|_| "the upload from the agent stalled")?;
             let Some(chunk) = chunk.map_err(|e| text(&e))? else { break };
-            receiving.write(&chunk.bytes).await.map_err(|e| text(&e))?;
+            upload.write(&chunk.bytes).await.map_err(|e| text(&e))?;
         }
-        if !receiving.finish().await.map_err(|e| text(&e))? {
+        if !upload.finish().await.map_err(|e| text(&e))? {
             return Err("the upload is incomplete".into());
         }
     } else {
         writer.send(ArtifactAccept { offset: size.0 }).await.map_err(|e| text(&e))?;
     }
-    let made_of = ArtifactProvenance { source: build.source, plan: build.digest, tools: Default::default() };
-    artifacts.register_held(digest, size, Some(made_of)).await.map_err(|e| text(&e))?;
+    let provenance = ArtifactProvenance { source: build.source, plan: build.digest, tools: Default::default() };
+    artifacts.register_held(digest, size, Some(provenance)).await.map_err(|e| text(&e))?;
     let stored = tokio::time::timeout(REPLICATION_TIMEOUT, artifacts.wait_until_stored(digest)).await;
     stored.map_err(|_| "the artifact is not yet replicated to a majority of servers")?.map_err(|e| text(&e))
 }

@@ -81,9 +81,9 @@ impl Gateway {
             let first = reader.next().await;
             Ok((reader, first))
         };
-        let answer = tokio::time::timeout(RESPONSE_TIMEOUT, exchange).await;
-        permit.record(answer.is_ok());
-        answer.map_err(|_| AgentCallError::TimedOut)?
+        let response = tokio::time::timeout(RESPONSE_TIMEOUT, exchange).await;
+        permit.record(response.is_ok());
+        response.map_err(|_| AgentCallError::TimedOut)?
     }
 
     /// Streams an agent's updates about a task that continues even if the receiver is dropped.
@@ -91,7 +91,7 @@ impl Gateway {
         &self,
         node: NodeId,
         request: impl Into<Message>,
-        read: fn(Message) -> Option<W>,
+        decode: fn(Message) -> Option<W>,
     ) -> Result<mpsc::Receiver<W>, AgentCallError> {
         let (mut reader, mut next) = self.send_request(node, request, UPDATE_MAX).await?;
         let (sender, receiver) = mpsc::channel::<W>(CHANNEL_CAPACITY);
@@ -102,8 +102,8 @@ impl Gateway {
         self.shared.tasks.spawn(async move {
             // If the stream ends without a result, the task continues and the caller repeats the request.
             while let Ok(Some(message)) = next {
-                let Some(word) = read(message) else { return reader.stop() };
-                if sender.send(word).await.is_err() {
+                let Some(update) = decode(message) else { return reader.stop() };
+                if sender.send(update).await.is_err() {
                     return reader.stop();
                 }
                 next = tokio::select! {
@@ -176,12 +176,12 @@ impl AgentCalls for Gateway {
 
     fn usages(&self, watch: bool) -> UsagesCall<'_> {
         Box::pin(async move {
-            let here = self.local_usages(watch);
-            let elsewhere = relay::usages(&self.shared, &self.endpoint, watch).await;
+            let local = self.local_usages(watch);
+            let remote = relay::usages(&self.shared, &self.endpoint, watch).await;
             // An agent that has just moved is known to two servers. Use the newer sample.
-            let mut all: BTreeMap<NodeId, NodeUsage> = here.into_iter().collect();
-            for (node, usage) in elsewhere {
-                if all.get(&node).is_none_or(|known| known.received_at < usage.received_at) {
+            let mut all: BTreeMap<NodeId, NodeUsage> = local.into_iter().collect();
+            for (node, usage) in remote {
+                if all.get(&node).is_none_or(|existing| existing.received_at < usage.received_at) {
                     all.insert(node, usage);
                 }
             }
@@ -201,7 +201,7 @@ impl AgentCalls for Gateway {
         Box::pin(async move {
             let (_, first) = self.send_request(node, request, HISTORY_MAX).await?;
             match first {
-                Ok(Some(Message::HistoryResponse(answer))) => Ok(answer),
+                Ok(Some(Message::HistoryResponse(response))) => Ok(response),
                 Ok(Some(Message::PeerRejection(refused))) => Err(AgentCallError::Refused(refused.message)),
                 Ok(_) => Err(AgentCallError::Refused("unexpected message from the agent; expected metrics history".into())),
                 Err(FrameError::Read(_)) => Err(AgentCallError::NotConnected),
@@ -259,16 +259,16 @@ impl AgentCalls for Gateway {
         })
     }
 
-    fn backup(&self, node: NodeId, order: BackupRequest) -> BackupCall<'_> {
-        Box::pin(self.stream_updates(node, BackupRequestFrame { order: Blob::encode(&order) }, |message| match message {
+    fn backup(&self, node: NodeId, request: BackupRequest) -> BackupCall<'_> {
+        Box::pin(self.stream_updates(node, BackupRequestFrame { order: Blob::encode(&request) }, |message| match message {
             Message::BackupEventFrame(BackupEventFrame { line }) => line.decode().ok(),
             _ => None,
         }))
     }
 
-    fn build(&self, node: NodeId, ask: BuildRequest) -> BuildCall<'_> {
-        Box::pin(self.stream_updates(node, BuildRequestFrame { ask: Blob::encode(&ask) }, |message| match message {
-            Message::BuildUpdateFrame(BuildUpdateFrame { word }) => word.decode().ok(),
+    fn build(&self, node: NodeId, request: BuildRequest) -> BuildCall<'_> {
+        Box::pin(self.stream_updates(node, BuildRequestFrame { ask: Blob::encode(&request) }, |message| match message {
+            Message::BuildUpdateFrame(BuildUpdateFrame { word: update }) => update.decode().ok(),
             _ => None,
         }))
     }

@@ -29,9 +29,9 @@ pub(super) async fn run(shared: Arc<Shared>) {
             () = clock.sleep((step_start(now) + STEP).since(now).as_duration()) => {}
         }
         let now = clock.now();
-        let here = shared.usages.total(clock.monotonic());
-        let elsewhere = relay::totals(&shared, &shared.endpoint).await;
-        let total: UsageTotal = elsewhere.into_iter().chain([here]).sum();
+        let local = shared.usages.total(clock.monotonic());
+        let remote = relay::totals(&shared, &shared.endpoint).await;
+        let total: UsageTotal = remote.into_iter().chain([local]).sum();
         // If no node has reported yet, leave a gap instead of recording zero usage.
         if total != UsageTotal::default() {
             shared.cluster_usage.0.lock().unwrap_or_else(PoisonError::into_inner).record(now, total);

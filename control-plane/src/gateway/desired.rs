@@ -59,7 +59,7 @@ impl SentSet {
 
     /// Whether the agent already has the allocation in its current form.
     pub fn is_current(&self, alloc: &Alloc) -> bool {
-        self.0.get(&alloc.id).is_some_and(|known| *known == SentAlloc::of(alloc))
+        self.0.get(&alloc.id).is_some_and(|sent| *sent == SentAlloc::of(alloc))
     }
 
     /// Returns the allocations that are missing from the set `now`.
@@ -140,12 +140,12 @@ mod tests {
         let before = state((1..=200).map(|id| (id, 1, true)));
         // One is removed, one is added, one changes release and one is to stop.
         let now = state((2..=201).map(|id| (id, if id == 7 { 2 } else { 1 }, id != 9)));
-        let (was, is) = (SentSet::of(&before, NODE), SentSet::of(&now, NODE));
-        let allocs = to_desired(desired_allocs(&now, NODE).filter(|alloc| !was.is_current(alloc)));
-        let change = DesiredSetDelta { generation: 2, allocs, gone: was.removed_in(&is) };
+        let (old_set, new_set) = (SentSet::of(&before, NODE), SentSet::of(&now, NODE));
+        let allocs = to_desired(desired_allocs(&now, NODE).filter(|alloc| !old_set.is_current(alloc)));
+        let change = DesiredSetDelta { generation: 2, allocs, gone: old_set.removed_in(&new_set) };
         assert_eq!((change.allocs.len(), change.gone.len()), (3, 1));
-        let mut held = DesiredSetFrame { generation: 1, allocs: to_desired(desired_allocs(&before, NODE)) };
-        held.apply_delta(change);
-        assert_eq!(held, DesiredSetFrame { generation: 2, allocs: to_desired(desired_allocs(&now, NODE)) });
+        let mut agent_set = DesiredSetFrame { generation: 1, allocs: to_desired(desired_allocs(&before, NODE)) };
+        agent_set.apply_delta(change);
+        assert_eq!(agent_set, DesiredSetFrame { generation: 2, allocs: to_desired(desired_allocs(&now, NODE)) });
     }
 }

@@ -49,10 +49,10 @@ impl SentServices {
 }
 
 fn service(state: &State, key: &WorkloadKey) -> Service {
-    let mut copies = optimus_core::endpoints::endpoint_set(state, key).map(|set| set.endpoints).unwrap_or_default();
-    copies.sort_by(|a, b| (&a.name, a.alloc).cmp(&(&b.name, b.alloc)));
+    let mut replicas = optimus_core::endpoints::endpoint_set(state, key).map(|set| set.endpoints).unwrap_or_default();
+    replicas.sort_by(|a, b| (&a.name, a.alloc).cmp(&(&b.name, b.alloc)));
     // A canary that gets no traffic is left out of discovery too.
-    let serving = copies.into_iter().filter(|replica| replica.weight > 0).take(REPLICAS_MAX);
+    let serving = replicas.into_iter().filter(|replica| replica.weight > 0).take(REPLICAS_MAX);
     let to_replica = |Endpoint { alloc, name, release: _, address, ports, weight: _ }: Endpoint| {
         let first = state.allocs.get(&alloc).and_then(|row| row.ports.first()).map(|(_, port)| *port)?;
         Some(ServiceReplica { name, address, port: first, ports })

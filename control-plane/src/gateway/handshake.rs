@@ -171,17 +171,17 @@ pub(super) async fn welcome(shared: &Shared, peer: &AgentPeer, hello: Hello) -> 
 
 /// Best-effort check that distinguishes a host from a clone of its disk. A host that rebooted or changed address also
 /// counts as different.
-fn is_same_host(known: &NodeFingerprint, reported: &NodeFingerprint) -> bool {
-    (&known.boot_id, &known.name, &known.address) == (&reported.boot_id, &reported.name, &reported.address)
+fn is_same_host(recorded: &NodeFingerprint, reported: &NodeFingerprint) -> bool {
+    (&recorded.boot_id, &recorded.name, &recorded.address) == (&reported.boot_id, &reported.name, &reported.address)
 }
 
 /// Refuses a host that claims another live host's node identity, and records an event.
 async fn reject_duplicate(shared: &Shared, row: &Node, version: u32, reported: NodeFingerprint) -> Rejection {
     let Node { id, facts: first, .. } = row;
-    let (subject, words) = (format!("node/{}", first.name), EventDetail::duplicate_node(&reported.name, &reported.address).to_string());
+    let (subject, message) = (format!("node/{}", first.name), EventDetail::duplicate_node(&reported.name, &reported.address).to_string());
     let (now, events) = (shared.store.env.clock.now(), shared.store.state().events.clone());
     let is_recorded =
-        events.values().any(|e| e.subject == subject && now.since(e.at) < DUPLICATE_EVENT_INTERVAL && e.render_message() == words);
+        events.values().any(|e| e.subject == subject && now.since(e.at) < DUPLICATE_EVENT_INTERVAL && e.render_message() == message);
     let command = Command::NodeTwice { node: *id, name: reported.name, address: reported.address };
     if !is_recorded
         && command.level() <= version
@@ -280,8 +280,8 @@ pub(super) fn check_facts(facts: &NodeFingerprint) -> Result<(), String> {
         }
     }
     for group in devices {
-        let (ids, more) = (group.ids.len(), group.attributes.len().max(group.paths.values().map(Vec::len).sum()));
-        if ids > FACT_ENTRIES_MAX || more > FACT_ENTRIES_MAX {
+        let (ids, entries) = (group.ids.len(), group.attributes.len().max(group.paths.values().map(Vec::len).sum()));
+        if ids > FACT_ENTRIES_MAX || entries > FACT_ENTRIES_MAX {
             return Err(format!(
                 "the node's facts list a device type ({ids} devices) with more than {FACT_ENTRIES_MAX} devices, attributes or paths"
             ));
@@ -333,11 +333,11 @@ mod tests {
 
     #[test]
     fn facts_are_bounded() {
-        let good = NodeFingerprint { ports: (20000, 30000), ..NodeFingerprint::default() };
-        assert!(check_facts(&good).is_ok());
-        assert!(check_facts(&NodeFingerprint { name: "x".repeat(FACT_TEXT_MAX + 1), ..good.clone() }).is_err());
-        assert!(check_facts(&NodeFingerprint { kernel: "a\u{1b}[31m".into(), ..good.clone() }).is_err());
-        assert!(check_facts(&NodeFingerprint { drivers: vec![String::new(); FACT_ENTRIES_MAX + 1], ..good.clone() }).is_err());
-        assert!(check_facts(&NodeFingerprint { ports: (2, 1), ..good }).is_err());
+        let valid = NodeFingerprint { ports: (20000, 30000), ..NodeFingerprint::default() };
+        assert!(check_facts(&valid).is_ok());
+        assert!(check_facts(&NodeFingerprint { name: "x".repeat(FACT_TEXT_MAX + 1), ..valid.clone() }).is_err());
+        assert!(check_facts(&NodeFingerprint { kernel: "a\u{1b}[31m".into(), ..valid.clone() }).is_err());
+        assert!(check_facts(&NodeFingerprint { drivers: vec![String::new(); FACT_ENTRIES_MAX + 1], ..valid.clone() }).is_err());
+        assert!(check_facts(&NodeFingerprint { ports: (2, 1), ..valid }).is_err());
     }
 }

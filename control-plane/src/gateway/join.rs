@@ -110,28 +110,28 @@ pub(super) async fn serve(shared: &Arc<Shared>, connection: Connection, _permit:
         Ok(Err(_)) | Err(_) => return connection.close(VarInt::from_u32(close::PROTOCOL), b"no join request in time"),
     };
     let now = shared.store.env.clock.monotonic();
-    let answer = match shared.admission.retry_after(address.ip(), now) {
+    let response = match shared.admission.retry_after(address.ip(), now) {
         Some(wait) => Err(Rejection {
             code: &code::OVERLOADED,
             message: format!("too many failed joins from this address; wait {} s", wait.as_secs() + 1),
         }),
         None => {
-            let answer = match &request {
+            let response = match &request {
                 Joiner::Agent(request) => redeem_agent(shared, request).await.map(|a| (format!("node {}", a.node), Message::from(a))),
                 Joiner::Server(request) => redeem_server(shared, request).await.map(|a| (format!("server {}", a.server), Message::from(a))),
             };
-            if matches!(&answer, Err(rejection) if rejection.code.code == code::TOKEN_REFUSED.code) {
+            if matches!(&response, Err(rejection) if rejection.code.code == code::TOKEN_REFUSED.code) {
                 shared.admission.record_failure(address.ip(), now);
             }
-            answer
+            response
         }
     };
     let token = sanitize(request.token());
-    match answer {
-        Ok((who, answer)) => {
+    match response {
+        Ok((who, response)) => {
             tracing::info!(%address, who, token, "joined");
             let sent = async {
-                writer.send(answer).await?;
+                writer.send(response).await?;
                 writer.finish()?;
                 writer.stopped().await;
                 Ok::<_, transport::FrameError>(())
@@ -215,9 +215,9 @@ async fn redeem_agent(shared: &Shared, request: &JoinRequest) -> Result<JoinResp
         });
     }
     let key = VerifiedCsr::parse(csr).map_err(|e| Rejection { code: &code::BAD_REQUEST, message: ErrorChain(&e).to_string() })?;
-    let known = state.nodes.values().find(|n| n.key_fingerprint == key.key_fingerprint).map(|n| n.id);
+    let existing_node = state.nodes.values().find(|n| n.key_fingerprint == key.key_fingerprint).map(|n| n.id);
     let expires_at: Timestamp = now + AGENT_LIFETIME;
-    let (node, command) = match known {
+    let (node, command) = match existing_node {
         Some(node) => (node, Command::NodeCertificate { node, key_fingerprint: key.key_fingerprint.to_vec(), expires_at }),
         None if row.uses_left == 0 => return Err(Rejection::token("the join token has been used up")),
         None => {
@@ -246,18 +246,18 @@ async fn redeem_agent(shared: &Shared, request: &JoinRequest) -> Result<JoinResp
 async fn redeem_server(shared: &Shared, request: &ServerJoinRequest) -> Result<ServerJoinResponse, Rejection> {
     let ServerJoinRequest { versions, token_id, secret, csr, server } = request;
     let (state, row) = validate_token(shared, *versions, token_id, secret, Role::Server).await?;
-    let bad = |message: String| Rejection { code: &code::BAD_REQUEST, message };
-    let server: ServerFacts = server.decode().map_err(|_| bad("failed to decode the joining server's facts".into()))?;
+    let bad_request = |message: String| Rejection { code: &code::BAD_REQUEST, message };
+    let server: ServerFacts = server.decode().map_err(|_| bad_request("failed to decode the joining server's facts".into()))?;
     let printable = |text: &str| !text.is_empty() && text.len() <= NAME_MAX && !text.chars().any(char::is_control);
     if !printable(&server.name) || !printable(&server.version) {
-        return Err(bad(format!("the host name and the version must have 1 to {NAME_MAX} printable characters")));
+        return Err(bad_request(format!("the host name and the version must have 1 to {NAME_MAX} printable characters")));
     }
     if let Some(address) = [&server.address, &server.api].into_iter().find(|a| !is_host_port(a)) {
-        return Err(bad(format!("`{}` is not an address of the form host:port", sanitize(address))));
+        return Err(bad_request(format!("`{}` is not an address of the form host:port", sanitize(address))));
     }
-    let key = VerifiedCsr::parse(csr).map_err(|e| bad(ErrorChain(&e).to_string()))?;
-    let known = |state: &State| state.servers.values().find(|s| s.key_fingerprint == key.key_fingerprint).map(|s| s.id);
-    if known(&state).is_none() && row.uses_left == 0 {
+    let key = VerifiedCsr::parse(csr).map_err(|e| bad_request(ErrorChain(&e).to_string()))?;
+    let find_server = |state: &State| state.servers.values().find(|s| s.key_fingerprint == key.key_fingerprint).map(|s| s.id);
+    if find_server(&state).is_none() && row.uses_left == 0 {
         return Err(Rejection::token("the join token has been used up"));
     }
     let command = Command::AdmitServer { token: Some(row.id), server, key_fingerprint: key.key_fingerprint.to_vec() };
@@ -272,16 +272,16 @@ async fn redeem_server(shared: &Shared, request: &ServerJoinRequest) -> Result<S
         _ => {}
     }
     let mut state = shared.store.state();
-    if known(&state).is_none() {
+    if find_server(&state).is_none() {
         // The command was committed through another server and is not yet applied here.
         state = shared.store.read().await.map_err(unavailable)?;
     }
     let internal = |message: &str| Rejection { code: &code::INTERNAL, message: message.into() };
-    let id = known(&state).ok_or_else(|| internal("the server was admitted but is missing from the state"))?;
+    let id = find_server(&state).ok_or_else(|| internal("the server was admitted but is missing from the state"))?;
     let cluster = state.cluster.as_ref().ok_or_else(|| internal("the cluster has not been created yet"))?;
     let servers: Vec<&ServerRow> = state.servers.values().map(|row| &**row).collect();
-    let replaced = || Rejection { code: &code::NO_LEADER, message: "the root key is being rotated; try again".into() };
-    let root_key = shared.identity.root_key_text(cluster).ok_or_else(replaced)?;
+    let rotating = || Rejection { code: &code::NO_LEADER, message: "the root key is being rotated; try again".into() };
+    let root_key = shared.identity.root_key_text(cluster).ok_or_else(rotating)?;
     Ok(ServerJoinResponse {
         server: id,
         cluster: Blob::encode(&cluster.without_recovery_hold()),

@@ -269,9 +269,9 @@ impl Gateway {
         name: &'static str,
         run: impl Fn(Arc<Shared>) -> F + Send + 'static,
     ) {
-        let (shared, with) = (self.shared.clone(), self.shared.clone());
-        let begin = move || run(with.clone());
-        self.shared.tasks.spawn(async move { restart_on_panic(name, &*shared.store.env.clock, &shared.stop, begin).await });
+        let (shared, task_shared) = (self.shared.clone(), self.shared.clone());
+        let start = move || run(task_shared.clone());
+        self.shared.tasks.spawn(async move { restart_on_panic(name, &*shared.store.env.clock, &shared.stop, start).await });
     }
 
     /// Accepts, retries or refuses an incoming connection without blocking.

@@ -65,9 +65,9 @@ impl Relays {
 pub async fn open(shared: &Shared, endpoint: &Endpoint, node: NodeId) -> Result<(SendStream, RecvStream), AgentCallError> {
     let (state, me) = (shared.store.state(), shared.store.status().server);
     let others = state.servers.values().filter(|row| row.id != me).map(|row| row.id);
-    let mut asked: FuturesUnordered<_> = others.map(|server| open_via(shared, endpoint, server, node)).collect();
-    while let Some(answer) = asked.next().await {
-        match answer {
+    let mut attempts: FuturesUnordered<_> = others.map(|server| open_via(shared, endpoint, server, node)).collect();
+    while let Some(result) = attempts.next().await {
+        match result {
             Ok(Some(streams)) => return Ok(streams),
             Ok(None) => {}
             Err(why) => tracing::debug!(%node, why, "failed to reach the node through another server"),
@@ -109,7 +109,7 @@ pub async fn workload_totals(shared: &Shared, endpoint: &Endpoint) -> Vec<BTreeM
 async fn query_all<T>(shared: &Shared, endpoint: &Endpoint, query: NodeId, read: fn(&[u8], Duration) -> Result<T, DecodeError>) -> Vec<T> {
     let (state, me) = (shared.store.state(), shared.store.status().server);
     let others = state.servers.values().filter(|row| row.id != me).map(|row| row.id);
-    let mut asked: FuturesUnordered<_> = others
+    let mut queries: FuturesUnordered<_> = others
         .map(|server| async move {
             let response = async {
                 let Some((_, mut receive)) = open_via(shared, endpoint, server, query).await? else { return Ok(None) };
@@ -124,15 +124,15 @@ async fn query_all<T>(shared: &Shared, endpoint: &Endpoint, query: NodeId, read:
         })
         .collect();
     let mut all = Vec::new();
-    while let Some(response) = asked.next().await {
+    while let Some(response) = queries.next().await {
         all.extend(response);
     }
     all
 }
 
 async fn get_or_dial(shared: &Shared, endpoint: &Endpoint, server: u64) -> Result<Connection, String> {
-    let held = shared.relays.lock().get(&server).filter(|c| c.close_reason().is_none()).cloned();
-    if let Some(connection) = held {
+    let relays = shared.relays.lock().get(&server).filter(|c| c.close_reason().is_none()).cloned();
+    if let Some(connection) = relays {
         return Ok(connection);
     }
     let members = shared.identity.members();
@@ -149,10 +149,10 @@ async fn get_or_dial(shared: &Shared, endpoint: &Endpoint, server: u64) -> Resul
         connecting.await.map_err(|e| transport::describe_connection_error(&e))
     };
     let connection = tokio::time::timeout(DIAL_TIMEOUT, dial).await.map_err(|_| format!("timed out connecting to server {server}"))??;
-    let mut held = shared.relays.lock();
-    held.retain(|id, connection| connection.close_reason().is_none() && members.address(*id).is_some());
+    let mut relays = shared.relays.lock();
+    relays.retain(|id, connection| connection.close_reason().is_none() && members.address(*id).is_some());
     // If two tasks dial at once, each uses its own connection. The one that is not stored closes when idle.
-    held.insert(server, connection.clone());
+    relays.insert(server, connection.clone());
     Ok(connection)
 }
 
@@ -180,15 +180,15 @@ async fn relay_stream(shared: &Shared, mut send: SendStream, mut receive: RecvSt
     if !matches!(tokio::time::timeout(HANDSHAKE_TIMEOUT, receive.read_exact(&mut id)).await, Ok(Ok(()))) {
         return;
     }
-    let asked = NodeId(uuid::Uuid::from_bytes(id));
-    if [USAGES, USAGES_WATCHED, TOTAL, WORKLOADS].contains(&asked) {
+    let node = NodeId(uuid::Uuid::from_bytes(id));
+    if [USAGES, USAGES_WATCHED, TOTAL, WORKLOADS].contains(&node) {
         let now = shared.store.env.clock.monotonic();
-        if asked == USAGES_WATCHED {
+        if node == USAGES_WATCHED {
             shared.usages.watch(now);
         }
-        let response = if asked == TOTAL {
+        let response = if node == TOTAL {
             codec::to_msgpack(&shared.usages.total(now))
-        } else if asked == WORKLOADS {
+        } else if node == WORKLOADS {
             codec::to_msgpack(&workload_usage::local_usage(shared))
         } else {
             usage::encode_usages(shared.usages.all(), now)
@@ -199,7 +199,7 @@ async fn relay_stream(shared: &Shared, mut send: SendStream, mut receive: RecvSt
         }
         return;
     }
-    let session = shared.sessions.get(asked);
+    let session = shared.sessions.get(node);
     let opened = match &session {
         Some(session) => session.connection.open_bi().await.ok(),
         None => None,
@@ -214,12 +214,12 @@ async fn relay_stream(shared: &Shared, mut send: SendStream, mut receive: RecvSt
 
 /// Forwards a stream until it ends, and propagates a stop from the receiver back to the sender.
 pub(super) async fn forward(mut from: RecvStream, mut to: SendStream) {
-    let unwanted = to.stopped();
-    tokio::pin!(unwanted);
+    let stopped = to.stopped();
+    tokio::pin!(stopped);
     loop {
         let step = tokio::select! {
             step = from.read_chunk(CHUNK_SIZE, true) => step,
-            _ = &mut unwanted => {
+            _ = &mut stopped => {
                 let _ = from.stop(VarInt::from_u32(close::DONE)); // the stream may have ended already
                 return;
             }

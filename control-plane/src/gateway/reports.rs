@@ -52,7 +52,7 @@ impl Pending {
 pub struct ReportQueue {
     pending: Mutex<BTreeMap<NodeId, Pending>>,
     wake: Notify,
-    has_begun: AtomicBool,
+    has_started: AtomicBool,
 }
 
 impl ReportQueue {
@@ -127,7 +127,7 @@ fn truncate_status(mut status: AllocStatus) -> AllocStatus {
 
 pub async fn run(shared: Arc<Shared>) {
     // After a restart of this loop, uncommitted reports are lost. Closing the sessions makes agents resend them.
-    if shared.reports.has_begun.swap(true, Ordering::Relaxed) {
+    if shared.reports.has_started.swap(true, Ordering::Relaxed) {
         shared.sessions.close_all();
     }
     let mut retry = RETRY_FIRST;
@@ -137,9 +137,9 @@ pub async fn run(shared: Arc<Shared>) {
             () = shared.reports.wake.notified() => {}
         }
         let round = std::mem::take(&mut *shared.reports.pending());
-        let commands = round.into_iter().flat_map(|(node, pending)| split(pending).map(move |part| (node, part)).collect::<Vec<_>>());
+        let commands = round.into_iter().flat_map(|(node, pending)| split(pending).map(move |batch| (node, batch)).collect::<Vec<_>>());
         let shared = &shared;
-        let mut answers = futures_util::stream::iter(commands)
+        let mut results = futures_util::stream::iter(commands)
             .map(|(node, (statuses, gone))| async move {
                 let command = Command::Report { node, statuses: statuses.clone(), gone: gone.clone() };
                 match shared.store.propose(command).await {
@@ -163,13 +163,13 @@ pub async fn run(shared: Arc<Shared>) {
         loop {
             tokio::select! {
                 () = shared.stop.cancelled() => return,
-                answer = answers.next() => match answer {
+                result = results.next() => match result {
                     Some(done) => all_done &= done,
                     None => break,
                 },
             }
         }
-        drop(answers);
+        drop(results);
         if all_done {
             retry = RETRY_FIRST;
         } else {
@@ -188,10 +188,10 @@ fn split(pending: Pending) -> impl Iterator<Item = (Vec<AllocStatus>, Vec<AllocI
         if statuses.peek().is_none() && gone.peek().is_none() {
             return None;
         }
-        let part: Vec<_> = statuses.by_ref().take(STATUSES_PER_COMMAND).collect();
+        let batch: Vec<_> = statuses.by_ref().take(STATUSES_PER_COMMAND).collect();
         // An allocation's removal must be sent with or after its last status.
         let ended: Vec<_> = if statuses.peek().is_none() { gone.by_ref().take(STATUSES_PER_COMMAND).collect() } else { Vec::new() };
-        Some((part, ended))
+        Some((batch, ended))
     })
 }
 
@@ -208,9 +208,9 @@ mod tests {
         let name = |n: &str| Name::new(n).unwrap();
         let key = WorkloadKey { project: name("p"), environment: name("e"), workload: name("w") };
         let (mine, other) = (NodeId(uuid::Uuid::from_u128(1)), NodeId(uuid::Uuid::from_u128(2)));
-        let known = status(10, 5);
+        let stored = status(10, 5);
         let alloc = Alloc {
-            id: known.id,
+            id: stored.id,
             key,
             index: 0,
             release: 1,
@@ -220,24 +220,24 @@ mod tests {
             run: true,
             stop_reason: None,
             created_at: Timestamp(1),
-            status: Some(Arc::new(known.clone())),
+            status: Some(Arc::new(stored.clone())),
             migrate: false,
             draining_since: None,
             unrouted_at: None,
         };
         let mut state = State::default();
         state.allocs.insert(alloc.id, Arc::new(alloc));
-        let taken = |node, statuses: Vec<Blob>, gone: Vec<AllocId>| {
+        let queued = |node, statuses: Vec<Blob>, gone: Vec<AllocId>| {
             let reports = ReportQueue::default();
             reports.submit(node, Report { generation: 1, statuses, gone }, &state);
             reports.pending.into_inner().unwrap().remove(&node).map_or((0, 0), |p| (p.statuses.len(), p.gone.len()))
         };
         let newer = Blob::encode(&status(10, 6));
-        assert_eq!(taken(mine, vec![newer.clone()], vec![known.id]), (1, 1));
-        assert_eq!(taken(other, vec![newer], vec![known.id]), (0, 0), "of another node");
-        assert_eq!(taken(mine, vec![Blob::encode(&known)], vec![]), (0, 0), "on record already");
-        assert_eq!(taken(mine, vec![Blob::encode(&status(11, 1))], vec![AllocId(uuid::Uuid::from_u128(11))]), (0, 0), "unknown");
-        assert_eq!(taken(mine, vec![Blob(vec![0xc1]), Blob(vec![0; STATUS_MAX + 1])], vec![]), (0, 0), "malformed");
+        assert_eq!(queued(mine, vec![newer.clone()], vec![stored.id]), (1, 1));
+        assert_eq!(queued(other, vec![newer], vec![stored.id]), (0, 0), "a status from another node must be ignored");
+        assert_eq!(queued(mine, vec![Blob::encode(&stored)], vec![]), (0, 0), "an already stored status must be ignored");
+        assert_eq!(queued(mine, vec![Blob::encode(&status(11, 1))], vec![AllocId(uuid::Uuid::from_u128(11))]), (0, 0), "unknown");
+        assert_eq!(queued(mine, vec![Blob(vec![0xc1]), Blob(vec![0; STATUS_MAX + 1])], vec![]), (0, 0), "malformed");
     }
 
     fn status(n: u128, seq: u64) -> AllocStatus {
@@ -275,10 +275,10 @@ mod tests {
             pending.add(status(n, 1));
             pending.gone.insert(AllocId(uuid::Uuid::from_u128(n)));
         }
-        let parts: Vec<_> = split(pending).collect();
-        assert!(parts.iter().all(|(s, g)| s.len() <= STATUSES_PER_COMMAND && g.len() <= STATUSES_PER_COMMAND));
-        assert_eq!(parts.iter().map(|(s, _)| s.len()).sum::<usize>(), 300);
-        assert_eq!(parts.iter().map(|(_, g)| g.len()).sum::<usize>(), 300);
+        let batches: Vec<_> = split(pending).collect();
+        assert!(batches.iter().all(|(s, g)| s.len() <= STATUSES_PER_COMMAND && g.len() <= STATUSES_PER_COMMAND));
+        assert_eq!(batches.iter().map(|(s, _)| s.len()).sum::<usize>(), 300);
+        assert_eq!(batches.iter().map(|(_, g)| g.len()).sum::<usize>(), 300);
         assert!(split(Pending::default()).next().is_none());
     }
 

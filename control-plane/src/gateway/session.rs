@@ -11,7 +11,7 @@ use std::time::Duration;
 use optimus_common::lease::FENCED_AFTER;
 use optimus_common::protocol::{
     ALLOCS_PER_NODE_MAX, DesiredSetDelta, DesiredSetFrame, FingerprintUpdate, LeaseGrant, LeaseRequest, Message, NodeFingerprint, Ping,
-    RenewRequest, RenewResponse, ServerList, VERSION_ARTIFACTS, VERSION_CHANGES, VERSION_SERVERS, VERSION_TRUST, VERSION_USAGE,
+    RenewRequest, RenewResponse, ServerList, VERSION_ARTIFACTS, VERSION_DELTAS, VERSION_SERVERS, VERSION_TRUST, VERSION_USAGE,
 };
 use optimus_common::reason::code;
 use optimus_common::usage::{USAGE_INTERVAL, UsageInterval};
@@ -54,13 +54,13 @@ pub(super) async fn serve(shared: &Arc<Shared>, connection: Connection, permit: 
         }
     };
     let node = peer.node;
-    let greeting = async {
+    let read_hello = async {
         let (send, receive) = connection.accept_bi().await?;
         let mut reader = FrameReader::new(receive, HELLO_FRAME_MAX);
         let first = reader.next().await;
         Ok::<_, quinn::ConnectionError>((reader, FrameWriter::new(send), first))
     };
-    let (reader, mut writer, first) = match tokio::time::timeout(HANDSHAKE_TIMEOUT, greeting).await {
+    let (reader, mut writer, first) = match tokio::time::timeout(HANDSHAKE_TIMEOUT, read_hello).await {
         Ok(Ok((reader, writer, Ok(Some(first))))) => (reader, writer, first),
         Ok(Ok((_, _, Err(error)))) => {
             log_disconnect(address, node, &error);
@@ -74,9 +74,9 @@ pub(super) async fn serve(shared: &Arc<Shared>, connection: Connection, permit: 
     let outcome = match first {
         // Allowed even with a valid certificate, because the agent's clock may be ahead of this server's.
         Message::RenewRequest(request) => match renew(shared, &peer, &request).await {
-            Ok((answer, _)) => {
+            Ok((response, _)) => {
                 tracing::info!(%node, %address, because = peer.renew_only, "agent renewed its certificate before starting a session");
-                let _ = writer.send(answer).await; // the agent retries if the response is lost
+                let _ = writer.send(response).await; // the agent retries if the response is lost
                 let _ = writer.finish();
                 let _ = tokio::time::timeout(HANDSHAKE_TIMEOUT, writer.stopped()).await;
                 return connection.close(VarInt::from_u32(close::DONE), b"renewed");
@@ -146,13 +146,13 @@ struct ActiveSession<'a> {
 impl ActiveSession<'_> {
     async fn run(&self, reader: FrameReader, writer: FrameWriter, generation: u64, facts: ReportedFacts) {
         // One renewal can queue while another runs. A node needs one per day.
-        let (ask, asked) = mpsc::channel(1);
-        let (answer, answers) = mpsc::channel(1);
+        let (renew_tx, renew_rx) = mpsc::channel(1);
+        let (renewed_tx, renewed_rx) = mpsc::channel(1);
         let (grant, grants) = watch::channel(None);
-        let (change, changed) = watch::channel(None);
+        let (facts_tx, facts_rx) = watch::channel(None);
         let address = self.session.connection.remote_address();
         tokio::select! {
-            end = self.read(reader, ask, grant, change) => match end {
+            end = self.read(reader, renew_tx, grant, facts_tx) => match end {
                 Ok(()) => tracing::info!(node = %self.peer.node, %address, "agent ended its session"),
                 Err(error) => {
                     if error.is_violation() {
@@ -162,7 +162,7 @@ impl ActiveSession<'_> {
                     log_disconnect(address, self.peer.node, &error);
                 }
             },
-            end = self.write(writer, generation, answers, grants) => match end {
+            end = self.write(writer, generation, renewed_rx, grants) => match end {
                 Err(WriteError::Stream(error)) => log_disconnect(address, self.peer.node, &error),
                 Err(WriteError::Rejected(code, rejection)) => {
                     tracing::warn!(node = %self.peer.node, %address, code = rejection.code.code, reason = rejection.message, "agent session closed");
@@ -170,8 +170,8 @@ impl ActiveSession<'_> {
                 }
                 Ok(never) => match never {},
             },
-            () = self.serve_renewals(asked, answer) => {}
-            () = self.sync_facts(facts, changed) => {}
+            () = self.serve_renewals(renew_rx, renewed_tx) => {}
+            () = self.sync_facts(facts, facts_rx) => {}
             () = artifacts::serve(self.shared, &self.session.connection, self.peer.node, self.version) => {}
             end = usage::read(self.shared, &self.session.connection, self.peer.node, self.version) => if let Err(error) = end {
                 if error.is_violation() {
@@ -200,12 +200,12 @@ impl ActiveSession<'_> {
             match message {
                 Message::Pong(_) => {}
                 Message::ClockPong(pong) => self.trust.on_pong(&pong, &*self.shared.store.env.clock),
-                Message::TrustBundleAck(trusting) => self.trust.on_trust_ack(trusting),
+                Message::TrustBundleAck(ack) => self.trust.on_trust_ack(ack),
                 Message::LeaseRequest(LeaseRequest { at }) => {
                     // Replicas of a down node may have been started elsewhere, so the node must be marked up first.
                     let up = self.shared.store.state().nodes.get(&self.peer.node).is_some_and(|node| node.up);
-                    let is_alone = self.shared.store.env.clock.monotonic() >= self.leases_from;
-                    if up && is_alone && ensure_serving(self.shared).is_ok() {
+                    let is_sole_holder = self.shared.store.env.clock.monotonic() >= self.leases_from;
+                    if up && is_sole_holder && ensure_serving(self.shared).is_ok() {
                         leases.send_replace(Some(LeaseGrant { at }));
                     }
                 }
@@ -223,10 +223,10 @@ impl ActiveSession<'_> {
                         tracing::warn!(node = %self.peer.node, "agent requests certificate renewals too quickly; request ignored");
                     }
                 }
-                Message::FingerprintUpdate(FingerprintUpdate { facts: now }) => {
-                    let read = now.decode().map_err(|e| format!("failed to decode the node's facts: {e}"));
-                    match read.and_then(|now: NodeFingerprint| check_facts(&now).map(|()| now)) {
-                        Ok(now) => drop(facts.send_replace(Some(now))),
+                Message::FingerprintUpdate(FingerprintUpdate { facts: updated }) => {
+                    let read = updated.decode().map_err(|e| format!("failed to decode the node's facts: {e}"));
+                    match read.and_then(|updated: NodeFingerprint| check_facts(&updated).map(|()| updated)) {
+                        Ok(updated) => drop(facts.send_replace(Some(updated))),
                         Err(what) => tracing::warn!(node = %self.peer.node, what, "the node's facts were rejected"),
                     }
                 }
@@ -243,20 +243,20 @@ impl ActiveSession<'_> {
     /// every server supports them: a new cluster starts at the lowest version, and its agents connect quickly. Runs
     /// until the session ends.
     async fn sync_facts(&self, facts: ReportedFacts, mut newest: watch::Receiver<Option<NodeFingerprint>>) {
-        let ReportedFacts { reported: mut said, recorded_version: told_at, is_another_boot: _ } = facts;
-        let mut last_sent = said.clone().at_version(told_at);
+        let ReportedFacts { reported: mut current, recorded_version: version, is_another_boot: _ } = facts;
+        let mut last_sent = current.clone().at_version(version);
         let store = &self.shared.store;
         let mut applied = store.applied();
         loop {
             if let Some(newer) = newest.borrow_and_update().clone() {
-                said = newer;
+                current = newer;
             }
-            let facts = said.clone().at_version(cluster_version(&store.state()));
+            let facts = current.clone().at_version(cluster_version(&store.state()));
             if facts == last_sent {
-                let whole = last_sent == said;
+                let is_complete = last_sent == current;
                 tokio::select! {
                     changed = newest.changed() => if changed.is_err() { break },
-                    changed = applied.changed(), if !whole => if changed.is_err() { break },
+                    changed = applied.changed(), if !is_complete => if changed.is_err() { break },
                 }
                 continue;
             }
@@ -276,13 +276,13 @@ impl ActiveSession<'_> {
     }
 
     /// Serves certificate renewals until the session ends.
-    async fn serve_renewals(&self, mut asked: mpsc::Receiver<RenewRequest>, answers: mpsc::Sender<RenewResponse>) {
-        while let Some(request) = asked.recv().await {
+    async fn serve_renewals(&self, mut requests: mpsc::Receiver<RenewRequest>, responses: mpsc::Sender<RenewResponse>) {
+        while let Some(request) = requests.recv().await {
             match renew(self.shared, self.peer, &request).await {
-                Ok((answer, expires_at)) => {
+                Ok((response, expires_at)) => {
                     self.expires_at.store(expires_at.0, Ordering::Relaxed);
                     tracing::debug!(node = %self.peer.node, %expires_at, "certificate renewed");
-                    if answers.send(answer).await.is_err() {
+                    if responses.send(response).await.is_err() {
                         return;
                     }
                 }
@@ -298,40 +298,40 @@ impl ActiveSession<'_> {
         &self,
         mut writer: FrameWriter,
         generation: u64,
-        mut answers: mpsc::Receiver<RenewResponse>,
+        mut renewals: mpsc::Receiver<RenewResponse>,
         mut grants: watch::Receiver<Option<LeaseGrant>>,
     ) -> Result<std::convert::Infallible, WriteError> {
         let clock = &self.shared.store.env.clock;
         let mut sent = PushState::default();
-        let (mut servers, mut pace, mut trusted) = (Vec::new(), USAGE_INTERVAL, Vec::new());
+        let (mut servers, mut usage_interval, mut trusted) = (Vec::new(), USAGE_INTERVAL, Vec::new());
         self.send_servers(&mut writer, &mut servers).await?;
         self.send_trust_bundle(&mut writer, &mut trusted).await?;
         self.push_desired_set(&mut writer, generation, &mut sent).await?;
         // Whether this session may grant leases for the node's exclusive replicas.
-        let mut leases = false;
+        let mut may_grant_leases = false;
         let mut n = 0u64;
         let mut next_ping = clock.monotonic();
         // The desired set may have changed, but the rate limit delays the next push.
-        let mut asked = false;
+        let mut push_pending = false;
         loop {
             let now = clock.monotonic();
             let wait = next_ping.saturating_sub(now);
             let next_push = sent.next_at.saturating_sub(now);
             tokio::select! {
-                () = self.session.wake.notified(), if !asked => asked = true,
-                () = clock.sleep(next_push), if asked => {
-                    asked = false;
+                () = self.session.wake.notified(), if !push_pending => push_pending = true,
+                () = clock.sleep(next_push), if push_pending => {
+                    push_pending = false;
                     self.push_desired_set(&mut writer, generation, &mut sent).await?;
                 }
-                Some(answer) = answers.recv() => writer.send(answer).await?,
+                Some(response) = renewals.recv() => writer.send(response).await?,
                 Ok(()) = grants.changed() => {
                     let grant = *grants.borrow_and_update();
-                    if !leases && self.is_confirmed_up().await {
+                    if !may_grant_leases && self.is_confirmed_up().await {
                         // Before any lease, tell the agent which replicas moved while it was away.
                         self.push_desired_set(&mut writer, generation, &mut sent).await?;
-                        leases = sent.set.is_some();
+                        may_grant_leases = sent.set.is_some();
                     }
-                    if let Some(grant) = grant.filter(|_| leases) {
+                    if let Some(grant) = grant.filter(|_| may_grant_leases) {
                         writer.send(grant).await?;
                     }
                 }
@@ -342,7 +342,7 @@ impl ActiveSession<'_> {
                     self.trust.on_ping(n, &**clock);
                     writer.send(Ping { n }).await?;
                     self.send_servers(&mut writer, &mut servers).await?;
-                    self.send_usage_interval(&mut writer, &mut pace).await?;
+                    self.send_usage_interval(&mut writer, &mut usage_interval).await?;
                     self.send_trust_bundle(&mut writer, &mut trusted).await?;
                     self.send_services(&mut writer, &mut sent).await?;
                     // The first set is delayed until this server's state reaches the agent's generation.
@@ -426,7 +426,7 @@ impl ActiveSession<'_> {
             if sent.set.as_ref() == Some(&set) && sent.token_mark == token_mark {
                 return Ok(());
             }
-            let can_send_delta = self.version >= VERSION_CHANGES && sent.is_delivered && sent.token_mark == token_mark;
+            let can_send_delta = self.version >= VERSION_DELTAS && sent.is_delivered && sent.token_mark == token_mark;
             let before = sent.set.as_ref().filter(|_| can_send_delta);
             let updates = desired_allocs(&state, self.peer.node).filter(|alloc| before.is_none_or(|before| !before.is_current(alloc)));
             let open = |key: &SecretKey, version: &SecretVersion| {

@@ -109,11 +109,11 @@ impl<L: AgentConnection> Sessions<L> {
     /// Removes an ended session. Returns false if it has already been replaced.
     pub fn unregister(&self, node: NodeId, session: &Session<L>) -> bool {
         let mut inner = self.inner();
-        let last = inner.sessions.get(&node).is_some_and(|s| s.number == session.number);
-        if last {
+        let is_current = inner.sessions.get(&node).is_some_and(|s| s.number == session.number);
+        if is_current {
             inner.sessions.remove(&node);
         }
-        last
+        is_current
     }
 
     pub fn get(&self, node: NodeId) -> Option<Session<L>> {
@@ -134,7 +134,8 @@ impl<L: AgentConnection> Sessions<L> {
         let inner = self.inner();
         let hearings = inner.heard.iter().filter_map(|(&node, heard)| {
             let (heard, session) = (heard.at(), inner.sessions.get(&node).map(|s| s.began));
-            (session.is_some() || now.saturating_sub(heard) <= RECENT_WINDOW).then_some((node, NodeContact { heard, session }))
+            (session.is_some() || now.saturating_sub(heard) <= RECENT_WINDOW)
+                .then_some((node, NodeContact { last_heard: heard, session_start: session }))
         });
         hearings.collect()
     }

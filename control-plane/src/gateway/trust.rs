@@ -28,7 +28,7 @@ struct Inner {
     clock: ClockSkew,
     /// The ping in flight: its number and its send time on the monotonic clock.
     ping: Option<(u64, Duration)>,
-    beats: u64,
+    heartbeats: u64,
 }
 
 impl TrustTracker {
@@ -36,9 +36,9 @@ impl TrustTracker {
         self.0.lock().unwrap_or_else(|e| e.into_inner())
     }
 
-    pub fn on_trust_ack(&self, trusting: TrustBundleAck) {
+    pub fn on_trust_ack(&self, bundle_ack: TrustBundleAck) {
         // An acknowledgement with more roots than the limit is invalid, because that many are never sent.
-        self.inner().ack = (trusting.roots.len() <= ROOTS_MAX).then_some(trusting);
+        self.inner().ack = (bundle_ack.roots.len() <= ROOTS_MAX).then_some(bundle_ack);
     }
 
     pub fn on_ping(&self, n: u64, clock: &dyn Clock) {
@@ -83,8 +83,8 @@ impl TrustTracker {
         {
             commands.push(Command::MemberCa { member, trusted, signer });
         }
-        inner.beats += 1;
-        if inner.beats.is_multiple_of(CLOCK_UPDATE_HEARTBEATS)
+        inner.heartbeats += 1;
+        if inner.heartbeats.is_multiple_of(CLOCK_UPDATE_HEARTBEATS)
             && let Some(skew_ms) = inner.clock.significant_change(row.clock_skew_ms)
         {
             commands.push(Command::MemberClock { member, skew_ms });

@@ -34,6 +34,7 @@ struct WireNodeUsage {
 #[derive(Serialize, Deserialize)]
 struct WireSample {
     cpu: Option<Millicores>,
+    /// The metrics, encoded as changes from empty stats.
     figures: Vec<StatChange>,
 }
 
@@ -53,9 +54,9 @@ impl From<WireSample> for UsageSample {
 
 pub(super) fn encode_usages(usages: Vec<(NodeId, NodeUsage)>, now: Duration) -> Vec<u8> {
     let wire = usages.iter().map(|(node, usage)| {
-        let NodeUsage { at, received_at: came, host, allocs } = usage;
+        let NodeUsage { at, received_at: received, host, allocs } = usage;
         let allocs = allocs.iter().map(|(id, measured)| (*id, measured.into())).collect();
-        WireNodeUsage { node: *node, at: *at, age: now.saturating_sub(*came).into(), host: host.into(), allocs }
+        WireNodeUsage { node: *node, at: *at, age: now.saturating_sub(*received).into(), host: host.into(), allocs }
     });
     codec::to_msgpack(&wire.collect::<Vec<_>>())
 }
@@ -102,11 +103,11 @@ impl UsageCache {
     /// Sums the usage of all hosts with fresh metrics.
     pub(super) fn total(&self, now: Duration) -> UsageTotal {
         let fresh = |usage: &&NodeUsage| now.saturating_sub(usage.received_at) <= MAX_SAMPLE_AGE;
-        let one = |NodeUsage { host, .. }: &NodeUsage| UsageTotal {
+        let host_total = |NodeUsage { host, .. }: &NodeUsage| UsageTotal {
             cpu: host.cpu.map_or(0, |cpu| cpu.0.into()),
             memory: host.stats.memory_working().unwrap_or(0),
         };
-        self.lock().values().filter(fresh).map(one).sum()
+        self.lock().values().filter(fresh).map(host_total).sum()
     }
 
     /// Returns the usage of each replica on the hosts with fresh metrics.
@@ -114,11 +115,11 @@ impl UsageCache {
         let nodes = self.lock();
         let fresh = nodes.values().filter(|usage| now.saturating_sub(usage.received_at) <= MAX_SAMPLE_AGE);
         // A replica that has just started has no previous sample from which to compute CPU usage.
-        let one = |(id, measured): (&AllocId, &UsageSample)| {
+        let alloc_total = |(id, measured): (&AllocId, &UsageSample)| {
             let cpu = measured.cpu?.0.into();
             Some((*id, UsageTotal { cpu, memory: measured.stats.memory_working().unwrap_or(0) }))
         };
-        fresh.flat_map(|usage| usage.allocs.iter().filter_map(one)).collect()
+        fresh.flat_map(|usage| usage.allocs.iter().filter_map(alloc_total)).collect()
     }
 
     pub fn forget(&self, node: NodeId) {
@@ -134,15 +135,15 @@ pub(super) async fn read(shared: &Shared, connection: &Connection, node: NodeId,
     loop {
         let stream = connection.accept_uni().await.map_err(quinn::ReadError::ConnectionLost)?;
         let mut reader = FrameReader::new(stream, FRAME_MAX);
-        let mut known = NodeUsage::default(); // a new stream starts with a full report
+        let mut current = NodeUsage::default(); // a new stream starts with a full report
         while let Some(message) = reader.next().await? {
             let Message::UsageReport(usage) = message else {
                 return Err(optimus_common::codec::DecodeError::Payload("unexpected message on the usage stream".into()).into());
             };
-            if !known.apply(usage, shared.store.env.clock.monotonic()) {
-                return Err(FrameError::TooLong { length: known.allocs.len(), limit: 2 * ALLOCS_PER_NODE_MAX });
+            if !current.apply(usage, shared.store.env.clock.monotonic()) {
+                return Err(FrameError::TooLong { length: current.allocs.len(), limit: 2 * ALLOCS_PER_NODE_MAX });
             }
-            shared.usages.lock().insert(node, known.clone());
+            shared.usages.lock().insert(node, current.clone());
         }
     }
 }
@@ -167,7 +168,7 @@ mod tests {
         };
         let mut usage = NodeUsage::default();
         assert!(usage.apply(wire(2_000_000), Duration::from_secs(1)));
-        assert_eq!(usage.host.cpu, None, "nothing is known of before");
+        assert_eq!(usage.host.cpu, None, "CPU usage must be unknown without a previous sample");
         let second = UsageReport { at: Timestamp(2_000_001_000), host: vec![], ..wire(2_500_000) };
         assert!(usage.apply(second, Duration::from_secs(2)));
         assert_eq!((usage.host.stats.cpu_usec, usage.allocs[&alloc].stats.cpu_usec), (Some(2_000_000), Some(2_500_000)));
@@ -195,8 +196,8 @@ mod tests {
     fn total_includes_only_fresh_hosts() {
         let usages = UsageCache::default();
         let host = UsageSample { stats: ResourceStats { memory: Some(100), ..ResourceStats::default() }, cpu: Some(Millicores(250)) };
-        for (node, came) in [(1, 10), (2, 60), (3, 70)] {
-            let usage = NodeUsage { received_at: Duration::from_secs(came), host, ..NodeUsage::default() };
+        for (node, received) in [(1, 10), (2, 60), (3, 70)] {
+            let usage = NodeUsage { received_at: Duration::from_secs(received), host, ..NodeUsage::default() };
             usages.lock().insert(NodeId(Uuid::from_u128(node)), usage);
         }
         assert_eq!(usages.total(Duration::from_secs(80)), UsageTotal { cpu: 500, memory: 200 });

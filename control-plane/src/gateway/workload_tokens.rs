@@ -30,8 +30,8 @@ pub struct TokenIssuer {
 
 /// Whether any replica on the node uses workload identity tokens.
 fn needs_tokens(state: &State, node: NodeId) -> bool {
-    let has = |spec: &WorkloadSpec| !spec.inside.identity.is_empty();
-    desired_allocs(state, node).any(|alloc| state.release(&alloc.key, alloc.release).is_some_and(|release| has(&release.spec)))
+    let uses_tokens = |spec: &WorkloadSpec| !spec.inside.identity.is_empty();
+    desired_allocs(state, node).any(|alloc| state.release(&alloc.key, alloc.release).is_some_and(|release| uses_tokens(&release.spec)))
 }
 
 impl TokenIssuer {
@@ -40,17 +40,17 @@ impl TokenIssuer {
     pub async fn for_node(shared: &Shared, node: NodeId) -> Option<Self> {
         let (store, tokens) = (&shared.store, &*shared.identity);
         let now = store.env.clock.now();
-        let known = {
+        let current = {
             let state = store.state();
             if !needs_tokens(&state, node) {
                 return None;
             }
             workload_identity::current_signer(tokens, &state, now)
         };
-        let signer = match known {
-            Some(known) => known,
+        let signer = match current {
+            Some(current) => current,
             None => match tokio::time::timeout(KEY_TIMEOUT, workload_identity::ensure_signer(tokens, store)).await {
-                Ok(Ok(made)) => made,
+                Ok(Ok(created)) => created,
                 _ => {
                     tracing::warn!(%node, "no signing key is available; replicas will not get workload identity tokens for now");
                     return None;

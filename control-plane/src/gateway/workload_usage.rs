@@ -33,8 +33,8 @@ pub(super) fn local_usage(shared: &Shared) -> BTreeMap<WorkloadKey, UsageTotal> 
 /// Records a sample at each step until the gateway stops.
 pub(super) async fn run(shared: Arc<Shared>) {
     loop {
-        let elsewhere = relay::workload_totals(&shared, &shared.endpoint).await;
-        let used = sum_by_workload(elsewhere.into_iter().chain([local_usage(&shared)]).flatten());
+        let remote = relay::workload_totals(&shared, &shared.endpoint).await;
+        let used = sum_by_workload(remote.into_iter().chain([local_usage(&shared)]).flatten());
         // Agents need a moment after startup. Sample again soon, so that users do not wait a whole step for data.
         let pause = if used.is_empty() { USAGE_INTERVAL } else { STEP };
         Arc::make_mut(&mut shared.workload_usage.0.lock().unwrap_or_else(PoisonError::into_inner)).record(used);

@@ -166,10 +166,10 @@ mod tests {
         assert!(token.expose().starts_with(PREFIX));
         assert_eq!(token.expose().len(), PREFIX.len() + 48);
         assert!(AdminToken::parse(token.expose()).is_some());
-        for place in PREFIX.len()..token.expose().len() {
+        for index in PREFIX.len()..token.expose().len() {
             let mut typo = token.expose().to_owned();
-            let other = if &typo[place..=place] == "A" { "B" } else { "A" };
-            typo.replace_range(place..=place, other);
+            let other = if &typo[index..=index] == "A" { "B" } else { "A" };
+            typo.replace_range(index..=index, other);
             assert!(AdminToken::parse(&typo).is_none(), "{typo}");
         }
         for bad in ["", PREFIX, "optimus_admin_AAAA", "é"] {
@@ -183,8 +183,8 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("admin.token");
         let first = load_or_create(&path, &FixedEntropy(1)).unwrap();
-        let again = load_or_create(&path, &FixedEntropy(2)).unwrap();
-        assert_eq!(first.expose(), again.expose());
+        let second = load_or_create(&path, &FixedEntropy(2)).unwrap();
+        assert_eq!(first.expose(), second.expose());
         assert_eq!(std::fs::metadata(&path).unwrap().mode() & 0o777, 0o600);
         assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 1);
 

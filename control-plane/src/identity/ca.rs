@@ -83,7 +83,7 @@ pub struct SuccessorCa {
     /// Cross-certificate in DER: the same name and key, signed by the previous CA.
     pub cross: Vec<u8>,
     /// PKCS#8 in DER.
-    pub secret: zeroize::Zeroizing<Vec<u8>>,
+    pub private_key: zeroize::Zeroizing<Vec<u8>>,
 }
 
 /// The CA's certificate and key.
@@ -97,10 +97,10 @@ impl Ca {
     /// Creates the CA of a new cluster. Also returns its private key in PKCS#8.
     pub fn create(cluster: ClusterId, env: &Env) -> Result<(Self, zeroize::Zeroizing<Vec<u8>>), IssueError> {
         let key = Key::generate()?;
-        let secret = key.to_pkcs8();
+        let private_key = key.to_pkcs8();
         let certificate =
             ca_params(format!("optimus cluster {cluster}"), MAX_PATH_LEN, env).self_signed(key.pair()).map_err(IssueError::Sign)?;
-        Ok((Self::open(cluster, certificate.der(), key)?, secret))
+        Ok((Self::open(cluster, certificate.der(), key)?, private_key))
     }
 
     /// Creates this CA's successor, as the cluster's CA number `number`.
@@ -111,7 +111,7 @@ impl Ca {
         let mut params = ca_params(name, 0, env);
         params.use_authority_key_identifier_extension = true;
         let cross = params.signed_by(key.pair(), &self.issuer).map_err(IssueError::Sign)?;
-        Ok(SuccessorCa { certificate: certificate.der().to_vec(), cross: cross.der().to_vec(), secret: key.to_pkcs8() })
+        Ok(SuccessorCa { certificate: certificate.der().to_vec(), cross: cross.der().to_vec(), private_key: key.to_pkcs8() })
     }
 
     /// Loads the CA of an existing cluster.
@@ -237,9 +237,9 @@ mod tests {
 
     #[test]
     fn a_request_must_prove_its_key() {
-        let good = Key::generate().unwrap().signing_request().unwrap();
-        assert!(VerifiedCsr::parse(&good).is_ok());
-        let mut bad = good.clone();
+        let valid = Key::generate().unwrap().signing_request().unwrap();
+        assert!(VerifiedCsr::parse(&valid).is_ok());
+        let mut bad = valid.clone();
         let last = bad.len() - 1;
         bad[last] ^= 1;
         assert!(VerifiedCsr::parse(&bad).is_err());
@@ -255,8 +255,8 @@ mod tests {
         let (ca, _) = Ca::create(ClusterId(env.new_id()), &env).unwrap();
         let key = Key::generate().unwrap();
         let issue = |name: &str| ca.issue_server(&key, 1, &[name.to_owned()], &env);
-        for good in ["10.0.0.1", "::1", "optimus.example.org", "host_1"] {
-            assert!(issue(good).is_ok(), "{good}");
+        for valid in ["10.0.0.1", "::1", "optimus.example.org", "host_1"] {
+            assert!(issue(valid).is_ok(), "{valid}");
         }
         for bad in ["", "a..b", "-a", "*.example.org", "exämple.org", "a b"] {
             assert!(matches!(issue(bad), Err(IssueError::Name(_))), "{bad}");

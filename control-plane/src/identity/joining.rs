@@ -26,7 +26,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 const RESPONSE_MAX: usize = 64 << 10;
 /// How long to keep retrying while the cluster has no leader.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(30);
-const RETRY: Duration = Duration::from_millis(500);
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Error from joining a cluster as a server.
 #[derive(Debug, thiserror::Error)]
@@ -81,19 +81,19 @@ pub async fn join(token: &str, facts: &ServerFacts, data_dir: &Path, env: &Env) 
         csr: key.signing_request()?,
         server: Blob::encode(facts),
     };
-    let (server, answer) = request_with_retries(&token, &request, env).await?;
+    let (server, response) = request_with_retries(&token, &request, env).await?;
     let malformed = |what: &str| JoinError::Answer { server: server.clone(), what: what.to_owned() };
-    let cluster: Cluster = answer.cluster.decode().map_err(|_| malformed("failed to decode the cluster record"))?;
-    let servers: Vec<ServerRow> = answer.servers.decode().map_err(|_| malformed("failed to decode the server list"))?;
+    let cluster: Cluster = response.cluster.decode().map_err(|_| malformed("failed to decode the cluster record"))?;
+    let servers: Vec<ServerRow> = response.servers.decode().map_err(|_| malformed("failed to decode the server list"))?;
     // The pinned handshake has authenticated the server, but a faulty response must still not be stored.
     if !cluster.roots().iter().any(|root| tls::sha256(root) == token.ca_sha256) {
         return Err(malformed("the CA does not match the pinned fingerprint"));
     }
-    let admin = AdminToken::parse(&answer.admin_token).ok_or_else(|| malformed("malformed admin token"))?;
-    let root = RootKey::adopt(data_dir, &answer.root_key)?;
+    let admin = AdminToken::parse(&response.admin_token).ok_or_else(|| malformed("malformed admin token"))?;
+    let root = RootKey::adopt(data_dir, &response.root_key)?;
     let path = data_dir.join(crate::identity::admin_token::TOKEN_FILE);
     files::write_private(&path, format!("{}\n", admin.expose()).as_bytes()).map_err(|source| JoinError::Write { path, source })?;
-    let record = IdentityRecord::new(answer.server, cluster, &key, servers, &root, env);
+    let record = IdentityRecord::new(response.server, cluster, &key, servers, &root, env);
     // Store the record last, because it makes this server a member.
     record.store(data_dir)?;
     record::remove_pending_key(data_dir);
@@ -112,12 +112,12 @@ async fn request_with_retries(
     let deadline = env.clock.monotonic() + JOIN_TIMEOUT;
     loop {
         let mut tried = Vec::new();
-        let mut wrong = None;
+        let mut pin_mismatch = None;
         for server in &token.servers {
             let connection = match dial(&endpoint, config.clone(), server, CONNECT_TIMEOUT).await {
                 Ok(connection) => connection,
                 Err(DialError::NotTrusted(reason)) if reason.contains(PIN_MISMATCH) => {
-                    wrong = Some(server.clone());
+                    pin_mismatch = Some(server.clone());
                     continue;
                 }
                 Err(error) => {
@@ -125,10 +125,10 @@ async fn request_with_retries(
                     continue;
                 }
             };
-            let answer = tokio::time::timeout(RESPONSE_TIMEOUT, send_request(&connection, request)).await;
+            let response = tokio::time::timeout(RESPONSE_TIMEOUT, send_request(&connection, request)).await;
             connection.close(close::DONE.into(), b"");
-            match answer {
-                Ok(Ok(Message::ServerJoinResponse(answer))) => return Ok((server.clone(), answer)),
+            match response {
+                Ok(Ok(Message::ServerJoinResponse(response))) => return Ok((server.clone(), response)),
                 Ok(Ok(Message::PeerRejection(PeerRejection { code, message }))) if code == code::NO_LEADER.code => {
                     tried.push(format!("{server}: {message}"));
                 }
@@ -144,14 +144,14 @@ async fn request_with_retries(
                 Err(_) => tried.push(format!("{server}: timed out after {} s", RESPONSE_TIMEOUT.as_secs())),
             }
         }
-        match wrong {
+        match pin_mismatch {
             // If no server had another error, the pin mismatch (an impostor or a reused address) is the best
             // explanation.
             Some(server) if tried.is_empty() => return Err(JoinError::WrongCluster { server }),
             _ if env.clock.monotonic() >= deadline => return Err(JoinError::Unreachable { tried }),
             _ => {
                 tracing::info!(tried = tried.join("; "), "no server in the cluster has responded yet; retrying");
-                env.clock.sleep(RETRY).await;
+                env.clock.sleep(RETRY_INTERVAL).await;
             }
         }
     }

@@ -91,10 +91,17 @@ impl Signer {
 
     /// Issues an access token and returns it with its expiry time.
     pub fn sign(&self, cluster: ClusterId, user: &UserName, session: SessionId, now: Timestamp) -> (String, Timestamp) {
-        let (begins, ends) = (now.0 / 1000, (now + TOKEN_TTL).0 / 1000);
-        let claims =
-            Claims { iss: issuer(cluster), aud: AUDIENCE.into(), sub: user.clone(), sid: session, iat: begins, nbf: begins, exp: ends };
-        (self.sign_claims(TYPE, &claims), Timestamp(ends * 1000))
+        let (issued_at, expires_at) = (now.0 / 1000, (now + TOKEN_TTL).0 / 1000);
+        let claims = Claims {
+            iss: issuer(cluster),
+            aud: AUDIENCE.into(),
+            sub: user.clone(),
+            sid: session,
+            iat: issued_at,
+            nbf: issued_at,
+            exp: expires_at,
+        };
+        (self.sign_claims(TYPE, &claims), Timestamp(expires_at * 1000))
     }
 
     pub fn sign_head(&self, cluster: ClusterId, number: u64, hash: String, now: Timestamp) -> String {
@@ -178,8 +185,8 @@ mod tests {
     }
 
     fn claims() -> Value {
-        let (now, ends) = (NOW.0 / 1000, NOW.0 / 1000 + 600);
-        json!({"iss": issuer(CLUSTER), "aud": AUDIENCE, "sub": "ana", "sid": Uuid::from_u128(2), "iat": now, "nbf": now, "exp": ends})
+        let (now, expires_at) = (NOW.0 / 1000, NOW.0 / 1000 + 600);
+        json!({"iss": issuer(CLUSTER), "aud": AUDIENCE, "sub": "ana", "sid": Uuid::from_u128(2), "iat": now, "nbf": now, "exp": expires_at})
     }
 
     fn sign_raw(signer: &Signer, header: &str, claims: &str) -> String {
@@ -192,17 +199,17 @@ mod tests {
     fn token_is_valid_only_for_its_lifetime_cluster_and_key() {
         let (signer, other) = (Signer::new(&[1; 32]).unwrap(), Signer::new(&[2; 32]).unwrap());
         let user = UserName::new("ana").unwrap();
-        let (token, ends) = signer.sign(CLUSTER, &user, SessionId(Uuid::from_u128(2)), NOW);
+        let (token, expires_at) = signer.sign(CLUSTER, &user, SessionId(Uuid::from_u128(2)), NOW);
         let keys = [key(&other), key(&signer)];
         let check = |now| verify(&token, &keys, CLUSTER, now);
         assert_eq!(check(NOW).unwrap().0.sub, user);
-        assert_eq!(ends, NOW + TOKEN_TTL);
-        assert!(check(ends).is_none(), "expired");
-        assert!(check(Timestamp(NOW.0 - SKEW.0 - 1000)).is_none(), "not yet");
-        assert!(verify(&token, &keys, ClusterId(Uuid::from_u128(9)), NOW).is_none(), "another cluster's");
-        assert!(verify(&token, &keys[..1], CLUSTER, NOW).is_none(), "its key is gone");
+        assert_eq!(expires_at, NOW + TOKEN_TTL);
+        assert!(check(expires_at).is_none(), "expired");
+        assert!(check(Timestamp(NOW.0 - SKEW.0 - 1000)).is_none(), "a token must be rejected before its start time");
+        assert!(verify(&token, &keys, ClusterId(Uuid::from_u128(9)), NOW).is_none(), "another cluster's token must be rejected");
+        assert!(verify(&token, &keys[..1], CLUSTER, NOW).is_none(), "a token whose key was removed must be rejected");
         let renamed = SigningKey { id: signer.id.clone(), ..SigningKey::clone(&key(&other)) };
-        assert!(verify(&token, &[Arc::new(renamed)], CLUSTER, NOW).is_none(), "another key under its name");
+        assert!(verify(&token, &[Arc::new(renamed)], CLUSTER, NOW).is_none(), "a different key with the same id must not verify the token");
     }
 
     #[test]
@@ -211,10 +218,10 @@ mod tests {
         let keys = [key(&signer)];
         let kid = &signer.id;
         let check = |header: &str, claims: &str| verify(&sign_raw(&signer, header, claims), &keys, CLUSTER, NOW).is_some();
-        let good = json!({"alg": "EdDSA", "typ": "at+jwt", "kid": kid}).to_string();
-        assert!(check(&good, &claims().to_string()));
+        let valid_header = json!({"alg": "EdDSA", "typ": "at+jwt", "kid": kid}).to_string();
+        assert!(check(&valid_header, &claims().to_string()));
         let with = |name: &str, value: Value| {
-            let mut header: Value = serde_json::from_str(&good).unwrap();
+            let mut header: Value = serde_json::from_str(&valid_header).unwrap();
             header[name] = value;
             header.to_string()
         };
@@ -231,7 +238,7 @@ mod tests {
             with("jwk", json!({"kty": "OKP", "crv": "Ed25519", "x": "AA"})),
             with("crit", json!(["exp"])),
             with("b64", json!(false)),
-            good.replace("\"kid\"", "\"kid\":\"x\",\"kid\""),
+            valid_header.replace("\"kid\"", "\"kid\":\"x\",\"kid\""),
             "{}".into(),
             "[]".into(),
             String::new(),
@@ -240,9 +247,9 @@ mod tests {
         }
         // Try no signature, and an HMAC that uses the public key as its secret.
         let signed = |header: &str| format!("{}.{}", URL_SAFE_NO_PAD.encode(header), URL_SAFE_NO_PAD.encode(claims().to_string()));
-        let mac = ring::hmac::sign(&ring::hmac::Key::new(ring::hmac::HMAC_SHA256, signer.public()), signed(&good).as_bytes());
+        let mac = ring::hmac::sign(&ring::hmac::Key::new(ring::hmac::HMAC_SHA256, signer.public()), signed(&valid_header).as_bytes());
         for signature in [String::new(), "AAAA".into(), URL_SAFE_NO_PAD.encode(mac)] {
-            for header in [&good, &with("alg", json!("none")), &with("alg", json!("HS256"))] {
+            for header in [&valid_header, &with("alg", json!("none")), &with("alg", json!("HS256"))] {
                 assert!(verify(&format!("{}.{signature}", signed(header)), &keys, CLUSTER, NOW).is_none(), "{header}");
             }
         }
@@ -280,7 +287,7 @@ mod tests {
             assert!(!check(&other.to_string()), "{other}");
         }
         let twice = claims().to_string().replace("\"sub\":\"ana\"", "\"sub\":\"ana\",\"sub\":\"eve\"");
-        assert!(twice.contains("eve") && !check(&twice), "a claim that is there twice");
+        assert!(twice.contains("eve") && !check(&twice), "a duplicate claim must be rejected");
         assert!(!check(&format!("{} {{}}", claims())));
     }
 }

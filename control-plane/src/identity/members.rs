@@ -72,14 +72,14 @@ impl Members {
             later.chain(state.servers.iter().map(|(id, row)| (*id, ServerRow::clone(row)))).collect()
         };
         let record = {
-            let held = self.0.record.read().unwrap_or_else(|e| e.into_inner());
-            let older = cluster.ca_progress() < held.cluster.ca_progress();
-            if *self.rows() == fresh && (held.cluster == cluster || older) {
+            let stored = self.0.record.read().unwrap_or_else(|e| e.into_inner());
+            let older = cluster.ca_progress() < stored.cluster.ca_progress();
+            if *self.rows() == fresh && (stored.cluster == cluster || older) {
                 return Ok(false);
             }
             // A state that is still being replayed must not roll back to before a CA that others already sign with.
-            let cluster = if older { held.cluster.clone() } else { cluster };
-            held.updated(cluster, fresh.values().cloned().collect())
+            let cluster = if older { stored.cluster.clone() } else { cluster };
+            stored.updated(cluster, fresh.values().cloned().collect())
         };
         record.store(&self.0.data_dir)?;
         *self.0.record.write().unwrap_or_else(|e| e.into_inner()) = record;
@@ -144,7 +144,7 @@ mod tests {
         let members = Members::new(record, dir.path().to_owned());
         let known = || [1, 40, 90].map(|id| members.server_key(id).is_some());
         for replayed in [[1].as_slice(), &[1, 40], &[1, 40, 90]] {
-            assert!(!members.update(&state(replayed)).unwrap(), "{replayed:?} is no news");
+            assert!(!members.update(&state(replayed)).unwrap(), "replaying {replayed:?} must not change the members");
             assert_eq!(known(), [true; 3], "at {replayed:?}");
         }
         // A server that is missing from a later state has left.
@@ -157,17 +157,17 @@ mod tests {
     fn record_omits_unknown_replicas_of_a_restored_cluster() {
         let (dir, env) = (tempfile::tempdir().unwrap(), HostEnv::new());
         let root = RootKey::create(dir.path(), &env).unwrap();
-        let mut resting = state(&[1]);
-        let of = |count: usize| {
+        let mut restored = state(&[1]);
+        let recovery_hold = |count: usize| {
             let ids = (0..count as u128).map(uuid::Uuid::from_u128);
             Some(RecoveryHold { since: Timestamp(1), strangers: ids.map(|id| (NodeId(id), AllocId(id))).collect() })
         };
-        let before = Cluster { rest: of(UNKNOWN_ALLOCS_MAX), ..cluster() };
+        let before = Cluster { rest: recovery_hold(UNKNOWN_ALLOCS_MAX), ..cluster() };
         let record = IdentityRecord::new(1, before, &Key::generate().unwrap(), vec![row(1)], &root, &env);
         record.store(dir.path()).unwrap();
         assert!(IdentityRecord::load(dir.path()).unwrap().is_some());
         let members = Members::new(record, dir.path().to_owned());
-        resting.cluster.as_mut().unwrap().rest = of(UNKNOWN_ALLOCS_MAX - 1);
-        assert!(!members.update(&resting).unwrap(), "one more or less is no news");
+        restored.cluster.as_mut().unwrap().rest = recovery_hold(UNKNOWN_ALLOCS_MAX - 1);
+        assert!(!members.update(&restored).unwrap(), "a change in the unknown replicas must not rewrite the record");
     }
 }

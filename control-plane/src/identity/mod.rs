@@ -139,24 +139,24 @@ impl Identity {
 
     /// Loads the identity from the data directory's record, without contacting other servers.
     pub fn open(data_dir: &Path, record: IdentityRecord, names: &ServerNames, env: &Env) -> Result<Arc<Self>, IdentityError> {
-        let fits = |key: &RootKey| check_root_key(&record.cluster, key).is_ok();
-        let root = RootKey::find(data_dir, fits)?.ok_or_else(|| RootKeyError::Missing { path: data_dir.join(root_key::FILE) })?;
+        let unseals_ca = |key: &RootKey| check_root_key(&record.cluster, key).is_ok();
+        let root = RootKey::find(data_dir, unseals_ca)?.ok_or_else(|| RootKeyError::Missing { path: data_dir.join(root_key::FILE) })?;
         let cluster = record.cluster.id;
         let authority = CaState::open(&record.cluster, &root)?;
         // After an interrupted root key rotation, the record's key may still be sealed with the previous root key.
         let key = match (record.key(&root), RootKey::open(data_dir)?) {
-            (Err(_), Some(before)) => record.key(&before)?,
+            (Err(_), Some(previous_root)) => record.key(&previous_root)?,
             (key, _) => key?,
         };
         let record = record.resealed(&key, &root, env);
         record.store(data_dir)?;
         root.replace(data_dir)?;
-        let mut all = vec!["localhost".to_owned(), "127.0.0.1".to_owned(), "::1".to_owned()];
-        all.extend(host_name());
-        all.extend(names.names.iter().cloned());
-        all.sort();
-        all.dedup();
-        let own = issue_own_certificate(&authority, &key, record.server, &all, env)?;
+        let mut all_names = vec!["localhost".to_owned(), "127.0.0.1".to_owned(), "::1".to_owned()];
+        all_names.extend(host_name());
+        all_names.extend(names.names.iter().cloned());
+        all_names.sort();
+        all_names.dedup();
+        let own = issue_own_certificate(&authority, &key, record.server, &all_names, env)?;
         let roots = TrustRoots::new(&authority.cluster.roots())?;
         Ok(Arc::new(Identity {
             env: env.clone(),
@@ -166,7 +166,7 @@ impl Identity {
             root: RwLock::new(root),
             server: record.server,
             key,
-            names: all,
+            names: all_names,
             roots,
             certificate: Arc::new(OwnCertificate(RwLock::new(own))),
             members: Members::new(record, data_dir.to_owned()),
@@ -220,8 +220,8 @@ impl Identity {
 
     /// Like [`Self::trusted`], along with the CA rotation progress counter.
     pub fn trust_bundle(&self) -> (u64, Vec<Vec<u8>>) {
-        let held = self.authority();
-        (held.cluster.ca_progress(), held.cluster.roots().into_iter().map(<[u8]>::to_vec).collect())
+        let ca_state = self.authority();
+        (ca_state.cluster.ca_progress(), ca_state.cluster.roots().into_iter().map(<[u8]>::to_vec).collect())
     }
 
     /// The trusted CA certificates in PEM, for HTTPS clients.
@@ -294,8 +294,8 @@ impl Identity {
     /// Reissues this server's certificate if it is past half its lifetime or not yet valid. Returns whether it was
     /// renewed.
     pub fn renew_if_due(&self) -> Result<bool, IdentityError> {
-        let held = self.certificate.current();
-        if (held.valid_from..held.renew_at).contains(&self.env.clock.now()) {
+        let installed = self.certificate.current();
+        if (installed.valid_from..installed.renew_at).contains(&self.env.clock.now()) {
             return Ok(false);
         }
         let fresh = issue_own_certificate(&self.authority(), &self.key, self.server, &self.names, &self.env)?;
@@ -353,10 +353,10 @@ async fn create_cluster(store: &Store, key: &RootKey) -> Result<Cluster, Identit
         if let Some(cluster) = store.state().cluster.clone() {
             return Ok(cluster);
         }
-        let left = deadline.saturating_sub(env.clock.monotonic());
+        let remaining = deadline.saturating_sub(env.clock.monotonic());
         tokio::select! {
             changed = applied.changed() => changed.map_err(|_| IdentityError::Propose(ProposeError::Stopping))?,
-            () = env.clock.sleep(left) => return Err(IdentityError::NotApplied),
+            () = env.clock.sleep(remaining) => return Err(IdentityError::NotApplied),
         }
     }
 }
@@ -372,7 +372,7 @@ pub fn check_root_key(cluster: &Cluster, key: &RootKey) -> Result<(), RootKeyErr
 /// Returns the host name if it is valid in a certificate.
 pub fn host_name() -> Option<String> {
     let name = rustix::system::uname().nodename().to_str().ok()?.to_owned();
-    let fits = !name.is_empty()
+    let is_valid = !name.is_empty()
         && name.len() <= 253
         && name.split('.').all(|l| {
             (1..=63).contains(&l.len())
@@ -380,7 +380,7 @@ pub fn host_name() -> Option<String> {
                 && !l.ends_with('-')
                 && l.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-')
         });
-    fits.then_some(name)
+    is_valid.then_some(name)
 }
 
 fn issue_own_certificate(
@@ -412,9 +412,9 @@ struct CaState {
 }
 
 impl CaState {
-    fn open(of: &Cluster, root: &RootKey) -> Result<Self, IdentityError> {
-        let secret = root.unseal(&of.ca_key_sealed, CA_KEY, of.id.0.as_bytes())?;
-        Ok(CaState { cluster: of.clone(), ca: Ca::open(of.id, &of.ca_certificate, Key::from_pkcs8(&secret)?)? })
+    fn open(cluster_row: &Cluster, root: &RootKey) -> Result<Self, IdentityError> {
+        let secret = root.unseal(&cluster_row.ca_key_sealed, CA_KEY, cluster_row.id.0.as_bytes())?;
+        Ok(CaState { cluster: cluster_row.clone(), ca: Ca::open(cluster_row.id, &cluster_row.ca_certificate, Key::from_pkcs8(&secret)?)? })
     }
 }
 

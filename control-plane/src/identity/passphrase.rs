@@ -85,8 +85,8 @@ impl PassphraseLock {
     }
 
     fn derive_key(&self, salt: [u8; SALT_BYTES]) -> Option<RootKey> {
-        let mut made = self.derived.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some((_, key)) = made.as_ref().filter(|(known, _)| *known == salt) {
+        let mut cache = self.derived.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some((_, key)) = cache.as_ref().filter(|(cached_salt, _)| *cached_salt == salt) {
             return Some(key.clone());
         }
         let params = Params::new(MEMORY_KIB, PASSES, 1, Some(32)).ok()?;
@@ -94,13 +94,13 @@ impl PassphraseLock {
         let argon = Argon2::new(Algorithm::Argon2id, Version::V0x13, params);
         argon.hash_password_into(self.passphrase.as_bytes(), &salt, bytes.as_mut_slice()).ok()?;
         let key = RootKey::from_bytes(bytes.as_slice())?;
-        *made = Some((salt, key.clone()));
+        *cache = Some((salt, key.clone()));
         Some(key)
     }
 
     fn seal(&self, key: &RootKey, env: &Env) -> String {
-        let known = self.derived.lock().unwrap_or_else(PoisonError::into_inner).as_ref().map(|(salt, _)| *salt);
-        let salt = known.unwrap_or_else(|| {
+        let cached_salt = self.derived.lock().unwrap_or_else(PoisonError::into_inner).as_ref().map(|(salt, _)| *salt);
+        let salt = cached_salt.unwrap_or_else(|| {
             let mut salt = [0u8; SALT_BYTES];
             env.entropy.fill(&mut salt);
             salt

@@ -160,14 +160,14 @@ mod tests {
         let key = Key::generate().unwrap();
         let record = IdentityRecord::new(7, cluster, &key, vec![], &root, &env);
         record.store(dir.path()).unwrap();
-        let back = IdentityRecord::load(dir.path()).unwrap().unwrap();
-        assert!(back == record);
-        assert_eq!(back.key(&root).unwrap().fingerprint(), key.fingerprint());
+        let loaded = IdentityRecord::load(dir.path()).unwrap().unwrap();
+        assert!(loaded == record);
+        assert_eq!(loaded.key(&root).unwrap().fingerprint(), key.fingerprint());
         let bytes = std::fs::read(dir.path().join(FILE)).unwrap();
         assert!(!bytes.windows(32).any(|w| key.to_pkcs8().windows(32).any(|k| k == w)), "the key is sealed");
 
         let other = tempfile::tempdir().unwrap();
-        assert!(back.key(&RootKey::create(other.path(), &env).unwrap()).is_err(), "another root key");
+        assert!(loaded.key(&RootKey::create(other.path(), &env).unwrap()).is_err(), "another root key must not unseal the server key");
         let mut bad = bytes.clone();
         *bad.last_mut().unwrap() ^= 1;
         files::write_private(&dir.path().join(FILE), &bad).unwrap();

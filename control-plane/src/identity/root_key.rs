@@ -123,7 +123,7 @@ impl RootKey {
         let key = parse(text).ok_or_else(|| RootKeyError::Malformed { path: path.clone() })?;
         match Self::open(data_dir)? {
             None => key.store(data_dir)?,
-            Some(held) if held.0 == key.0 => {}
+            Some(existing) if existing.0 == key.0 => {}
             Some(_) => return Err(RootKeyError::Another { path }),
         }
         Ok(key)
@@ -139,12 +139,12 @@ impl RootKey {
     pub fn store_next(&self, data_dir: &Path) -> Result<(), RootKeyError> {
         let path = data_dir.join(self.next_name());
         let io = |source| RootKeyError::Io { path: path.clone(), source };
-        let mut others: Vec<(std::time::SystemTime, PathBuf)> = Vec::new();
-        for held in staged_key_paths(data_dir).map_err(io)? {
-            others.push((held.metadata().and_then(|m| m.modified()).map_err(io)?, held));
+        let mut staged: Vec<(std::time::SystemTime, PathBuf)> = Vec::new();
+        for staged_path in staged_key_paths(data_dir).map_err(io)? {
+            staged.push((staged_path.metadata().and_then(|m| m.modified()).map_err(io)?, staged_path));
         }
-        others.sort();
-        for (_, old) in others.iter().take((others.len() + 1).saturating_sub(NEXT_MAX)) {
+        staged.sort();
+        for (_, old) in staged.iter().take((staged.len() + 1).saturating_sub(NEXT_MAX)) {
             std::fs::remove_file(old).map_err(io)?;
         }
         files::write_private(&path, passphrase::file_text(self).as_bytes()).map_err(io)
@@ -179,15 +179,15 @@ impl RootKey {
             files::write_private(&data_dir.join(RETIRED), passphrase::file_text(&old).as_bytes()).map_err(io)?;
         }
         self.store(data_dir)?;
-        let written = |path: &Path| path.metadata().and_then(|m| m.modified());
-        let (own, held) = (data_dir.join(self.next_name()), staged_key_paths(data_dir).map_err(io)?);
-        if !held.contains(&own) {
+        let modified_at = |path: &Path| path.metadata().and_then(|m| m.modified());
+        let (own, staged) = (data_dir.join(self.next_name()), staged_key_paths(data_dir).map_err(io)?);
+        if !staged.contains(&own) {
             return Ok(()); // adopted earlier, so all staged keys are newer
         }
-        let taken = written(&own).map_err(io)?;
+        let staged_at = modified_at(&own).map_err(io)?;
         // Remove this key's own staged file last, so that an interrupted cleanup resumes at the next start.
-        for path in held.iter().filter(|path| **path != own).chain([&own]) {
-            if written(path).map_err(io)? <= taken {
+        for path in staged.iter().filter(|path| **path != own).chain([&own]) {
+            if modified_at(path).map_err(io)? <= staged_at {
                 std::fs::remove_file(path).map_err(io)?;
             }
         }
@@ -229,11 +229,11 @@ impl RootKey {
         if passphrase::is_locked(text) { passphrase::unlock(text).ok() } else { parse(text) }
     }
 
-    /// Encrypts `plain`. Unsealing requires the same `what` and `context`.
-    pub fn seal(&self, plain: &[u8], what: &'static str, context: &[u8], env: &Env) -> Vec<u8> {
+    /// Encrypts `plain`. Unsealing requires the same `purpose` and `context`.
+    pub fn seal(&self, plain: &[u8], purpose: &'static str, context: &[u8], env: &Env) -> Vec<u8> {
         let mut nonce = [0u8; NONCE_BYTES];
         env.entropy.fill(&mut nonce);
-        let aad = aad(what, context);
+        let aad = aad(purpose, context);
         let sealed = self
             .cipher()
             .encrypt(&XNonce::from(nonce), Payload { msg: plain, aad: &aad })
@@ -274,8 +274,8 @@ fn staged_key_paths(data_dir: &Path) -> io::Result<Vec<PathBuf>> {
     Ok(found)
 }
 
-fn aad(what: &str, context: &[u8]) -> Vec<u8> {
-    [what.as_bytes(), &[0], context].concat()
+fn aad(purpose: &str, context: &[u8]) -> Vec<u8> {
+    [purpose.as_bytes(), &[0], context].concat()
 }
 
 /// Decodes one of this host's key files, locked or not.
@@ -315,15 +315,15 @@ mod tests {
         assert!(RootKey::open(dir.path()).unwrap().is_none());
         let key = RootKey::create(dir.path(), &env).unwrap();
         let sealed = key.seal(b"secret", "CA key", b"cluster", &env);
-        let again = RootKey::open(dir.path()).unwrap().unwrap();
-        assert_eq!(*again.unseal(&sealed, "CA key", b"cluster").unwrap(), b"secret");
-        assert!(again.unseal(&sealed, "CA key", b"another").is_err());
-        assert!(again.unseal(&sealed, "other", b"cluster").is_err());
+        let reopened = RootKey::open(dir.path()).unwrap().unwrap();
+        assert_eq!(*reopened.unseal(&sealed, "CA key", b"cluster").unwrap(), b"secret");
+        assert!(reopened.unseal(&sealed, "CA key", b"another").is_err());
+        assert!(reopened.unseal(&sealed, "other", b"cluster").is_err());
         for i in 0..sealed.len() {
             let mut bad = sealed.clone();
             bad[i] ^= 1;
-            assert!(again.unseal(&bad, "CA key", b"cluster").is_err(), "byte {i}");
-            assert!(again.unseal(&sealed[..i], "CA key", b"cluster").is_err(), "cut at {i}");
+            assert!(reopened.unseal(&bad, "CA key", b"cluster").is_err(), "byte {i}");
+            assert!(reopened.unseal(&sealed[..i], "CA key", b"cluster").is_err(), "cut at {i}");
         }
         let other = RootKey::create(tempfile::tempdir().unwrap().path(), &env).unwrap();
         assert!(other.unseal(&sealed, "CA key", b"cluster").is_err());

@@ -22,20 +22,20 @@ impl Identity {
     pub async fn run(&self, store: Store, shutdown: CancellationToken) {
         let clock = self.env.clock.clone();
         let mut applied = store.applied();
-        let mut seen: Option<Arc<State>> = None;
+        let mut last_synced: Option<Arc<State>> = None;
         let mut next_check = clock.monotonic() + RENEWAL_CHECK;
         loop {
             applied.mark_unchanged();
             let state = store.state();
             let mut wait = next_check.saturating_sub(clock.monotonic());
             // Compare by pointer first, because most state changes are unrelated.
-            if seen.as_ref().is_none_or(|s| !s.servers.ptr_eq(&state.servers) || s.cluster != state.cluster) {
-                let followed = tokio::select! {
+            if last_synced.as_ref().is_none_or(|s| !s.servers.ptr_eq(&state.servers) || s.cluster != state.cluster) {
+                let synced = tokio::select! {
                     () = shutdown.cancelled() => return,
-                    followed = self.sync_with_state(&store, &state) => followed,
+                    synced = self.sync_with_state(&store, &state) => synced,
                 };
-                match followed {
-                    true => seen = Some(state),
+                match synced {
+                    true => last_synced = Some(state),
                     false => wait = RETRY,
                 }
             }
@@ -70,8 +70,8 @@ impl Identity {
     /// Adopts the trusted and signing CAs of `cluster`, unless this server's are at least as new. Returns whether
     /// anything changed.
     pub fn adopt(&self, cluster: &Cluster) -> Result<bool, IdentityError> {
-        let held = self.authority();
-        if cluster.ca_progress() <= held.cluster.ca_progress() {
+        let current = self.authority();
+        if cluster.ca_progress() <= current.cluster.ca_progress() {
             return Ok(false); // unchanged, or the log is still being replayed
         }
         let root = self.adopt_root_key(cluster)?;
@@ -89,11 +89,11 @@ impl Identity {
     /// adopt.
     pub(super) fn root_for(&self, cluster: &Cluster) -> Result<RootKey, RootKeyError> {
         let fits = |key: &RootKey| check_root_key(cluster, key).is_ok();
-        let held = self.root();
-        if fits(&held) {
-            return Ok(held);
+        let current = self.root();
+        if fits(&current) {
+            return Ok(current);
         }
-        let next = RootKey::find(&self.data_dir, fits)?.unwrap_or(held);
+        let next = RootKey::find(&self.data_dir, fits)?.unwrap_or(current);
         check_root_key(cluster, &next)?;
         Ok(next)
     }
@@ -125,24 +125,24 @@ impl Identity {
     pub fn next_root_key(&self, state: &State) -> Result<(RootKey, Rewrap), IdentityError> {
         let next = RootKey::generate(&self.env);
         next.store_next(&self.data_dir)?;
-        let held = self.authority();
-        let of = state.cluster.as_ref().unwrap_or(&held.cluster);
-        let secret = self.root_for(of)?.unseal(&of.ca_key_sealed, CA_KEY, of.id.0.as_bytes())?;
-        let ca_key_sealed = next.seal(&secret, CA_KEY, of.id.0.as_bytes(), &self.env);
+        let current = self.authority();
+        let active_cluster = state.cluster.as_ref().unwrap_or(&current.cluster);
+        let secret = self.root_for(active_cluster)?.unseal(&active_cluster.ca_key_sealed, CA_KEY, active_cluster.id.0.as_bytes())?;
+        let ca_key_sealed = next.seal(&secret, CA_KEY, active_cluster.id.0.as_bytes(), &self.env);
         let mut vaults = Vec::new();
-        for (at, vault) in &state.vaults {
-            let key = self.environment_key(state, at, vault)?;
-            vaults.push((at.clone(), vault.id.clone(), secret_keys::wrap(&next, at, &key, &self.env)));
+        for (scope, vault) in &state.vaults {
+            let key = self.environment_key(state, scope, vault)?;
+            vaults.push((scope.clone(), vault.id.clone(), secret_keys::wrap(&next, scope, &key, &self.env)));
         }
-        let (steps, root_key, holders) = (of.authorities.steps, next.fingerprint(), vec![self.server]);
+        let (steps, root_key, holders) = (active_cluster.authorities.steps, next.fingerprint(), vec![self.server]);
         let rewrap = Rewrap { steps, root_key, ca_key_sealed, holders, vaults };
         Ok((next, rewrap))
     }
 
     /// Returns the numbers of the newest CA that this server trusts and of the CA that signed its certificate.
     pub fn ca_numbers(&self) -> (u32, u32) {
-        let held = self.authority();
-        (held.cluster.trusted().1, held.cluster.authorities.signing)
+        let current = self.authority();
+        (current.cluster.trusted().1, current.cluster.authorities.signing)
     }
 
     /// Records this server's CA numbers in the state if they differ. Returns false if it must be retried.
@@ -173,11 +173,11 @@ impl Identity {
     /// Builds the command that announces a new CA. Its private key leaves this function only in sealed form. It is
     /// sealed with the root key of `state`, which this server may not have adopted yet.
     pub fn next_ca(&self, state: &State, overlap: Span) -> Result<Command, IdentityError> {
-        let held = self.authority();
-        let cluster = state.cluster.as_ref().unwrap_or(&held.cluster);
+        let current = self.authority();
+        let cluster = state.cluster.as_ref().unwrap_or(&current.cluster);
         let root = self.root_for(cluster)?;
         let number = cluster.authorities.newest.saturating_add(1);
-        let ca::SuccessorCa { certificate, cross, secret } = CaState::open(cluster, &root)?.ca.successor(number, &self.env)?;
+        let ca::SuccessorCa { certificate, cross, private_key: secret } = CaState::open(cluster, &root)?.ca.successor(number, &self.env)?;
         let key_sealed = root.seal(&secret, CA_KEY, self.cluster.0.as_bytes(), &self.env);
         Ok(Command::RotateCa { number, certificate, key_sealed, cross, overlap })
     }
@@ -210,7 +210,7 @@ mod tests {
         cluster.ca_key_sealed = rewrap.ca_key_sealed;
         cluster.authorities.steps += 1;
         let cluster = cluster.clone();
-        assert!(before.root_key_text(&cluster).is_none(), "nobody is let in with the old key any more");
+        assert!(before.root_key_text(&cluster).is_none(), "the old root key must not be given to joining servers");
 
         // Simulate a power failure right after the record is updated.
         let row = ServerRow {
@@ -231,7 +231,7 @@ mod tests {
         assert!(before.members.update(&state).unwrap());
         let after = open(dir.path(), &env);
         assert_eq!(after.root_key_text(&cluster).unwrap(), next.to_text());
-        assert_eq!(after.key_fingerprint(), before.key_fingerprint(), "it is the same server");
+        assert_eq!(after.key_fingerprint(), before.key_fingerprint(), "the server key must survive the rotation");
         assert_eq!(RootKey::open(dir.path()).unwrap().unwrap().to_text(), next.to_text());
 
         // Rotate again to completion, then apply an older state and restart.
@@ -242,7 +242,7 @@ mod tests {
         state.cluster = Some(newer.clone());
         after.members.update(&state).unwrap();
         assert!(after.adopt(&newer).unwrap());
-        assert!(!after.adopt(&cluster).unwrap(), "an older state takes nothing back");
+        assert!(!after.adopt(&cluster).unwrap(), "an older state must not undo the rotation");
         assert_eq!(after.root_key_text(&newer).unwrap(), third.to_text());
         assert_eq!(open(dir.path(), &env).key_fingerprint(), before.key_fingerprint());
     }

@@ -48,18 +48,18 @@ fn context(key: &SecretScope) -> Vec<u8> {
 }
 
 /// Seals an environment's key.
-pub(super) fn wrap(root: &RootKey, at: &SecretScope, key: &RootKey, env: &optimus_common::env::Env) -> Vec<u8> {
-    root.seal(key.bytes(), VAULT, &context(at), env)
+pub(super) fn wrap(root: &RootKey, scope: &SecretScope, key: &RootKey, env: &optimus_common::env::Env) -> Vec<u8> {
+    root.seal(key.bytes(), VAULT, &context(scope), env)
 }
 
 impl Identity {
     /// Returns an environment's unsealed key.
-    pub(super) fn environment_key(&self, state: &State, at: &SecretScope, vault: &WrappedDataKey) -> Result<RootKey, RootKeyError> {
+    pub(super) fn environment_key(&self, state: &State, scope: &SecretScope, vault: &WrappedDataKey) -> Result<RootKey, RootKeyError> {
         let cache = || self.key_cache.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(known) = cache().get(&vault.id) {
-            return Ok(known.clone());
+        if let Some(cached) = cache().get(&vault.id) {
+            return Ok(cached.clone());
         }
-        let unseal = |root: &RootKey| root.unseal(&vault.key_sealed, VAULT, &context(at));
+        let unseal = |root: &RootKey| root.unseal(&vault.key_sealed, VAULT, &context(scope));
         let bytes = match (unseal(&self.root()), &state.cluster) {
             // The cluster has rotated the root key, and this server has not adopted the new one yet.
             (Err(_), Some(cluster)) => unseal(&self.root_for(cluster)?)?,
@@ -77,7 +77,7 @@ impl Identity {
 
 impl SecretBox for Identity {
     fn seal(&self, state: &State, key: &SecretKey, value: &SecretValue) -> Result<(Vec<u8>, WrappedDataKey), RootKeyError> {
-        let (of, vault) = match state.vaults.get(&key.vault) {
+        let (data_key, vault) = match state.vaults.get(&key.vault) {
             Some(vault) => (self.environment_key(state, &key.vault, vault)?, WrappedDataKey::clone(vault)),
             None => {
                 let fresh = RootKey::generate(&self.env);
@@ -90,14 +90,14 @@ impl SecretBox for Identity {
                 (fresh, vault)
             }
         };
-        Ok((of.seal(value.reveal().as_bytes(), SECRET, key.to_string().as_bytes(), &self.env), vault))
+        Ok((data_key.seal(value.reveal().as_bytes(), SECRET, key.to_string().as_bytes(), &self.env), vault))
     }
 
     fn open(&self, state: &State, key: &SecretKey, version: &SecretVersion) -> Result<SecretValue, RootKeyError> {
         let wrong = || RootKeyError::Wrong { what: SECRET };
         let vault = state.vaults.get(&key.vault).ok_or_else(wrong)?;
-        let of = self.environment_key(state, &key.vault, vault)?;
-        let plain = of.unseal(&version.sealed, SECRET, key.to_string().as_bytes())?;
+        let data_key = self.environment_key(state, &key.vault, vault)?;
+        let plain = data_key.unseal(&version.sealed, SECRET, key.to_string().as_bytes())?;
         let text = std::str::from_utf8(&plain).map_err(|_| wrong())?;
         SecretValue::new(Zeroizing::new(text.to_owned())).map_err(|_| wrong())
     }
@@ -143,18 +143,18 @@ mod tests {
         assert_eq!(identity.open(&state, &url, &sealed).unwrap().reveal(), "postgres://x");
         put(&mut state, &identity, &staging, "y");
         assert_ne!(state.vaults.get(&url.vault).unwrap().id, state.vaults.get(&staging.vault).unwrap().id);
-        for place in [&other, &staging] {
-            let error = identity.open(&state, place, &sealed).unwrap_err().to_string();
+        for wrong_key in [&other, &staging] {
+            let error = identity.open(&state, wrong_key, &sealed).unwrap_err().to_string();
             assert!(!error.contains("postgres"), "{error}");
         }
         // After a root key rotation, the new key opens the same value.
         let (next, rewrap) = identity.next_root_key(&state).unwrap();
         assert_eq!(rewrap.vaults.len(), 2);
-        for (at, id, key_sealed) in rewrap.vaults {
-            state.vaults.insert(at, Arc::new(WrappedDataKey { id, key_sealed, root_key: vec![] }));
+        for (scope, id, key_sealed) in rewrap.vaults {
+            state.vaults.insert(scope, Arc::new(WrappedDataKey { id, key_sealed, root_key: vec![] }));
         }
         *identity.key_cache.0.lock().unwrap() = BTreeMap::new();
-        assert!(identity.open(&state, &url, &sealed).is_err(), "the cluster does not say yet that it has another root key");
+        assert!(identity.open(&state, &url, &sealed).is_err(), "the secret must not open before the cluster records the new root key");
         *identity.root.write().unwrap() = next;
         assert_eq!(identity.open(&state, &url, &sealed).unwrap().reveal(), "postgres://x");
     }
@@ -176,14 +176,17 @@ mod tests {
         let url = key("prod", "URL");
         put(&mut state, &identity, &url, "postgres://x");
         let vault = state.vaults.get(&url.vault).unwrap();
-        assert!(next.unseal(&vault.key_sealed, VAULT, &context(&url.vault)).is_ok(), "the first secret of an environment");
+        assert!(
+            next.unseal(&vault.key_sealed, VAULT, &context(&url.vault)).is_ok(),
+            "a new environment key must be sealed with the new root key"
+        );
         assert_eq!(vault.root_key, next.fingerprint());
 
         let announced = identity.next_ca(&state, Span::secs(3600)).unwrap();
         let Command::RotateCa { key_sealed, .. } = &announced else { panic!("{announced:?}") };
-        assert!(next.unseal(key_sealed, CA_KEY, id.0.as_bytes()).is_ok(), "the key of another CA");
+        assert!(next.unseal(key_sealed, CA_KEY, id.0.as_bytes()).is_ok(), "a new CA key must be sealed with the new root key");
 
-        let (_, again) = identity.next_root_key(&state).unwrap();
-        assert_eq!(again.steps, steps, "one more root key is made from what the state says, too");
+        let (_, second_rewrap) = identity.next_root_key(&state).unwrap();
+        assert_eq!(second_rewrap.steps, steps, "the next rotation must be based on the replicated state");
     }
 }

@@ -40,7 +40,7 @@ impl TokenBox for Identity {
         *blake3::keyed_hash(&self.root().derive("refresh tokens"), presented).as_bytes()
     }
 
-    fn derive(&self, what: &str, of: &[u8]) -> [u8; 32] {
-        *blake3::keyed_hash(&self.root().derive(&format!("log-ins elsewhere, {what}")), of).as_bytes()
+    fn derive(&self, what: &str, data: &[u8]) -> [u8; 32] {
+        *blake3::keyed_hash(&self.root().derive(&format!("log-ins elsewhere, {what}")), data).as_bytes()
     }
 }

@@ -85,11 +85,11 @@ impl WorkloadTokenSigner {
     }
 
     /// Issues a token for a single audience. With two audiences, one could replay the token to the other.
-    pub fn issue(&self, subject: &WorkloadIdentityClaims, audience: &str, begins: Timestamp) -> Option<String> {
-        let begins = begins.0 / 1000;
+    pub fn issue(&self, subject: &WorkloadIdentityClaims, audience: &str, issued_at: Timestamp) -> Option<String> {
+        let issued_at = issued_at.0 / 1000;
         let header = serde_json::json!({ "alg": "ES256", "typ": "JWT", "kid": self.id });
-        let (iss, sub, exp) = (self.issuer.as_str(), subject.workload.to_string(), begins + TTL.0 / 1000);
-        let claims = Claims { iss, sub, aud: audience, iat: begins, nbf: begins, exp, of: subject };
+        let (iss, sub, exp) = (self.issuer.as_str(), subject.workload.to_string(), issued_at + TTL.0 / 1000);
+        let claims = Claims { iss, sub, aud: audience, iat: issued_at, nbf: issued_at, exp, of: subject };
         let signed = format!("{}.{}", encode(&header), encode(&claims));
         let signature = self.pair.sign(&self.random, signed.as_bytes()).ok()?;
         Some(format!("{signed}.{}", URL_SAFE_NO_PAD.encode(signature)))
@@ -203,8 +203,8 @@ mod tests {
         let token = current_signer(&PlaintextTokenBox, &state, now).unwrap().issue(&subject, "optimus", now).unwrap();
         let parts: Vec<&str> = token.split('.').collect();
         let claims: Value = serde_json::from_slice(&URL_SAFE_NO_PAD.decode(parts[1]).unwrap()).unwrap();
-        let ends = now.0 / 1000 + 3600;
-        assert_eq!((&claims["sub"], &claims["workload"], &claims["exp"]), (&json!("shop/prod/web"), &json!("web"), &json!(ends)));
+        let expires_at = now.0 / 1000 + 3600;
+        assert_eq!((&claims["sub"], &claims["workload"], &claims["exp"]), (&json!("shop/prod/web"), &json!("web"), &json!(expires_at)));
         assert_eq!(claims["iss"], "optimus:00000000-0000-0000-0000-000000000001");
         let signature = URL_SAFE_NO_PAD.decode(parts[2]).unwrap();
         let signed = format!("{}.{}", parts[0], parts[1]);
@@ -218,7 +218,7 @@ mod tests {
         let first = key(Timestamp(0));
         let signs = |keys: &[SigningKey], now: Timestamp| current_signer(&PlaintextTokenBox, &state(keys), now).map(|signer| signer.id);
         assert_eq!(signs(&[], Timestamp(0)), None);
-        assert_eq!(signs(std::slice::from_ref(&first), Timestamp(0)), Some(first.id.clone()), "there is no other");
+        assert_eq!(signs(std::slice::from_ref(&first), Timestamp(0)), Some(first.id.clone()), "the only key must sign immediately");
         let due = Timestamp(0) + KEY_ROTATION_INTERVAL;
         assert_eq!(signs(std::slice::from_ref(&first), due), None);
         let second = key(due);

@@ -87,16 +87,16 @@ impl LeaderTask for BuildTask {
 async fn drive_build(store: Store, agents: Arc<dyn AgentCalls>, node: NodeId, build: Arc<Build>) -> (BuildId, NodeId) {
     let id = build.id;
     let mut applied = store.applied();
-    let gone = async {
-        let is_there = |row: &Arc<Build>| row.node == Some(node) && row.phase == BuildPhase::Working;
-        while store.state().builds.get(&id).is_some_and(is_there) {
+    let unassigned = async {
+        let is_assigned = |row: &Arc<Build>| row.node == Some(node) && row.phase == BuildPhase::Working;
+        while store.state().builds.get(&id).is_some_and(is_assigned) {
             if applied.changed().await.is_err() {
                 std::future::pending::<()>().await;
             }
         }
     };
     tokio::select! {
-        () = gone => {
+        () = unassigned => {
             // An agent that misses this message stops automatically once no server requests the build.
             let _ = agents.build(node, BuildRequest::Stop(id)).await;
         }
@@ -131,8 +131,8 @@ async fn request_until_done(store: &Store, agents: &dyn AgentCalls, node: NodeId
 async fn stream_updates(store: &Store, agents: &dyn AgentCalls, node: NodeId, build: &Build) -> Result<BuildUpdate, AgentCallError> {
     let Build { id, key, source, dir, plan, .. } = build;
     let servers = store.state().servers.values().flat_map(|server| [server.address.clone(), server.api.clone()]).collect();
-    let order = BuildJob { id: *id, key: key.clone(), source: *source, dir: dir.clone(), plan: (**plan).clone(), servers };
-    let mut updates = agents.build(node, BuildRequest::Make(Box::new(order))).await?;
+    let job = BuildJob { id: *id, key: key.clone(), source: *source, dir: dir.clone(), plan: (**plan).clone(), servers };
+    let mut updates = agents.build(node, BuildRequest::Make(Box::new(job))).await?;
     let mut last = BuildUpdate::Step(0);
     while let Some(update) = updates.recv().await {
         if let BuildUpdate::Step(step) = update

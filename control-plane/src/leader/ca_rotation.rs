@@ -29,7 +29,7 @@ pub struct CaRotationTask {
 
 /// Measures the duration of the current phase.
 struct PhaseTimer {
-    of: (u32, RotationPhase),
+    rotation_phase: (u32, RotationPhase),
     /// The monotonic time at which the state's value was `waited`.
     since: Duration,
     waited: Span,
@@ -87,17 +87,17 @@ async fn propose(store: &Store, command: Command) {
 
 /// Returns the phase's elapsed time if it is due to be recorded.
 fn elapsed_to_record(now: Duration, rotation: &Rotation, timer: &mut Option<PhaseTimer>) -> Option<Span> {
-    let of = (rotation.number, rotation.phase);
-    let held = match timer {
-        Some(held) if held.of == of && held.waited == rotation.waited => held,
+    let current_phase = (rotation.number, rotation.phase);
+    let running = match timer {
+        Some(running) if running.rotation_phase == current_phase && running.waited == rotation.waited => running,
         _ => {
-            *timer = Some(PhaseTimer { of, since: now, waited: rotation.waited });
+            *timer = Some(PhaseTimer { rotation_phase: current_phase, since: now, waited: rotation.waited });
             return None;
         }
     };
-    let more = now.saturating_sub(held.since);
-    let due = more >= RECORD_INTERVAL || Span::from(more) >= rotation.remaining();
-    (due && rotation.remaining() > Span(0)).then(|| Span(held.waited.0.saturating_add(Span::from(more).0)))
+    let unrecorded = now.saturating_sub(running.since);
+    let due = unrecorded >= RECORD_INTERVAL || Span::from(unrecorded) >= rotation.remaining();
+    (due && rotation.remaining() > Span(0)).then(|| Span(running.waited.0.saturating_add(Span::from(unrecorded).0)))
 }
 
 #[cfg(test)]
@@ -126,15 +126,23 @@ mod tests {
         assert_eq!(elapsed_to_record(at(0), &rotation, &mut timer), None);
         assert_eq!(elapsed_to_record(at(59), &rotation, &mut timer), None);
         assert_eq!(elapsed_to_record(at(61), &rotation, &mut timer), Some(Span::secs(81)));
-        assert_eq!(elapsed_to_record(at(62), &rotation, &mut timer), Some(Span::secs(82)), "the first word was lost");
+        assert_eq!(
+            elapsed_to_record(at(62), &rotation, &mut timer),
+            Some(Span::secs(82)),
+            "the time must be proposed again if the first proposal was lost"
+        );
         rotation.waited = Span::secs(82);
         assert_eq!(elapsed_to_record(at(62), &rotation, &mut timer), None);
         assert_eq!(elapsed_to_record(at(121), &rotation, &mut timer), None);
         rotation.waited = Span::secs(82 + 60);
         assert_eq!(elapsed_to_record(at(122), &rotation, &mut timer), None);
-        assert_eq!(elapsed_to_record(at(130), &rotation, &mut timer), Some(Span::secs(150)), "not a minute late");
+        assert_eq!(
+            elapsed_to_record(at(130), &rotation, &mut timer),
+            Some(Span::secs(150)),
+            "the end of the phase must be recorded immediately"
+        );
         rotation.phase = RotationPhase::Announce;
         rotation.waited = Span(0);
-        assert_eq!(elapsed_to_record(at(500), &rotation, &mut timer), None, "another phase begins at nothing");
+        assert_eq!(elapsed_to_record(at(500), &rotation, &mut timer), None, "a new phase must restart the timer");
     }
 }

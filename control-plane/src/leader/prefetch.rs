@@ -30,7 +30,7 @@ pub type PrefetchOutput = (Key, Result<(), AgentCallError>);
 pub struct Prefetcher {
     store: Store,
     agents: Option<Arc<dyn AgentCalls>>,
-    findings: LeaderObservations,
+    observations: LeaderObservations,
     attempts: BTreeMap<Key, u32>,
     tasks: JoinSet<PrefetchOutput>,
 }
@@ -39,18 +39,18 @@ impl Prefetcher {
     /// Without `agents`, nothing is prefetched, and replicas fetch when they start.
     pub fn new(store: Store, agents: Option<Arc<dyn AgentCalls>>) -> Self {
         let findings = LeaderObservations { fetched: agents.is_some().then(BTreeMap::new), ..LeaderObservations::default() };
-        Prefetcher { store, agents, findings, attempts: BTreeMap::new(), tasks: JoinSet::new() }
+        Prefetcher { store, agents, observations: findings, attempts: BTreeMap::new(), tasks: JoinSet::new() }
     }
 
-    pub fn findings(&self) -> &LeaderObservations {
-        &self.findings
+    pub fn observations(&self) -> &LeaderObservations {
+        &self.observations
     }
 
     /// Starts the wanted prefetches that are not yet in progress, and forgets finished deployments.
     pub fn request(&mut self, state: &State, wanted: Vec<PrefetchTask>) {
         let is_active = |key: &Key| state.deployments.get(&key.0).is_some_and(|d| !d.prepared && !d.phase.is_final());
         self.attempts.retain(|key, _| is_active(key));
-        self.findings.fetched.iter_mut().for_each(|fetched| fetched.retain(|key, _| is_active(key)));
+        self.observations.fetched.iter_mut().for_each(|fetched| fetched.retain(|key, _| is_active(key)));
         for PrefetchTask { deployment, node } in wanted {
             let key = (deployment, node);
             let spec = state.deployments.get(&deployment).and_then(|d| state.release(&d.key, d.release)).map(|r| r.spec.clone());
@@ -80,7 +80,7 @@ impl Prefetcher {
     pub fn record(&mut self, (key, result): PrefetchOutput) {
         let Some(tries) = self.attempts.get_mut(&key) else { return }; // the result is no longer needed
         *tries += 1;
-        let found = match result {
+        let outcome = match result {
             Err(AgentCallError::Refused(why)) if *tries >= MAX_ATTEMPTS => PrefetchResult::Failed(why),
             Err(AgentCallError::Refused(why)) => {
                 let state = self.store.state();
@@ -93,6 +93,6 @@ impl Prefetcher {
             // Do not wait for an unreachable node: its replicas fetch when they start.
             Ok(()) | Err(_) => PrefetchResult::Done,
         };
-        self.findings.fetched.iter_mut().for_each(|fetched| drop(fetched.insert(key, found.clone())));
+        self.observations.fetched.iter_mut().for_each(|fetched| drop(fetched.insert(key, outcome.clone())));
     }
 }

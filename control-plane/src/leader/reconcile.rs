@@ -113,8 +113,8 @@ impl LoopState {
     /// Whether every plan that may be in flight has been applied: those of the previous leader, and an unacknowledged
     /// one of this leader. A concurrent plan could stop the replica that those plans left running.
     fn all_plans_applied(&mut self, status: &ConsensusStatus, applied: u64) -> bool {
-        let begun = self.barrier.filter(|(term, _)| *term == status.term);
-        let (_, end) = *self.barrier.insert(begun.unwrap_or((status.term, status.last_log)));
+        let existing = self.barrier.filter(|(term, _)| *term == status.term);
+        let (_, end) = *self.barrier.insert(existing.unwrap_or((status.term, status.last_log)));
         applied >= end
     }
 }
@@ -154,10 +154,12 @@ async fn reconcile_pass(store: &Store, prefetcher: &mut Prefetcher, progress: &m
         return Ok(PassOutcome::WakeAt(None));
     }
     let env = &store.env;
-    let began = env.clock.monotonic();
-    let findings = LeaderObservations { fenced: progress.down_nodes.fenced_nodes(&state, began), ..prefetcher.findings().clone() };
-    let decide =
-        || reconciler::reconcile_incremental(&mut progress.workloads, &state, &findings, env.clock.now(), &mut || AllocId(env.new_id()));
+    let started_at = env.clock.monotonic();
+    let observations =
+        LeaderObservations { fenced: progress.down_nodes.fenced_nodes(&state, started_at), ..prefetcher.observations().clone() };
+    let decide = || {
+        reconciler::reconcile_incremental(&mut progress.workloads, &state, &observations, env.clock.now(), &mut || AllocId(env.new_id()))
+    };
     let outcome = match catch_unwind(AssertUnwindSafe(decide)) {
         Ok(outcome) => outcome,
         // In debug builds, surface the bug immediately.
@@ -170,15 +172,15 @@ async fn reconcile_pass(store: &Store, prefetcher: &mut Prefetcher, progress: &m
     };
     prefetcher.request(&state, outcome.fetch);
     let mut acted = false;
-    let took = env.clock.monotonic().saturating_sub(began);
+    let took = env.clock.monotonic().saturating_sub(started_at);
     for command in outcome.commands {
         acted |= matches!(store.propose_as_leader(command).await?, ApplyResult::Done { .. });
     }
     if is_injected("plan-unchecked") {
         // Injected bug: plan again as if the last plan were unknown. The slot check that would catch this is disabled
         // too.
-        let twice = reconciler::reconcile_with(&state, &findings, env.clock.now(), &mut || AllocId(env.new_id()));
-        store.propose_as_leader(Command::Plan(twice.plan)).await?;
+        let duplicate = reconciler::reconcile_with(&state, &observations, env.clock.now(), &mut || AllocId(env.new_id()));
+        store.propose_as_leader(Command::Plan(duplicate.plan)).await?;
     }
     if !outcome.plan.is_empty() {
         // Applying the plan advances the applied index, which triggers the next pass.
@@ -270,11 +272,11 @@ mod tests {
         store.propose(Command::SetRebalance { automatic: true, moves: 1, every: Span::secs(1) }).await.unwrap();
         for index in 1..LAST_LOG {
             reconcile_pass(&store, &mut prefetcher, &mut progress).await.unwrap();
-            assert_eq!(store.state().index, index, "it proposed something");
+            assert_eq!(store.state().index, index, "nothing must be proposed before earlier entries are applied");
             store.propose(Command::AckEvents { subscriber: "root/test".to_owned(), seq: 0 }).await.unwrap();
         }
         reconcile_pass(&store, &mut prefetcher, &mut progress).await.unwrap();
-        assert_eq!(store.state().index, LAST_LOG + 1, "it proposes what is due");
+        assert_eq!(store.state().index, LAST_LOG + 1, "the due rebalance must be proposed");
     }
 
     #[tokio::test]
@@ -286,7 +288,7 @@ mod tests {
         let end = CancellationToken::new();
         let mut applied = store.applied();
         tokio::select! {
-            () = driver::run(store.clone(), ReconcileTask::new(store.clone(), None), end) => unreachable!("it runs until it is told to stop"),
+            () = driver::run(store.clone(), ReconcileTask::new(store.clone(), None), end) => unreachable!("the driver must run until shutdown"),
             // Wait for the delayed proposal and the one after it.
             progress = applied.wait_for(|index| *index >= 3) => drop(progress.unwrap()),
         }

@@ -99,11 +99,11 @@ pub(crate) fn times_of(entries: &[LogEntry]) -> Option<(Timestamp, Timestamp)> {
 }
 
 /// Encodes and encrypts a segment.
-pub(crate) fn seal(lock: &EncryptionKey, head: &ArchiveSegmentHeader, entries: &[LogEntry]) -> Result<Vec<u8>, CryptError> {
+pub(crate) fn seal(encryption_key: &EncryptionKey, head: &ArchiveSegmentHeader, entries: &[LogEntry]) -> Result<Vec<u8>, CryptError> {
     let stored =
         |e: &LogEntry| StoredEntry { term: e.term, index: e.index, commands: e.commands.iter().map(|c| RawCommand(c.to_vec())).collect() };
     let content = codec::to_msgpack(&entries.iter().map(stored).collect::<Vec<_>>());
-    file_format::write(Vec::new(), lock, SEGMENT, head, &content)
+    file_format::write(Vec::new(), encryption_key, SEGMENT, head, &content)
 }
 
 /// Reads a segment and verifies that its entries are consecutive and match its header.
@@ -196,8 +196,8 @@ pub enum ArchiveError {
 
 /// Sort key that puts one server's files in write order. A base comes after the segment that ends at its index, and a
 /// merged segment after its parts.
-pub(crate) fn write_order(named: &ArchiveFile) -> (u64, bool, Reverse<u64>) {
-    match named {
+pub(crate) fn write_order(file: &ArchiveFile) -> (u64, bool, Reverse<u64>) {
+    match file {
         ArchiveFile::Base { index, .. } => (*index, true, Reverse(0)),
         ArchiveFile::Segment { from, to } => (*to, false, Reverse(*from)),
     }
@@ -205,16 +205,16 @@ pub(crate) fn write_order(named: &ArchiveFile) -> (u64, bool, Reverse<u64>) {
 
 /// Returns the segments that were merged into another one. `files` must be one server's files in [`write_order`].
 pub(crate) fn merged_segments(files: &[ArchiveFile]) -> Vec<ArchiveFile> {
-    let mut first = u64::MAX; // lowest start among the segments that end later
-    let mut is_joined = |named: &ArchiveFile| match named {
+    let mut min_start = u64::MAX; // lowest start among the segments that end later
+    let mut is_merged = |file: &ArchiveFile| match file {
         ArchiveFile::Base { .. } => false,
         ArchiveFile::Segment { from, .. } => {
-            let held = *from >= first;
-            first = first.min(*from);
-            held
+            let is_covered = *from >= min_start;
+            min_start = min_start.min(*from);
+            is_covered
         }
     };
-    files.iter().rev().copied().filter(|named| is_joined(named)).collect()
+    files.iter().rev().copied().filter(|file| is_merged(file)).collect()
 }
 
 /// A segment file and its predecessor in the chain.
@@ -224,7 +224,7 @@ struct ListedSegment {
     from: u64,
     to: u64,
     path: PathBuf,
-    before: Option<PathBuf>,
+    predecessor: Option<PathBuf>,
 }
 
 /// The segments in a set of directories, listed by name.
@@ -327,8 +327,8 @@ impl Archive {
             return Err(ArchiveError::Cluster { path: path(), found: head.cluster, expected: self.cluster });
         }
         // A directory's first file has no predecessor once older files have been pruned.
-        if let Some(before) = &listed.before {
-            let hash = hash_file(before).map_err(|source| ArchiveError::List { path: before.clone(), source })?;
+        if let Some(predecessor_path) = &listed.predecessor {
+            let hash = hash_file(predecessor_path).map_err(|source| ArchiveError::List { path: predecessor_path.clone(), source })?;
             if hash != head.previous {
                 return Err(ArchiveError::Chain { path: path() });
             }
@@ -397,16 +397,16 @@ fn list(dir: &Path, server: u64, into: &mut Vec<ListedSegment>) -> Result<(), Ar
     let named = |path: PathBuf| ArchiveFile::parse(path.file_name()?.to_str()?).map(|named| (named, path));
     let mut files: Vec<(ArchiveFile, PathBuf)> = entries(dir)?.into_iter().filter_map(named).collect();
     files.sort_by_key(|(named, _)| write_order(named));
-    let joined = merged_segments(&files.iter().map(|(named, _)| *named).collect::<Vec<_>>());
-    files.retain(|(named, _)| !joined.contains(named));
-    let mut before: Option<(u64, PathBuf)> = None;
+    let merged = merged_segments(&files.iter().map(|(named, _)| *named).collect::<Vec<_>>());
+    files.retain(|(named, _)| !merged.contains(named));
+    let mut previous_file: Option<(u64, PathBuf)> = None;
     for (named, path) in files {
         if let ArchiveFile::Segment { from, to } = named {
             // If indexes are missing, skip the chain check and report a gap instead, unless another server has them.
-            let written_after = before.take().filter(|(end, _)| end + 1 == from).map(|(_, path)| path);
-            into.push(ListedSegment { server, from, to, path: path.clone(), before: written_after });
+            let written_after = previous_file.take().filter(|(end, _)| end + 1 == from).map(|(_, path)| path);
+            into.push(ListedSegment { server, from, to, path: path.clone(), predecessor: written_after });
         }
-        before = Some((named.end(), path));
+        previous_file = Some((named.end(), path));
     }
     Ok(())
 }

@@ -43,7 +43,7 @@ const READ_CHUNK: usize = 256 << 10;
 #[derive(Debug, Clone)]
 pub struct ArchiveOptions {
     pub dir: PathBuf,
-    pub lock: EncryptionKey,
+    pub encryption_key: EncryptionKey,
     /// Retention period: how far back a restore can reach. Older files are deleted.
     pub keep: Span,
 }
@@ -66,7 +66,7 @@ pub struct Archiver {
     node: RaftNode<CoreMachine>,
     store: Store,
     disk: Arc<dyn Disk>,
-    lock: EncryptionKey,
+    encryption_key: EncryptionKey,
     keep: Span,
     metrics: RecoveryMetrics,
     chain: Option<ChainTip>,
@@ -87,7 +87,7 @@ struct PendingEntries {
     /// segments.
     written: usize,
     segments: Vec<ArchiveFile>,
-    before: [u8; 32],
+    previous_hash: [u8; 32],
     /// When the first unwritten entry was read.
     since: Duration,
 }
@@ -120,7 +120,7 @@ struct ChainTip {
     /// When the newest base was taken.
     base: Timestamp,
     /// Whether a segment follows the newest base.
-    grown: bool,
+    has_segments: bool,
 }
 
 impl Archiver {
@@ -130,15 +130,15 @@ impl Archiver {
         disk: Arc<dyn Disk>,
         lock: EncryptionKey,
         keep: Span,
-        figures: RecoveryMetrics,
+        recovery_metrics: RecoveryMetrics,
     ) -> Self {
         Archiver {
             node,
             store,
             disk,
-            lock,
+            encryption_key: lock,
             keep,
-            metrics: figures,
+            metrics: recovery_metrics,
             chain: None,
             pending: PendingEntries::default(),
             superseded: Vec::new(),
@@ -180,28 +180,28 @@ impl Archiver {
 
     /// Reads new entries and writes those that are due. Returns the time until the next write is due, or `None` if
     /// nothing is pending.
-    pub(super) async fn step(&mut self, last: bool) -> Result<Option<Duration>, ArchiverError> {
+    pub(super) async fn step(&mut self, is_final: bool) -> Result<Option<Duration>, ArchiverError> {
         let Some(cluster) = self.store.state().cluster.as_ref().map(|c| c.id) else { return Ok(None) };
         if self.chain.is_none() {
             self.chain = self.open(cluster).await?;
         }
         while self.chain.is_none() || !self.read(u64::MAX).await? {
-            if let Some(link) = self.chain {
-                tracing::warn!(after = link.end, "the log was purged before it was archived; starting a new archive chain");
+            if let Some(tip) = self.chain {
+                tracing::warn!(after = tip.end, "the log was purged before it was archived; starting a new archive chain");
             }
             self.write_base(cluster).await?;
         }
         let now = self.store.env.clock.monotonic();
-        let is_due = |since: Duration, after: Duration| last || now.saturating_sub(since) >= after;
+        let is_due = |since: Duration, after: Duration| is_final || now.saturating_sub(since) >= after;
         if !self.pending.entries.is_empty() && is_due(self.pending.opened, SEGMENT_AGE) {
             self.merge().await?;
         } else if self.pending.has_unwritten() && is_due(self.pending.since, WRITE_AFTER) {
             self.write().await?;
         }
-        let today = self.store.env.clock.now();
-        if self.chain.is_some_and(|link| link.grown && today.since(link.base) >= BASE_EVERY) {
+        let wall_now = self.store.env.clock.now();
+        if self.chain.is_some_and(|tip| tip.has_segments && wall_now.since(tip.base) >= BASE_EVERY) {
             self.write_base(cluster).await?;
-            self.prune(today).await?;
+            self.prune(wall_now).await?;
         }
         Ok(self.pending.has_unwritten().then(|| WRITE_AFTER.saturating_sub(now.saturating_sub(self.pending.since))))
     }
@@ -209,7 +209,7 @@ impl Archiver {
     /// Reads further entries up to `upto`. Returns false if the log was purged past the next entry.
     async fn read(&mut self, upto: u64) -> Result<bool, ArchiverError> {
         loop {
-            let end = self.chain.map_or(0, |link| link.end);
+            let end = self.chain.map_or(0, |tip| tip.end);
             let next = self.pending.entries.last().map_or(end, |entry| entry.index) + 1;
             let read = self.node.read_entries(next, upto, READ_BYTES).await?;
             match read.first() {
@@ -230,11 +230,11 @@ impl Archiver {
 
     /// Reads the tip of the chain from disk.
     async fn open(&self, cluster: ClusterId) -> Result<Option<ChainTip>, ArchiverError> {
-        let mark = format!("cluster-{cluster}");
+        let marker = format!("cluster-{cluster}");
         let found = self.on_disk(move |disk| {
             file_format::remove_temp_files(disk)?;
             let names = disk.list()?;
-            let foreign = names.iter().find(|n| n.starts_with("cluster-") && **n != mark).cloned();
+            let foreign = names.iter().find(|n| n.starts_with("cluster-") && **n != marker).cloned();
             let mut files: Vec<ArchiveFile> = names.iter().filter_map(|n| ArchiveFile::parse(n)).collect();
             files.sort_by_key(write_order);
             archive::merged_segments(&files).iter().try_for_each(|file| disk.remove(&file.name()))?;
@@ -243,8 +243,8 @@ impl Archiver {
                 Some(newest) => Some((*newest, hash(disk, &newest.name())?)),
                 None => None,
             };
-            if foreign.is_none() && !names.contains(&mark) {
-                disk.open(&mark)?.sync_data()?;
+            if foreign.is_none() && !names.contains(&marker) {
+                disk.open(&marker)?.sync_data()?;
                 disk.sync_dir()?;
             }
             Ok((foreign, base, newest))
@@ -253,14 +253,14 @@ impl Archiver {
         if let Some(found) = foreign {
             return Err(ArchiverError::Foreign { found });
         }
-        let link = |(newest, hash): (ArchiveFile, [u8; 32]), base| ChainTip {
+        let tip = |(newest, hash): (ArchiveFile, [u8; 32]), base| ChainTip {
             cluster,
             end: newest.end(),
             hash,
             base,
-            grown: matches!(newest, ArchiveFile::Segment { .. }),
+            has_segments: matches!(newest, ArchiveFile::Segment { .. }),
         };
-        Ok(newest.zip(base).map(|(newest, base)| link(newest, base)))
+        Ok(newest.zip(base).map(|(newest, base)| tip(newest, base)))
     }
 
     /// Writes an export of the current state as a new base. The entries before it are archived first, so that restores
@@ -271,17 +271,17 @@ impl Archiver {
             self.read(head.covers).await?; // unless already purged
             self.merge().await?;
         }
-        let named = ArchiveFile::Base { index: head.covers, at: head.taken_at };
-        let (lock, base, end) = (self.lock.clone(), head.taken_at, head.covers);
+        let archive_file = ArchiveFile::Base { index: head.covers, at: head.taken_at };
+        let (lock, base, end) = (self.encryption_key.clone(), head.taken_at, head.covers);
         let hash = self
             .on_disk(move |disk| {
-                let put = file_format::write_atomic(disk, &named.name(), |out| export::write(out, &lock, &head, &state).map(drop));
-                Ok(put.map(|()| hash(disk, &named.name())))
+                let put = file_format::write_atomic(disk, &archive_file.name(), |out| export::write(out, &lock, &head, &state).map(drop));
+                Ok(put.map(|()| hash(disk, &archive_file.name())))
             })
             .await??
             .map_err(ArchiverError::Read)?;
         self.metrics.record_write(self.store.env.clock.now(), end);
-        self.chain = Some(ChainTip { cluster, end, hash, base, grown: false });
+        self.chain = Some(ChainTip { cluster, end, hash, base, has_segments: false });
         Ok(())
     }
 
@@ -289,11 +289,11 @@ impl Archiver {
     async fn write(&mut self) -> Result<(), ArchiverError> {
         let Some(ChainTip { hash: previous, .. }) = self.chain else { return Ok(()) };
         let new = self.pending.entries[self.pending.written..].to_vec();
-        let Some(named) = self.write_segment(new, previous).await? else { return Ok(()) };
+        let Some(archive_file) = self.write_segment(new, previous).await? else { return Ok(()) };
         if self.pending.segments.is_empty() {
-            self.pending.before = previous;
+            self.pending.previous_hash = previous;
         }
-        self.pending.segments.push(named);
+        self.pending.segments.push(archive_file);
         self.pending.written = self.pending.entries.len();
         Ok(())
     }
@@ -301,7 +301,7 @@ impl Archiver {
     /// Merges all pending entries into one segment.
     async fn merge(&mut self) -> Result<(), ArchiverError> {
         let Some(ChainTip { hash, .. }) = self.chain else { return Ok(()) };
-        let PendingEntries { entries, written, segments, before, .. } = std::mem::take(&mut self.pending);
+        let PendingEntries { entries, written, segments, previous_hash: before, .. } = std::mem::take(&mut self.pending);
         if segments.len() == 1 && written == entries.len() {
             return Ok(()); // already a single segment
         }
@@ -309,19 +309,19 @@ impl Archiver {
             return Ok(());
         }
         let before = std::mem::replace(&mut self.superseded, segments);
-        self.on_disk(move |disk| before.iter().try_for_each(|named| disk.remove(&named.name()))).await
+        self.on_disk(move |disk| before.iter().try_for_each(|archive_file| disk.remove(&archive_file.name()))).await
     }
 
     /// Writes a segment, which becomes the tip of the chain.
     async fn write_segment(&mut self, entries: Vec<LogEntry>, previous: [u8; 32]) -> Result<Option<ArchiveFile>, ArchiverError> {
-        let (Some(link), Some(first), Some(last)) = (self.chain, entries.first(), entries.last()) else { return Ok(None) };
+        let (Some(tip), Some(first), Some(last)) = (self.chain, entries.first(), entries.last()) else { return Ok(None) };
         let (from, to) = (first.index, last.index);
         let head =
-            ArchiveSegmentHeader { cluster: link.cluster, server: self.node.id(), from, to, times: archive::times_of(&entries), previous };
-        let (lock, named) = (self.lock.clone(), ArchiveFile::Segment { from, to });
+            ArchiveSegmentHeader { cluster: tip.cluster, server: self.node.id(), from, to, times: archive::times_of(&entries), previous };
+        let (lock, archive_file) = (self.encryption_key.clone(), ArchiveFile::Segment { from, to });
         let hash = self
             .on_disk(move |disk| {
-                Ok(file_format::write_atomic(disk, &named.name(), |mut out| {
+                Ok(file_format::write_atomic(disk, &archive_file.name(), |mut out| {
                     use std::io::Write as _;
                     let bytes = archive::seal(&lock, &head, &entries)?;
                     out.write_all(&bytes).map_err(super::CryptError::write)?;
@@ -329,9 +329,9 @@ impl Archiver {
                 }))
             })
             .await??;
-        self.chain = Some(ChainTip { end: to, hash, grown: true, ..link });
+        self.chain = Some(ChainTip { end: to, hash, has_segments: true, ..tip });
         self.metrics.record_write(self.store.env.clock.now(), to);
-        Ok(Some(named))
+        Ok(Some(archive_file))
     }
 
     /// Deletes the files before the newest base that is older than `keep`.
@@ -361,13 +361,13 @@ impl Archiver {
 
 fn hash(disk: &dyn Disk, name: &str) -> std::io::Result<[u8; 32]> {
     let file = disk.open(name)?;
-    let (length, mut at) = (file.len()?, 0);
-    let (mut hasher, mut piece) = (blake3::Hasher::new(), vec![0; READ_CHUNK]);
-    while at < length {
-        let n = (length - at).min(READ_CHUNK as u64) as usize;
-        file.read_at(at, &mut piece[..n])?;
-        hasher.update(&piece[..n]);
-        at += n as u64;
+    let (length, mut offset) = (file.len()?, 0);
+    let (mut hasher, mut chunk) = (blake3::Hasher::new(), vec![0; READ_CHUNK]);
+    while offset < length {
+        let n = (length - offset).min(READ_CHUNK as u64) as usize;
+        file.read_at(offset, &mut chunk[..n])?;
+        hasher.update(&chunk[..n]);
+        offset += n as u64;
     }
     Ok(*hasher.finalize().as_bytes())
 }

@@ -41,9 +41,9 @@ mod tests {
         exchange(&a, &b).unwrap();
         assert_eq!(fs::read_to_string(a.join("file")).unwrap(), "was b");
         assert_eq!(fs::read_to_string(b.join("file")).unwrap(), "was a");
-        assert!(rename_new(&a, &b).is_err(), "there is one already");
+        assert!(rename_new(&a, &b).is_err(), "renaming onto an existing directory must fail");
         rename_new(&a, &c).unwrap();
         assert!(!a.exists() && c.exists());
-        assert!(exchange(&a, &b).is_err(), "one is missing");
+        assert!(exchange(&a, &b).is_err(), "exchanging with a missing directory must fail");
     }
 }

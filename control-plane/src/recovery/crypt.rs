@@ -186,7 +186,7 @@ fn check_passphrase(passphrase: String) -> Result<SecretString, CryptError> {
     let passphrase = SecretString::from(passphrase);
     match passphrase.expose_secret().len() {
         PASSPHRASE_MIN..=PASSPHRASE_MAX => Ok(passphrase),
-        other => Err(CryptError::Passphrase(other)),
+        length => Err(CryptError::Passphrase(length)),
     }
 }
 
@@ -199,9 +199,9 @@ pub fn is_age(bytes: &[u8]) -> bool {
 ///
 /// # Errors
 /// Returns the age library's error.
-pub fn encrypt(lock: &EncryptionKey, plain: &[u8]) -> Result<Vec<u8>, CryptError> {
+pub fn encrypt(encryption_key: &EncryptionKey, plain: &[u8]) -> Result<Vec<u8>, CryptError> {
     let failed = CryptError::write;
-    let mut writer = lock.wrap(Vec::new())?;
+    let mut writer = encryption_key.wrap(Vec::new())?;
     writer.write_all(plain).map_err(failed)?;
     writer.finish().map_err(failed)
 }
@@ -235,9 +235,9 @@ pub(crate) mod tests {
 
     #[test]
     fn only_the_matching_identity_decrypts() {
-        let (lock, key, _) = key_pair();
+        let (encryption_key, key, _) = key_pair();
         let (_, other, _) = key_pair();
-        let sealed = encrypt(&lock, b"secret").unwrap();
+        let sealed = encrypt(&encryption_key, b"secret").unwrap();
         assert!(is_age(&sealed));
         assert_eq!(&*decrypt(&key, &sealed, 6).unwrap(), b"secret");
         assert!(decrypt(&key, &sealed, 5).is_err(), "longer than allowed");
@@ -254,8 +254,8 @@ pub(crate) mod tests {
 
     #[test]
     fn passphrase_round_trips() {
-        let lock = EncryptionKey::new(&[], Some("correct horse battery".into())).unwrap();
-        let sealed = encrypt(&lock, b"x").unwrap();
+        let encryption_key = EncryptionKey::new(&[], Some("correct horse battery".into())).unwrap();
+        let sealed = encrypt(&encryption_key, b"x").unwrap();
         let open = |text: &str| decrypt(&DecryptionKey::passphrase(text.into()).unwrap(), &sealed, 1);
         assert_eq!(&*open("correct horse battery").unwrap(), b"x");
         assert!(matches!(open("correct horse batterz"), Err(CryptError::WrongPassphrase)));

@@ -60,8 +60,8 @@ impl ExportHeader {
 ///
 /// # Errors
 /// Fails if writing to `out` fails.
-pub fn write<W: Write>(out: W, lock: &EncryptionKey, head: &ExportHeader, state: &State) -> Result<W, CryptError> {
-    file_format::write(out, lock, EXPORT, head, &state.to_bytes())
+pub fn write<W: Write>(out: W, encryption_key: &EncryptionKey, head: &ExportHeader, state: &State) -> Result<W, CryptError> {
+    file_format::write(out, encryption_key, EXPORT, head, &state.to_bytes())
 }
 
 /// Reads and verifies a whole export.

@@ -82,7 +82,7 @@ struct FileHeader<H> {
 /// Writes a complete file of `kind` to `out`.
 pub(crate) fn write<W: Write, H: Serialize>(
     out: W,
-    lock: &EncryptionKey,
+    encryption_key: &EncryptionKey,
     kind: FileKind,
     about: H,
     content: &[u8],
@@ -90,7 +90,7 @@ pub(crate) fn write<W: Write, H: Serialize>(
     let failed = CryptError::write;
     let head = FileHeader { length: content.len() as u64, hash: *blake3::hash(content).as_bytes(), about };
     let head = codec::envelope(kind.number, kind.version, &head);
-    let mut sealed = lock.wrap(out)?;
+    let mut sealed = encryption_key.wrap(out)?;
     let mut put = |bytes: &[u8]| sealed.write_all(bytes).map_err(failed);
     put(kind.magic)?;
     put(&(head.len() as u32).to_le_bytes())?;
@@ -101,7 +101,7 @@ pub(crate) fn write<W: Write, H: Serialize>(
 
 /// Reads and verifies a whole file of `kind`.
 pub(crate) fn read<R: BufRead, H: DeserializeOwned>(input: R, key: &DecryptionKey, kind: FileKind) -> Result<(H, Vec<u8>), ReadError> {
-    let mut plain = CountingReader { inner: key.open(input)?, at: 0 };
+    let mut plain = CountingReader { inner: key.open(input)?, offset: 0 };
     let mut start = [0; MAGIC_LEN + 4];
     plain.fill(&mut start)?;
     if &start[..MAGIC_LEN] != kind.magic {
@@ -123,12 +123,12 @@ pub(crate) fn read<R: BufRead, H: DeserializeOwned>(input: R, key: &DecryptionKe
     }
     // The buffer grows with the actual data, so a false length in the header costs no memory.
     let mut content = Vec::new();
-    let before = plain.at;
+    let before = plain.offset;
     (&mut plain).take(length).read_to_end(&mut content).map_err(|source| ReadError::Damaged { at: before, source })?;
     if (content.len() as u64) < length {
-        return Err(ReadError::Damaged { at: plain.at, source: io::ErrorKind::UnexpectedEof.into() });
+        return Err(ReadError::Damaged { at: plain.offset, source: io::ErrorKind::UnexpectedEof.into() });
     }
-    let at = plain.at;
+    let at = plain.offset;
     // Only reading to the end proves that the file was not truncated.
     match plain.read(&mut [0]) {
         Ok(0) => {}
@@ -151,7 +151,7 @@ pub(crate) fn write_atomic<T>(
     let io = |e| WriteFileError::Io { name: name.to_owned(), source: e };
     let file: Arc<dyn DiskFile> = disk.open(&temporary).map_err(io)?.into();
     file.set_len(0).map_err(io)?;
-    let filled = fill(DiskWriter { file: file.clone(), at: 0 });
+    let filled = fill(DiskWriter { file: file.clone(), offset: 0 });
     let filled = filled.map_err(|source| WriteFileError::Encrypt { name: name.to_owned(), source }).and_then(|filled| {
         file.sync_data().map_err(io)?;
         disk.rename(&temporary, name).map_err(io)?;
@@ -191,13 +191,13 @@ pub enum WriteFileError {
 /// Writes a file on a [`Disk`] sequentially from its start.
 pub(crate) struct DiskWriter {
     file: Arc<dyn DiskFile>,
-    at: u64,
+    offset: u64,
 }
 
 impl Write for DiskWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.file.write_at(self.at, bytes)?;
-        self.at += bytes.len() as u64;
+        self.file.write_at(self.offset, bytes)?;
+        self.offset += bytes.len() as u64;
         Ok(bytes.len())
     }
 
@@ -208,12 +208,12 @@ impl Write for DiskWriter {
 
 struct CountingReader<R> {
     inner: R,
-    at: u64,
+    offset: u64,
 }
 
 impl<R: Read> CountingReader<R> {
     fn fill(&mut self, into: &mut [u8]) -> Result<(), ReadError> {
-        let at = self.at;
+        let at = self.offset;
         self.read_exact(into).map_err(|source| ReadError::Damaged { at, source })
     }
 }
@@ -221,7 +221,7 @@ impl<R: Read> CountingReader<R> {
 impl<R: Read> Read for CountingReader<R> {
     fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
         let n = self.inner.read(into)?;
-        self.at += n as u64;
+        self.offset += n as u64;
         Ok(n)
     }
 }
@@ -234,8 +234,8 @@ mod tests {
 
     #[test]
     fn file_round_trips_and_any_change_is_refused() {
-        let (lock, key, _) = key_pair();
-        let file = write(Vec::new(), &lock, EXPORT, "about".to_owned(), b"some content").unwrap();
+        let (encryption_key, key, _) = key_pair();
+        let file = write(Vec::new(), &encryption_key, EXPORT, "about".to_owned(), b"some content").unwrap();
         let (about, content) = read::<_, String>(&file[..], &key, EXPORT).unwrap();
         assert_eq!((about.as_str(), &content[..]), ("about", &b"some content"[..]));
         assert!(matches!(read::<_, String>(&file[..], &key, SEGMENT), Err(ReadError::Magic(_))));
@@ -252,9 +252,9 @@ mod tests {
 
     #[test]
     fn multi_chunk_content_is_complete_or_refused() {
-        let (lock, key, _) = key_pair();
+        let (encryption_key, key, _) = key_pair();
         let content: Vec<u8> = (0..300_000u32).map(|n| n as u8).collect();
-        let file = write(Vec::new(), &lock, SEGMENT, 7u64, &content).unwrap();
+        let file = write(Vec::new(), &encryption_key, SEGMENT, 7u64, &content).unwrap();
         assert_eq!(read::<_, u64>(&file[..], &key, SEGMENT).unwrap(), (7, content));
         // Truncate at the boundary of an age chunk, which leaves every remaining chunk intact.
         for cut in [file.len() - 1, 65_536 + 300, 131_072 + 300] {
@@ -264,10 +264,10 @@ mod tests {
     }
 
     #[test]
-    fn a_file_of_a_newer_version_says_so() {
-        let (lock, key, _) = key_pair();
+    fn newer_file_version_is_reported() {
+        let (encryption_key, key, _) = key_pair();
         let newer = FileKind { version: 2, ..EXPORT };
-        let file = write(Vec::new(), &lock, newer, 1u8, b"").unwrap();
+        let file = write(Vec::new(), &encryption_key, newer, 1u8, b"").unwrap();
         assert!(matches!(read::<_, u8>(&file[..], &key, EXPORT), Err(ReadError::Version { version: 2, .. })));
     }
 }

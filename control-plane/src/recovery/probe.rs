@@ -59,9 +59,9 @@ impl QuicProbe {
         let socket = tokio::net::UdpSocket::bind(any).await?;
         socket.connect(to).await?;
         socket.send(&packet()).await?;
-        let mut answer = [0; 2048];
-        match tokio::time::timeout(self.wait, socket.recv(&mut answer)).await {
-            Ok(Ok(n)) => Ok(is_negotiation(&answer[..n])),
+        let mut response = [0; 2048];
+        match tokio::time::timeout(self.wait, socket.recv(&mut response)).await {
+            Ok(Ok(n)) => Ok(is_negotiation(&response[..n])),
             // The host refused the packet (nothing is listening), or there was no response.
             Ok(Err(_)) | Err(_) => Ok(false),
         }
@@ -79,9 +79,13 @@ fn packet() -> Vec<u8> {
     packet
 }
 
-/// Whether `answer` is a version negotiation packet (version 0) that echoes the probe's connection id.
-fn is_negotiation(answer: &[u8]) -> bool {
-    answer.len() > 14 && answer[0] & 0x80 != 0 && answer[1..5] == [0; 4] && answer[5] as usize == 8 && answer[6..14] == CONNECTION_ID
+/// Whether `response` is a version negotiation packet (version 0) that echoes the probe's connection id.
+fn is_negotiation(response: &[u8]) -> bool {
+    response.len() > 14
+        && response[0] & 0x80 != 0
+        && response[1..5] == [0; 4]
+        && response[5] as usize == 8
+        && response[6..14] == CONNECTION_ID
 }
 
 #[cfg(test)]
@@ -115,8 +119,8 @@ mod tests {
 
         // Neither a silent socket nor an echo socket counts as a server.
         let silent = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
-        let hasty = QuicProbe { tries: 1, wait: Duration::from_millis(200) };
-        assert!(!hasty.is_reachable(&peer(silent.local_addr().unwrap().to_string())).await);
+        let quick_probe = QuicProbe { tries: 1, wait: Duration::from_millis(200) };
+        assert!(!quick_probe.is_reachable(&peer(silent.local_addr().unwrap().to_string())).await);
         let echo = tokio::net::UdpSocket::bind("127.0.0.1:0").await.unwrap();
         let to = echo.local_addr().unwrap().to_string();
         let echoing = tokio::spawn(async move {
@@ -124,8 +128,8 @@ mod tests {
             let (n, from) = echo.recv_from(&mut bytes).await.unwrap();
             echo.send_to(&bytes[..n], from).await.unwrap();
         });
-        assert!(!hasty.is_reachable(&peer(to)).await);
+        assert!(!quick_probe.is_reachable(&peer(to)).await);
         echoing.await.unwrap();
-        assert!(!hasty.is_reachable(&peer("no.such.host.invalid:1".into())).await);
+        assert!(!quick_probe.is_reachable(&peer("no.such.host.invalid:1".into())).await);
     }
 }

@@ -96,7 +96,7 @@ pub struct RestoredState {
     /// Number of archive entries that were applied.
     pub replayed: u64,
     /// Number of archive entries after the chosen point.
-    pub left_out: u64,
+    pub skipped: u64,
     /// The highest index and term known to have been used.
     known: (u64, u64),
 }
@@ -130,9 +130,13 @@ pub fn read(source: &RestoreSource<'_>) -> Result<RestoredState, RestoreError> {
     let failed = |e| RestoreError::Export { path: source.export.to_owned(), source: e };
     let export::Export { head, state } = export::read_file(source.export, source.key).map_err(failed)?;
     match source.until {
-        RestoreUntil::Index(asked) if asked < head.index => return Err(RestoreError::LaterIndex { has: head.index, asked }),
-        RestoreUntil::Time(asked) if asked < head.taken_at => return Err(RestoreError::LaterTime { has: head.taken_at, asked }),
-        RestoreUntil::Index(asked) if source.archives.is_empty() && asked > head.covers => {
+        RestoreUntil::Index(requested) if requested < head.index => {
+            return Err(RestoreError::LaterIndex { has: head.index, asked: requested });
+        }
+        RestoreUntil::Time(requested) if requested < head.taken_at => {
+            return Err(RestoreError::LaterTime { has: head.taken_at, asked: requested });
+        }
+        RestoreUntil::Index(requested) if source.archives.is_empty() && requested > head.covers => {
             return Err(RestoreError::NoArchive { has: head.covers, at: head.taken_at });
         }
         RestoreUntil::Time(_) if source.archives.is_empty() => return Err(RestoreError::NoArchive { has: head.covers, at: head.taken_at }),
@@ -140,7 +144,7 @@ pub fn read(source: &RestoreSource<'_>) -> Result<RestoredState, RestoreError> {
     }
     let known = (head.covers, head.term);
     let (reached, export) = (head.covers, head);
-    let mut restored = RestoredState { export, state, reached, reached_at: None, replayed: 0, left_out: 0, known };
+    let mut restored = RestoredState { export, state, reached, reached_at: None, replayed: 0, skipped: 0, known };
     if !source.archives.is_empty() {
         replay(source, &mut restored)?;
     }
@@ -171,19 +175,19 @@ fn replay(source: &RestoreSource<'_>, restored: &mut RestoredState) -> Result<()
     })?;
     restored.reached = walk.reached;
     let end = archive.end().max(walk.reached);
-    restored.left_out = end - walk.reached;
+    restored.skipped = end - walk.reached;
     restored.known.0 = restored.known.0.max(end);
     match source.until {
-        RestoreUntil::Index(asked) if walk.reached < asked => Err(RestoreError::TooShort { end: walk.reached, asked }),
+        RestoreUntil::Index(requested) if walk.reached < requested => Err(RestoreError::TooShort { end: walk.reached, asked: requested }),
         _ => Ok(()),
     }
 }
 
 fn decode(entry: &LogEntry) -> Result<Vec<Proposal>, RestoreError> {
-    let one = |(n, bytes): (usize, &bytes::Bytes)| {
+    let decode_command = |(n, bytes): (usize, &bytes::Bytes)| {
         Proposal::from_bytes(bytes).map_err(|e| RestoreError::Command { index: entry.index, n, reason: e.to_string() })
     };
-    entry.commands.iter().enumerate().map(one).collect()
+    entry.commands.iter().enumerate().map(decode_command).collect()
 }
 
 /// Writes a restored state as the data directory of a new single server. The Raft store is written first and the root
@@ -195,8 +199,8 @@ fn decode(entry: &LogEntry) -> Result<Vec<Proposal>, RestoreError> {
 pub fn write(restored: RestoredState, root_key: &RootKey, data_dir: &Path, addr: &str, env: &Env) -> Result<TimelineStart, RestoreError> {
     restored.check_root_key(root_key)?;
     let RestoredState { mut state, known: (index, term), .. } = restored;
-    let beginning = lineage::new_timeline(index, term, env)?;
-    lineage::start_timeline(&mut state, beginning);
+    let timeline_start = lineage::new_timeline(index, term, env)?;
+    lineage::start_timeline(&mut state, timeline_start);
     if let Some(cluster) = &mut state.cluster {
         cluster.rest = Some(RecoveryHold { since: env.clock.now(), ..RecoveryHold::default() });
     }
@@ -206,10 +210,10 @@ pub fn write(restored: RestoredState, root_key: &RootKey, data_dir: &Path, addr:
     files::create_private_dir(data_dir).map_err(io)?;
     let _lock = DataDirLock::acquire(data_dir)?;
     let disk = HostDisk::open(data_dir.join(RAFT_DIR)).map_err(io)?;
-    let TimelineStart { server: node_id, index, term } = beginning;
+    let TimelineStart { server: node_id, index, term } = timeline_start;
     optimus_raft::seed(Arc::new(disk), &Seed { node_id, addr: addr.to_owned(), term, index, content: state.to_bytes() })?;
     root_key.store(data_dir)?;
-    Ok(beginning)
+    Ok(timeline_start)
 }
 
 /// Refuses a directory that contains anything but the lock file of a failed attempt.

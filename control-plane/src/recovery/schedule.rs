@@ -20,7 +20,7 @@ pub const EVERY_MIN: Span = Span::secs(10);
 #[derive(Debug, Clone)]
 pub struct ScheduleOptions {
     pub dir: PathBuf,
-    pub lock: EncryptionKey,
+    pub encryption_key: EncryptionKey,
     pub every: Span,
     /// Number of exports kept per server; at least one.
     pub keep: usize,
@@ -36,8 +36,8 @@ pub struct RecoveryOptions {
 /// Prometheus metrics of the export task or the archive task.
 #[derive(Clone)]
 pub struct RecoveryMetrics {
-    what: &'static str,
-    at: IntGaugeVec,
+    file_type: &'static str,
+    written_at: IntGaugeVec,
     index: IntGaugeVec,
     failures: IntCounterVec,
 }
@@ -57,18 +57,19 @@ impl RecoveryMetrics {
                 tracing::error!(%error, "failed to register the export metrics");
             }
         }
-        let of = |what| RecoveryMetrics { what, at: at.clone(), index: index.clone(), failures: failures.clone() };
-        (of("export"), of("archive"))
+        let for_file_type =
+            |what| RecoveryMetrics { file_type: what, written_at: at.clone(), index: index.clone(), failures: failures.clone() };
+        (for_file_type("export"), for_file_type("archive"))
     }
 
     pub(crate) fn record_write(&self, at: Timestamp, index: u64) {
         let number = |n: u64| i64::try_from(n).unwrap_or(i64::MAX);
-        self.at.with_label_values(&[self.what]).set(number(at.0 / 1000));
-        self.index.with_label_values(&[self.what]).set(number(index));
+        self.written_at.with_label_values(&[self.file_type]).set(number(at.0 / 1000));
+        self.index.with_label_values(&[self.file_type]).set(number(index));
     }
 
     pub(crate) fn record_failure(&self) {
-        self.failures.with_label_values(&[self.what]).inc();
+        self.failures.with_label_values(&[self.file_type]).inc();
     }
 }
 
@@ -99,7 +100,7 @@ pub(crate) enum ScheduleError {
 pub struct Schedule {
     pub store: Store,
     pub disk: Arc<dyn Disk>,
-    pub lock: EncryptionKey,
+    pub encryption_key: EncryptionKey,
     pub every: Span,
     pub keep: usize,
     pub metrics: RecoveryMetrics,
@@ -109,16 +110,16 @@ impl Schedule {
     /// Writes an export if one is due. Returns whether it did.
     pub(crate) async fn step(&self) -> Result<bool, ScheduleError> {
         let now = self.store.env.clock.now();
-        let (disk, lock, every, keep) = (self.disk.clone(), self.lock.clone(), self.every, self.keep.max(1));
+        let (disk, lock, every, keep) = (self.disk.clone(), self.encryption_key.clone(), self.every, self.keep.max(1));
         let Some((head, state)) = ExportHeader::capture(&self.store) else { return Ok(false) };
         let index = head.covers;
         let work = move || -> Result<bool, ScheduleError> {
-            let kept = || -> std::io::Result<Vec<(u64, Timestamp, String)>> {
+            let list_exports = || -> std::io::Result<Vec<(u64, Timestamp, String)>> {
                 let mut all: Vec<_> = disk.list()?.into_iter().filter_map(|n| parse(&n).map(|(index, at)| (index, at, n))).collect();
                 all.sort();
                 Ok(all)
             };
-            let newest = kept().map_err(ScheduleError::Disk)?.iter().map(|(_, at, _)| *at).max();
+            let newest = list_exports().map_err(ScheduleError::Disk)?.iter().map(|(_, at, _)| *at).max();
             if !is_due(newest, every, now) {
                 return Ok(false);
             }
@@ -126,7 +127,7 @@ impl Schedule {
             let name = format!("export-{index:020}-{:020}.age", now.0);
             file_format::write_atomic(&*disk, &name, |out| export::write(out, &lock, &head, &state).map(drop))?;
             // Prune only after the new export is complete.
-            let all = kept().map_err(ScheduleError::Disk)?;
+            let all = list_exports().map_err(ScheduleError::Disk)?;
             let surplus = all.len().saturating_sub(keep);
             all[..surplus].iter().try_for_each(|(_, _, name)| disk.remove(name)).map_err(ScheduleError::Disk)?;
             Ok(true)

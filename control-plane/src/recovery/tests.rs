@@ -32,7 +32,7 @@ struct Server {
     store: Store,
 }
 
-async fn server(tuning: Tuning, home: &Path) -> Server {
+async fn server(tuning: Tuning, data_dir: &Path) -> Server {
     let (machine, consensus) = RaftConsensus::machine();
     let network = MemoryNetwork::new();
     let config = RaftConfig { node_id: 1, disk: Arc::new(MemDisk::new()), machine, tuning, network: network.transport(1) };
@@ -41,7 +41,7 @@ async fn server(tuning: Tuning, home: &Path) -> Server {
     let mut leads = raft.is_leader();
     tokio::time::timeout(Duration::from_secs(20), leads.wait_for(|l| *l)).await.unwrap().unwrap();
     let store = Store::new(Arc::new(consensus(raft.clone())), HostEnv::new());
-    Identity::bootstrap(home, &store, &ServerNames { server: 1, names: vec![] }).await.unwrap();
+    Identity::bootstrap(data_dir, &store, &ServerNames { server: 1, names: vec![] }).await.unwrap();
     Server { raft, store }
 }
 
@@ -60,21 +60,21 @@ impl Server {
         }
     }
 
-    fn archiver(&self, dir: &Path, lock: &EncryptionKey) -> Archiver {
-        self.archiver_with_clock(self.store.env.clock.clone(), dir, lock)
+    fn archiver(&self, dir: &Path, encryption_key: &EncryptionKey) -> Archiver {
+        self.archiver_with_clock(self.store.env.clock.clone(), dir, encryption_key)
     }
 
-    fn archiver_with_clock(&self, clock: Arc<dyn Clock>, dir: &Path, lock: &EncryptionKey) -> Archiver {
+    fn archiver_with_clock(&self, clock: Arc<dyn Clock>, dir: &Path, encryption_key: &EncryptionKey) -> Archiver {
         let disk = Arc::new(HostDisk::open(server_dir(dir, 1)).unwrap());
         let metrics = RecoveryMetrics::register(&crate::metric_registry::Registry::new()).1;
         let mut store = self.store.clone();
         store.env.clock = clock;
-        Archiver::new(self.raft.clone(), store, disk, lock.clone(), Span::secs(7 * 86_400), metrics)
+        Archiver::new(self.raft.clone(), store, disk, encryption_key.clone(), Span::secs(7 * 86_400), metrics)
     }
 
     /// Archives all entries, as a start followed by a stop would.
-    async fn archive(&self, dir: &Path, lock: &EncryptionKey) {
-        self.archiver(dir, lock).step(true).await.unwrap();
+    async fn archive(&self, dir: &Path, encryption_key: &EncryptionKey) {
+        self.archiver(dir, encryption_key).step(true).await.unwrap();
     }
 }
 
@@ -116,9 +116,9 @@ fn bases(dir: &Path) -> Vec<std::path::PathBuf> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn changes_are_archived_within_a_second_and_then_merged() {
     let temp = tempfile::tempdir().unwrap();
-    let (dir, (lock, key, _)) = (temp.path().join("archive"), key_pair());
+    let (dir, (encryption_key, key, _)) = (temp.path().join("archive"), key_pair());
     let (server, clock) = (server(Tuning::fast(), temp.path()).await, Arc::new(ManualClock::default()));
-    let mut archiver = server.archiver_with_clock(clock.clone(), &dir, &lock);
+    let mut archiver = server.archiver_with_clock(clock.clone(), &dir, &encryption_key);
     archiver.step(false).await.unwrap();
     let mut writes = 0;
     for round in 0..300u64 {
@@ -128,14 +128,14 @@ async fn changes_are_archived_within_a_second_and_then_merged() {
             let due = archiver.step(false).await.unwrap();
             clock.advance(due.unwrap_or_default());
             let took = clock.monotonic() - began;
-            assert!(took < Duration::from_secs(1), "{took:?} after it was committed");
+            assert!(took < Duration::from_secs(1), "the change was still not archived {took:?} after its commit");
         }
         writes += usize::from(!round.is_multiple_of(3));
         clock.advance(Duration::from_millis(round * 370 % 4000));
         archiver.step(false).await.unwrap();
     }
-    let there = files(&dir).len();
-    assert!(there * 3 < writes, "{there} files of {writes} writes");
+    let file_count = files(&dir).len();
+    assert!(file_count * 3 < writes, "segments must be merged: {file_count} files for {writes} writes");
     // A restore also works if the archiver dies here, leaving already merged segments behind.
     let archives = [dir.clone()];
     let first = bases(&dir).remove(0);
@@ -145,29 +145,33 @@ async fn changes_are_archived_within_a_second_and_then_merged() {
     assert_eq!(digest(), server.store.state().digest());
     assert!(!archive::merged_segments(&files(&dir)).is_empty());
     drop(archiver);
-    server.archive(&dir, &lock).await;
+    server.archive(&dir, &encryption_key).await;
     assert_eq!(archive::merged_segments(&files(&dir)), []);
     assert_eq!(digest(), server.store.state().digest());
 
     // The state changes just before the next day's base is written.
     let cluster = server.store.state().cluster.as_ref().unwrap().id;
     server.create_tokens(3).await;
-    let mut archiver = server.archiver(&dir, &lock);
+    let mut archiver = server.archiver(&dir, &encryption_key);
     archiver.step(true).await.unwrap();
     server.create_tokens(2).await;
     archiver.write_base(cluster).await.unwrap();
     server.create_tokens(1).await;
     archiver.step(true).await.unwrap();
-    assert_eq!((bases(&dir).len(), digest()), (2, server.store.state().digest()), "the first goes on");
+    assert_eq!(
+        (bases(&dir).len(), digest()),
+        (2, server.store.state().digest()),
+        "a restore from the first base must continue through the second"
+    );
     server.raft.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn archiver_recovers_after_a_failure() {
     let temp = tempfile::tempdir().unwrap();
-    let (dir, (lock, ..)) = (temp.path().join("archive"), key_pair());
+    let (dir, (encryption_key, ..)) = (temp.path().join("archive"), key_pair());
     let (server, clock) = (server(Tuning::fast(), temp.path()).await, Arc::new(ManualClock::default()));
-    let mut archiver = server.archiver_with_clock(clock.clone(), &dir, &lock);
+    let mut archiver = server.archiver_with_clock(clock.clone(), &dir, &encryption_key);
     archiver.step(false).await.unwrap();
     for minute in 0..4 {
         // Write two segments, which are then merged.
@@ -190,17 +194,17 @@ async fn archiver_recovers_after_a_failure() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn archive_replays_to_the_same_state_and_restarts_after_a_purge() {
     let temp = tempfile::tempdir().unwrap();
-    let (dir, (lock, key, _)) = (temp.path().join("archive"), key_pair());
+    let (dir, (encryption_key, key, _)) = (temp.path().join("archive"), key_pair());
     let server = server(Tuning { keep_logs: 0, ..Tuning::fast() }, temp.path()).await;
     for n in [3, 0, 5, 1] {
         server.create_tokens(n).await;
-        server.archive(&dir, &lock).await;
+        server.archive(&dir, &encryption_key).await;
     }
     let archives = [dir.clone()];
     let source = |export, until| RestoreSource { export, archives: &archives, until, key: &key };
     let first = bases(&dir).remove(0);
     let restored = restore::read(&source(&first, RestoreUntil::End)).unwrap();
-    assert_eq!(restored.state.digest(), server.store.state().digest(), "replayed to another state");
+    assert_eq!(restored.state.digest(), server.store.state().digest(), "the replay must produce the same state");
     let export = restored.export.clone();
     let middle = restore::read(&source(&first, RestoreUntil::Index(export.index + 2))).unwrap();
     assert_eq!((middle.state.index, middle.replayed), (export.index + 2, 2));
@@ -218,14 +222,14 @@ async fn archive_replays_to_the_same_state_and_restarts_after_a_purge() {
         assert!(std::time::Instant::now() < deadline, "not purged");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
-    server.archive(&dir, &lock).await;
+    server.archive(&dir, &encryption_key).await;
     server.create_tokens(2).await;
-    server.archive(&dir, &lock).await;
+    server.archive(&dir, &encryption_key).await;
     assert_eq!(bases(&dir).len(), 2, "a new chain begins");
     let gap = restore::read(&source(&first, RestoreUntil::End)).unwrap_err();
     assert!(matches!(gap, RestoreError::Archive(ArchiveError::Gap { from, .. }) if from == end + 1), "{gap}");
     let upto = restore::read(&source(&first, RestoreUntil::Index(end))).unwrap();
-    assert_eq!(upto.reached, end, "what lies before the gap can still be restored");
+    assert_eq!(upto.reached, end, "entries before the gap must still be restorable");
     let second = bases(&dir).remove(1);
     let restored = restore::read(&source(&second, RestoreUntil::End)).unwrap();
     assert_eq!(restored.state.digest(), server.store.state().digest());
@@ -235,12 +239,12 @@ async fn archive_replays_to_the_same_state_and_restarts_after_a_purge() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_directory_of_another_cluster_is_refused() {
     let temp = tempfile::tempdir().unwrap();
-    let (dir, (lock, ..)) = (temp.path().join("archive"), key_pair());
+    let (dir, (encryption_key, ..)) = (temp.path().join("archive"), key_pair());
     let homes = [temp.path().join("a"), temp.path().join("b")];
     homes.iter().for_each(|h| std::fs::create_dir(h).unwrap());
     let (one, two) = (server(Tuning::fast(), &homes[0]).await, server(Tuning::fast(), &homes[1]).await);
-    one.archive(&dir, &lock).await;
-    let refused = two.archiver(&dir, &lock).step(true).await;
+    one.archive(&dir, &encryption_key).await;
+    let refused = two.archiver(&dir, &encryption_key).step(true).await;
     assert!(matches!(refused, Err(ArchiverError::Foreign { .. })), "{refused:?}");
     one.raft.shutdown().await;
     two.raft.shutdown().await;
@@ -249,7 +253,7 @@ async fn a_directory_of_another_cluster_is_refused() {
 #[test]
 fn archives_of_two_servers_cover_each_other_and_must_agree() {
     let temp = tempfile::tempdir().unwrap();
-    let (lock, key, _) = key_pair();
+    let (encryption_key, key, _) = key_pair();
     let cluster = optimus_common::ClusterId(HostEnv::new().new_id());
     let put = |server: u64, from: u64, to: u64, salt: u8| {
         let entries: Vec<LogEntry> =
@@ -257,16 +261,17 @@ fn archives_of_two_servers_cover_each_other_and_must_agree() {
         let head = archive::ArchiveSegmentHeader { cluster, server, from, to, times: None, previous: [0; 32] };
         let dir = server_dir(temp.path(), server);
         std::fs::create_dir_all(&dir).unwrap();
-        std::fs::write(dir.join(ArchiveFile::Segment { from, to }.name()), archive::seal(&lock, &head, &entries).unwrap()).unwrap();
+        std::fs::write(dir.join(ArchiveFile::Segment { from, to }.name()), archive::seal(&encryption_key, &head, &entries).unwrap())
+            .unwrap();
     };
     let walk = || {
-        let mut seen = Vec::new();
+        let mut indexes = Vec::new();
         let archive = Archive::open(&[temp.path().to_owned()], cluster)?;
         archive.walk(2, u64::MAX, &key, |e| -> Result<bool, ArchiveError> {
-            seen.push(e.index);
+            indexes.push(e.index);
             Ok(true)
         })?;
-        Ok::<_, ArchiveError>(seen)
+        Ok::<_, ArchiveError>(indexes)
     };
     assert!(matches!(walk(), Err(ArchiveError::Empty { .. })));
     // Each server's archive has a gap that the other fills.
@@ -288,9 +293,15 @@ async fn scheduled_exports_are_timed_pruned_and_readable() {
     let (lock, key, _) = key_pair();
     let server = server(Tuning::fast(), temp.path()).await;
     let disk = MemDisk::new();
-    let figures = RecoveryMetrics::register(&crate::metric_registry::Registry::new()).0;
-    let mut schedule =
-        Schedule { store: server.store.clone(), disk: Arc::new(disk.clone()), lock, every: Span::secs(3600), keep: 2, metrics: figures };
+    let export_metrics = RecoveryMetrics::register(&crate::metric_registry::Registry::new()).0;
+    let mut schedule = Schedule {
+        store: server.store.clone(),
+        disk: Arc::new(disk.clone()),
+        encryption_key: lock,
+        every: Span::secs(3600),
+        keep: 2,
+        metrics: export_metrics,
+    };
     assert!(schedule.step().await.unwrap());
     assert!(!schedule.step().await.unwrap(), "not due again");
     schedule.every = Span(0);

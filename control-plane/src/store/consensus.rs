@@ -71,9 +71,9 @@ impl Machine for CoreMachine {
         }
         self.unpublished = true;
         let Some(observer) = &self.observer else { return self.state.apply(index, proposal) };
-        let answer = self.state.apply(index, proposal.clone());
-        observer.applied(index, &proposal, &answer, &self.state);
-        answer
+        let result = self.state.apply(index, proposal.clone());
+        observer.applied(index, &proposal, &result, &self.state);
+        result
     }
 
     fn retry_safe(proposal: &Proposal) -> bool {
@@ -115,22 +115,22 @@ impl Machine for CoreMachine {
         let newest = Arc::new(self.state.clone());
         // A poisoned lock is harmless: its other holders only read.
         *self.published.state.write().unwrap_or_else(|e| e.into_inner()) = newest.clone();
-        let mut steps = self.published.history.lock().unwrap_or_else(|e| e.into_inner());
+        let mut states = self.published.history.lock().unwrap_or_else(|e| e.into_inner());
         for state in self.batch_states.drain(..).chain([newest]) {
-            if steps.back().is_none_or(|last| last.index < state.index) {
-                push_bounded(&mut steps, state);
+            if states.back().is_none_or(|last| last.index < state.index) {
+                push_bounded(&mut states, state);
             }
         }
-        drop(steps);
+        drop(states);
         self.published.index.send_replace(index);
     }
 }
 
-fn push_bounded(steps: &mut VecDeque<Arc<State>>, state: Arc<State>) {
-    if steps.len() >= HISTORY_LEN {
-        steps.pop_front();
+fn push_bounded(states: &mut VecDeque<Arc<State>>, state: Arc<State>) {
+    if states.len() >= HISTORY_LEN {
+        states.pop_front();
     }
-    steps.push_back(state);
+    states.push_back(state);
 }
 
 /// The Raft implementation of [`Consensus`].
@@ -185,9 +185,9 @@ impl Consensus for RaftConsensus {
     }
 
     fn states_after(&self, after: u64) -> Vec<Arc<State>> {
-        let steps = self.published.history.lock().unwrap_or_else(|e| e.into_inner());
-        let first = steps.partition_point(|state| state.index <= after);
-        steps.range(first..).cloned().collect()
+        let states = self.published.history.lock().unwrap_or_else(|e| e.into_inner());
+        let first = states.partition_point(|state| state.index <= after);
+        states.range(first..).cloned().collect()
     }
 
     fn applied(&self) -> watch::Receiver<u64> {

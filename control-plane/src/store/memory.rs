@@ -23,13 +23,13 @@ pub fn memory_store(env: Env) -> Store {
 
 impl Consensus for MemoryConsensus {
     fn propose(&self, proposal: Proposal) -> Pin<Box<dyn Future<Output = Result<ApplyResult, ProposeError>> + Send + '_>> {
-        let (answer, index) = {
+        let (result, index) = {
             let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
             let index = state.index + 1;
             (state.apply(index, proposal), index)
         };
         self.applied.send_replace(index);
-        Box::pin(async move { Ok(answer) })
+        Box::pin(async move { Ok(result) })
     }
 
     fn state(&self) -> Arc<State> {

@@ -63,9 +63,9 @@ mod tests {
 
         totals.record(at(1361), total(5));
         let cpu = &totals.history(at(1361)).series[0].mean;
-        assert_eq!((cpu[0], cpu[1], cpu[359]), (None, Some(1003), Some(5)), "what is older than an hour is forgotten");
+        assert_eq!((cpu[0], cpu[1], cpu[359]), (None, Some(1003), Some(5)), "samples older than an hour must be dropped");
 
         totals.record(at(1200), total(6));
-        assert_eq!(totals.0.len(), 2, "after a clock was set back, what is ahead of it is no history");
+        assert_eq!(totals.0.len(), 2, "future samples must be dropped after the clock is set back");
     }
 }

@@ -39,8 +39,8 @@ struct BackupMetrics {
     uncopied: IntGaugeVec,
     repositories: IntGaugeVec,
     late: IntGaugeVec,
-    proved: IntGaugeVec,
-    restore: IntGaugeVec,
+    restore_tested: IntGaugeVec,
+    restore_duration: IntGaugeVec,
     frozen: IntGaugeVec,
     missed: IntGaugeVec,
 }
@@ -77,18 +77,30 @@ impl BackupMetrics {
                 "optimus_backup_late",
                 "1 if the policy's RPO (`rpo`) is exceeded: the latest backup or the archived WAL is too old.",
             ),
-            proved: gauge(
+            restore_tested: gauge(
                 "optimus_backup_proved_timestamp_seconds",
                 "Recovery point of the latest backup that passed a restore test (Unix time).",
             ),
-            restore: gauge("optimus_backup_restore_milliseconds", "Restore duration of the last restore test."),
+            restore_duration: gauge("optimus_backup_restore_milliseconds", "Restore duration of the last restore test."),
             frozen: gauge("optimus_backup_frozen_milliseconds", "How long the workload was paused for the latest backup."),
             missed: gauge("optimus_backup_missed_files", "Files missing from the latest backup, as tolerated by its policy."),
         }
     }
 
     fn update(&self, state: &State) {
-        let BackupMetrics { newest, bytes, count, failed, uncopied, repositories, late, proved, restore, frozen, missed } = self;
+        let BackupMetrics {
+            newest,
+            bytes,
+            count,
+            failed,
+            uncopied,
+            repositories,
+            late,
+            restore_tested: proved,
+            restore_duration: restore,
+            frozen,
+            missed,
+        } = self;
         [newest, bytes, count, failed, uncopied, repositories, late, proved, restore, frozen, missed]
             .iter()
             .for_each(|gauge| gauge.reset());
@@ -103,8 +115,8 @@ impl BackupMetrics {
             let key = key.to_string();
             let point = row.points.last();
             let ended = |run: &BackupRun| matches!(run.phase, BackupPhase::Succeeded | BackupPhase::Failed);
-            let has_failed = |of: fn(&BackupTask) -> bool| {
-                let last = row.runs.iter().rev().find(|run| of(&run.task) && ended(run));
+            let has_failed = |is_kind: fn(&BackupTask) -> bool| {
+                let last = row.runs.iter().rev().find(|run| is_kind(&run.task) && ended(run));
                 last.is_some_and(|run| run.phase == BackupPhase::Failed)
             };
             newest.with_label_values(&[&key]).set(signed(point.map_or(0, |point| point.at.0 / 1000)));
@@ -116,14 +128,14 @@ impl BackupMetrics {
                 uncopied.with_label_values(&[&key, to]).set(signed(backups::replication_status(row, to).missing as u64));
             }
             late.with_label_values(&[&key]).set(i64::from(row.late || row.unsaved.is_some()));
-            if let Some(proof) = &row.proof {
-                proved.with_label_values(&[&key]).set(signed(proof.of.0 / 1000));
-                restore.with_label_values(&[&key]).set(signed(proof.took.0));
+            if let Some(drill) = &row.proof {
+                proved.with_label_values(&[&key]).set(signed(drill.of.0 / 1000));
+                restore.with_label_values(&[&key]).set(signed(drill.took.0));
             }
-            let any = has_failed(|task| *task == BackupTask::Backup)
+            let any_failed = has_failed(|task| *task == BackupTask::Backup)
                 || has_failed(|task| matches!(task, BackupTask::Check { .. }))
                 || has_failed(|task| matches!(task, BackupTask::Drill { .. }));
-            failed.with_label_values(&[&key]).set(i64::from(any));
+            failed.with_label_values(&[&key]).set(i64::from(any_failed));
         }
     }
 }
@@ -370,7 +382,7 @@ mod tests {
     }
 
     #[test]
-    fn a_process_has_memory() {
+    fn process_usage_reports_resident_memory() {
         let (cpu, memory) = process_usage().unwrap();
         assert!(cpu >= 0.0 && memory > 100_000.0);
     }

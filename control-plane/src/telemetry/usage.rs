@@ -33,12 +33,12 @@ pub struct UsageSample {
 }
 
 impl UsageSample {
-    fn apply(&mut self, changes: &[StatChange], over: Span) {
+    fn apply(&mut self, changes: &[StatChange], interval: Span) {
         let before = self.stats.cpu_usec;
         self.stats.take(changes);
         self.cpu = before.zip(self.stats.cpu_usec).and_then(|(before, now)| {
             // Microseconds of CPU per millisecond equal millicores.
-            let used = now.checked_sub(before)?.checked_div(over.0)?;
+            let used = now.checked_sub(before)?.checked_div(interval.0)?;
             u32::try_from(used).ok().map(Millicores)
         });
     }
@@ -48,14 +48,14 @@ impl NodeUsage {
     /// Applies a usage report. Returns false if it exceeds the limit on replicas per node.
     pub(crate) fn apply(&mut self, usage: UsageReport, received_at: Duration) -> bool {
         let UsageReport { at, host, allocs, gone } = usage;
-        let over = at.since(self.at);
+        let interval = at.since(self.at);
         (self.at, self.received_at) = (at, received_at);
-        self.host.apply(&host, over);
+        self.host.apply(&host, interval);
         for alloc in gone {
             self.allocs.remove(&alloc);
         }
         for AllocUsage { alloc, changes } in allocs {
-            self.allocs.entry(alloc).or_default().apply(&changes, over);
+            self.allocs.entry(alloc).or_default().apply(&changes, interval);
         }
         self.allocs.len() <= 2 * ALLOCS_PER_NODE_MAX
     }

@@ -43,11 +43,11 @@ fn push(series: &mut WorkloadUsage, total: Option<UsageTotal>) {
     }
 }
 
-pub(crate) fn sum_by_workload(parts: impl Iterator<Item = (WorkloadKey, UsageTotal)>) -> BTreeMap<WorkloadKey, UsageTotal> {
+pub(crate) fn sum_by_workload(usages: impl Iterator<Item = (WorkloadKey, UsageTotal)>) -> BTreeMap<WorkloadKey, UsageTotal> {
     let mut all: BTreeMap<WorkloadKey, UsageTotal> = BTreeMap::new();
-    for (key, part) in parts {
+    for (key, usage) in usages {
         let sum = all.entry(key).or_default();
-        *sum = [*sum, part].into_iter().sum();
+        *sum = [*sum, usage].into_iter().sum();
     }
     all
 }

@@ -52,7 +52,7 @@ pub fn has_audit_log(state: &State) -> bool {
 
 /// Builds a spec that carries `value`. Registers have no replicas. `db` has a fixed port, so its old replica must stop
 /// first. `web` allows no unavailable replicas.
-pub fn spec(workload: &str, value: u64, copies: Option<u32>) -> WorkloadSpec {
+pub fn spec(workload: &str, value: u64, replicas: Option<u32>) -> WorkloadSpec {
     let register = REGISTERS.contains(&workload);
     let name = || Name::new("http").expect("a DNS label");
     let ports = match workload {
@@ -68,7 +68,7 @@ pub fn spec(workload: &str, value: u64, copies: Option<u32>) -> WorkloadSpec {
         dir: None,
         env: BTreeMap::from([(VALUE.to_owned(), value.to_string())]),
         user: None,
-        copies: if register { Some(0) } else { copies },
+        copies: if register { Some(0) } else { replicas },
         ports,
         resources: Resources {
             cpu: Millicores(300),
@@ -125,20 +125,20 @@ impl Client {
         uuid::Uuid::from_u64_pair(self.rng.u64(), self.rng.u64())
     }
 
-    fn deploy(&mut self, workload: &str, value: u64, copies: Option<u32>) -> Command {
+    fn deploy(&mut self, workload: &str, value: u64, replicas: Option<u32>) -> Command {
         let deployment = DeploymentId(self.uuid());
-        Self::deploy_spec(workload, spec(workload, value, copies), deployment)
+        Self::deploy_spec(workload, spec(workload, value, replicas), deployment)
     }
 
     pub fn deploy_spec(workload: &str, spec: WorkloadSpec, deployment: DeploymentId) -> Command {
         Command::Deploy { items: vec![DeployItem { key: key(workload), spec: Arc::new(spec), source: None, deployment }] }
     }
 
-    /// Builds a command that sets a new version of the secret of `who`.
-    fn set_secret(&mut self, who: &str) -> Command {
-        let (name, value) = (secret_name(who), format!("{who} {:x}", self.rng.u64()));
+    /// Builds a command that sets a new version of the secret of `workload`.
+    fn set_secret(&mut self, workload: &str) -> Command {
+        let (name, value) = (secret_name(workload), format!("{workload} {:x}", self.rng.u64()));
         let vault = WrappedDataKey { id: vec![1], key_sealed: vec![], root_key: vec![] };
-        Command::SetSecret { key: SecretKey::for_workload(&key(who), &name), sealed: value.into_bytes(), vault }
+        Command::SetSecret { key: SecretKey::for_workload(&key(workload), &name), sealed: value.into_bytes(), vault }
     }
 
     /// Builds the command that admits a new server.
@@ -151,33 +151,33 @@ impl Client {
         let request = RequestId(self.uuid());
         let digest = request.0.as_bytes().to_vec();
         let deadline = Instant::now() + time_limit;
-        let mut answer = None;
-        let mut at = self.rng.u64() as usize;
-        while answer.is_none() && Instant::now() < deadline {
-            answer = self.try_once(at, request, digest.clone(), command.clone()).await;
-            at += 1;
-            if answer.is_none() {
+        let mut response = None;
+        let mut server_index = self.rng.u64() as usize;
+        while response.is_none() && Instant::now() < deadline {
+            response = self.try_once(server_index, request, digest.clone(), command.clone()).await;
+            server_index += 1;
+            if response.is_none() {
                 sleep(Duration::from_millis(self.rng.range(5..120))).await;
             }
         }
-        let answer = answer?;
-        self.world.observe(&Event::Acked { request, answer: &answer });
+        let response = response?;
+        self.world.observe(&Event::Acked { request, answer: &response });
         // A client that missed the response retries, possibly much later.
         if self.rng.chance(15.0) {
-            let at = self.rng.u64() as usize;
-            if let Some(again) = self.try_once(at, request, digest, command).await {
+            let server_index = self.rng.u64() as usize;
+            if let Some(repeated) = self.try_once(server_index, request, digest, command).await {
                 self.world.mark_reached("request repeated");
-                self.world.observe(&Event::Acked { request, answer: &again });
+                self.world.observe(&Event::Acked { request, answer: &repeated });
             }
         }
-        Some(answer)
+        Some(response)
     }
 
-    async fn try_once(&mut self, at: usize, request: RequestId, digest: Vec<u8>, command: Command) -> Option<ApplyResult> {
+    async fn try_once(&mut self, server_index: usize, request: RequestId, digest: Vec<u8>, command: Command) -> Option<ApplyResult> {
         let servers = self.world.servers();
-        let server = servers.get(at % servers.len().max(1))?.clone();
+        let server = servers.get(server_index % servers.len().max(1))?.clone();
         let text = str::to_owned;
-        let acting = Arc::new(AuditContext::new(Actor {
+        let audit_context = Arc::new(AuditContext::new(Actor {
             who: format!("user client-{}", self.number),
             by: None,
             address: text("192.0.2.1"),
@@ -193,7 +193,7 @@ impl Client {
             if initialized && !has_audit_log(&process.store.state()) {
                 return None;
             }
-            acting.scope(process.store.propose_idempotent(request, digest, command)).await.ok()
+            audit_context.scope(process.store.propose_idempotent(request, digest, command)).await.ok()
         });
         call.await.flatten()
     }
@@ -201,11 +201,11 @@ impl Client {
     /// Writes a register and records the operation in the history.
     async fn write(&mut self, register: String, value: u64, command: Command) {
         let called = self.world.now();
-        let answer = self.send(command, RETRY_BUDGET).await;
-        if matches!(answer, Some(ApplyResult::Refused(_))) {
+        let response = self.send(command, RETRY_BUDGET).await;
+        if matches!(response, Some(ApplyResult::Refused(_))) {
             return; // no effect
         }
-        let returned = answer.map(|_| self.world.now());
+        let returned = response.map(|_| self.world.now());
         self.world.record(Op { key: register, write: true, value, called, returned });
     }
 
@@ -215,11 +215,11 @@ impl Client {
         let Some(server) = self.rng.pick(&servers).cloned() else { return };
         let called = self.world.now();
         let call = call_server(&self.world, &server, ATTEMPT_TIMEOUT, |process| async move {
-            let reached = process.store.read().await.ok();
-            reached.map(|state| {
+            let read_state = process.store.read().await.ok();
+            read_state.map(|state| {
                 let mut found: Vec<(String, u64)> = REGISTERS.iter().map(|r| ((*r).to_owned(), register_value(&state, &key(r)))).collect();
-                let copies = |w: &str| state.workload(&key(w)).map_or(0, |w| u64::from(w.copies));
-                found.extend(WORKLOADS.iter().map(|w| (format!("{w} copies"), copies(w))));
+                let replicas = |w: &str| state.workload(&key(w)).map_or(0, |w| u64::from(w.copies));
+                found.extend(WORKLOADS.iter().map(|w| (format!("{w} copies"), replicas(w))));
                 found
             })
         });
@@ -250,10 +250,10 @@ impl Client {
                 }
                 38..46 => {
                     // A fixed port needs one host per replica, and there are at least two hosts.
-                    let copies = self.rng.range(1..if workload == "db" { 3 } else { 4 });
+                    let replicas = self.rng.range(1..if workload == "db" { 3 } else { 4 });
                     let deployment = DeploymentId(self.uuid());
-                    let command = Command::Scale { key: key(workload), copies: copies as u32, deployment };
-                    self.write(format!("{workload} copies"), copies, command).await;
+                    let command = Command::Scale { key: key(workload), copies: replicas as u32, deployment };
+                    self.write(format!("{workload} copies"), replicas, command).await;
                 }
                 46..49 => {
                     let command = Command::Restart { key: key(workload), deployment: DeploymentId(self.uuid()) };
@@ -275,9 +275,9 @@ impl Client {
     /// Deploys every workload once and records the initial values.
     pub async fn deploy_initial(&mut self, time_limit: Duration) -> Result<(), String> {
         // Also set a secret that no node may receive.
-        for who in WORKLOADS.into_iter().chain(["nobody"]) {
-            let command = self.set_secret(who);
-            self.send(command, time_limit).await.ok_or_else(|| format!("the secret of {who} could not be set"))?;
+        for owner in WORKLOADS.into_iter().chain(["nobody"]) {
+            let command = self.set_secret(owner);
+            self.send(command, time_limit).await.ok_or_else(|| format!("the secret of {owner} could not be set"))?;
         }
         for workload in WORKLOADS {
             let called = self.world.now();
@@ -301,7 +301,7 @@ pub async fn follow_events(world: Arc<World>, reader: u64, mut rng: Rng) {
         let call = call_server(&world, &server, ATTEMPT_TIMEOUT, move |process| async move {
             let state = process.store.state();
             let window = (std::ops::Bound::Excluded(from), std::ops::Bound::Unbounded);
-            let positions: Vec<(u64, u32)> = state.events.range(window).map(|(place, _)| *place).collect();
+            let positions: Vec<(u64, u32)> = state.events.range(window).map(|(position, _)| *position).collect();
             (positions, state.index)
         });
         if let Ok(Some((positions, upto))) = timeout(ATTEMPT_TIMEOUT, call).await {

@@ -51,8 +51,8 @@ pub struct Rng(u64);
 
 impl Rng {
     /// Creates the generator for one component of the run of `seed`.
-    pub fn new(seed: u64, part: u64) -> Self {
-        Self(mix(mix(seed.wrapping_add(GOLDEN)) ^ part.wrapping_mul(GOLDEN)))
+    pub fn new(seed: u64, stream: u64) -> Self {
+        Self(mix(mix(seed.wrapping_add(GOLDEN)) ^ stream.wrapping_mul(GOLDEN)))
     }
 
     pub fn u64(&mut self) -> u64 {

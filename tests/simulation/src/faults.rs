@@ -52,9 +52,9 @@ impl Nemesis {
         }
     }
 
-    fn pick(&mut self, fits: impl Fn(&Server) -> bool) -> Option<Arc<Server>> {
-        let fitting: Vec<_> = self.world.servers().into_iter().filter(|s| fits(s)).collect();
-        self.rng.pick(&fitting).cloned()
+    fn pick(&mut self, predicate: impl Fn(&Server) -> bool) -> Option<Arc<Server>> {
+        let candidates: Vec<_> = self.world.servers().into_iter().filter(|s| predicate(s)).collect();
+        self.rng.pick(&candidates).cloned()
     }
 
     /// Picks a running server, with a bias towards the leader, where faults hurt most.
@@ -102,22 +102,22 @@ impl Nemesis {
         }
         let Some(server) = self.leader_or_any() else { return };
         let Some(hooks) = server.hooks() else { return };
-        let how = self.crash_mode(server.disk.pending());
+        let mode = self.crash_mode(server.disk.pending());
         match self.rng.range(0..3) {
             0 => {
                 self.world.fault("crash", format!("s{}", server.id));
-                hooks.kill(&self.world, how, "crashes");
+                hooks.kill(&self.world, mode, "crashes");
             }
             1 => {
                 let steps = self.rng.range(1..400);
                 self.world.fault("crash at a step", format!("s{} in {steps}", server.id));
-                hooks.crash_after(steps, how);
+                hooks.crash_after(steps, mode);
             }
             _ => {
                 let writes = self.rng.range(0..40);
                 self.world.fault("crash at a write", format!("s{} in {writes}", server.id));
                 server.expect_failure();
-                hooks.on_power_loss(how);
+                hooks.on_power_loss(mode);
                 server.disk.power_off_after(writes);
             }
         }
@@ -134,8 +134,8 @@ impl Nemesis {
         self.world.fault("blackout", "");
         for server in self.world.servers() {
             if let Some(hooks) = server.hooks() {
-                let how = self.crash_mode(server.disk.pending());
-                hooks.kill(&self.world, how, "loses power with all others");
+                let mode = self.crash_mode(server.disk.pending());
+                hooks.kill(&self.world, mode, "loses power with all others");
             }
         }
         self.world.servers().iter().filter(|s| !s.has_refused_to_start()).for_each(|s| s.start(&self.world));
@@ -260,13 +260,13 @@ impl Nemesis {
 
     fn jump_clock(&mut self) {
         let Some(server) = self.pick(|_| true) else { return };
-        let by = match self.rng.range(0..3) {
+        let jump_ms = match self.rng.range(0..3) {
             0 => self.rng.range(0..2_000) as i64 - 1_000,
             1 => self.rng.range(0..60_000) as i64 - 30_000,
             _ => self.rng.range(0..7_200_000) as i64 - 3_600_000,
         };
-        self.world.fault("clock jump", format!("s{} by {by} ms", server.id));
-        server.clock.jump(by);
+        self.world.fault("clock jump", format!("s{} by {jump_ms} ms", server.id));
+        server.clock.jump(jump_ms);
     }
 
     fn power_cycle_host(&mut self) {

@@ -58,7 +58,7 @@ struct Search<'a> {
     ops: &'a [&'a Op],
     done: Vec<u64>,
     value: u64,
-    seen: BTreeSet<(Vec<u64>, u64)>,
+    visited: BTreeSet<(Vec<u64>, u64)>,
     /// Stack of linearized operations with the previous value, for backtracking.
     order: Vec<(usize, u64)>,
     furthest: usize,
@@ -66,7 +66,7 @@ struct Search<'a> {
 
 impl<'a> Search<'a> {
     fn new(ops: &'a [&'a Op]) -> Self {
-        Self { ops, done: vec![0; ops.len() / 64 + 1], value: 0, seen: BTreeSet::new(), order: Vec::new(), furthest: 0 }
+        Self { ops, done: vec![0; ops.len() / 64 + 1], value: 0, visited: BTreeSet::new(), order: Vec::new(), furthest: 0 }
     }
 
     fn is_done(&self, at: usize) -> bool {
@@ -121,23 +121,23 @@ impl<'a> Search<'a> {
             if self.complete() {
                 return Ok(());
             }
-            let Some((open, base)) = levels.last_mut() else { return Err(self.furthest) };
+            let Some((untried, base)) = levels.last_mut() else { return Err(self.furthest) };
             let base = *base;
             // A read of the current value changes nothing, so linearizing it first is always safe and needs no
             // alternatives.
-            let fits = open.iter().position(|at| !self.ops[*at].write && self.ops[*at].value == self.value);
-            let next = match fits {
+            let matching_read = untried.iter().position(|at| !self.ops[*at].write && self.ops[*at].value == self.value);
+            let next = match matching_read {
                 Some(found) => {
-                    let at = open[found];
-                    open.clear();
+                    let at = untried[found];
+                    untried.clear();
                     Some(at)
                 }
-                None => open.iter().position(|at| self.ops[*at].write).map(|found| open.remove(found)),
+                None => untried.iter().position(|at| self.ops[*at].write).map(|found| untried.remove(found)),
             };
             match next {
                 Some(at) => {
                     self.linearize(at);
-                    if self.seen.insert((self.done.clone(), self.value)) {
+                    if self.visited.insert((self.done.clone(), self.value)) {
                         let candidates = self.candidates();
                         levels.push((candidates, self.order.len()));
                     } else {

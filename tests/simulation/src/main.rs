@@ -79,9 +79,9 @@ fn main() -> anyhow::Result<ExitCode> {
                 .and_then(|(a, b)| Some((a.parse().ok()?, b.parse::<u64>().ok()?)))
                 .context("--seeds is not of the form A..B")?;
             let runner = Runner { time_limit: time_limit.map(Duration::from_secs), planted, until_found, ..Runner::new(binary, jobs) };
-            let sum = runner.run_many(first..last + 1, |o| print_violations(o, runner.planted.as_deref()))?;
-            print_summary(&sum);
-            sum.failed.is_empty()
+            let summary = runner.run_many(first..last + 1, |o| print_violations(o, runner.planted.as_deref()))?;
+            print_summary(&summary);
+            summary.failed.is_empty()
         }
         Command::Seed { seed, trace, json, planted } => {
             inject_bug(planted.as_deref())?;
@@ -101,12 +101,12 @@ fn main() -> anyhow::Result<ExitCode> {
         Command::Planted { name, jobs, recorded: false } => search_injected_bugs(binary, name, jobs)?,
         Command::ReplayRegressions { jobs } => {
             let known = regressions();
-            let sum = Runner::new(binary, jobs).run_many(known.iter().map(|(seed, _)| *seed), |outcome| {
+            let summary = Runner::new(binary, jobs).run_many(known.iter().map(|(seed, _)| *seed), |outcome| {
                 let why = known.iter().find(|(seed, _)| *seed == outcome.seed).map_or("", |(_, why)| *why);
                 println!("seed {} ({why}): {}", outcome.seed, if outcome.violations.is_empty() { "holds" } else { "FAILS" });
                 print_violations(outcome, None);
             })?;
-            sum.failed.is_empty()
+            summary.failed.is_empty()
         }
     };
     Ok(if passed { ExitCode::SUCCESS } else { ExitCode::FAILURE })
@@ -132,19 +132,19 @@ fn violation_caused_by_bug(runner: &Runner, seed: u64) -> anyhow::Result<Option<
 
 fn search_injected_bugs(binary: PathBuf, name: Option<String>, jobs: usize) -> anyhow::Result<bool> {
     let mut passed = true;
-    for (bug, what) in BUGS.iter().filter(|(bug, _)| name.as_deref().is_none_or(|n| n == *bug)) {
+    for (bug, description) in BUGS.iter().filter(|(bug, _)| name.as_deref().is_none_or(|n| n == *bug)) {
         let runner = Runner { planted: Some((*bug).to_owned()), until_found: true, ..Runner::new(binary.clone(), jobs) };
         let (mut next, mut found) = (1, None);
         while found.is_none() && next <= BUG_SEARCH_SEEDS {
-            let sum = runner.run_many(next..BUG_SEARCH_SEEDS + 1, |_| ())?;
-            let Some(bad) = sum.failed.first() else { break };
+            let summary = runner.run_many(next..BUG_SEARCH_SEEDS + 1, |_| ())?;
+            let Some(bad) = summary.failed.first() else { break };
             next = bad.seed + 1;
             found = violation_caused_by_bug(&runner, bad.seed)?.map(|violation| (bad.seed, violation));
         }
         match found {
-            Some((seed, violation)) => println!("{bug} {seed}\n#   {what}: {}", violation.chars().take(160).collect::<String>()),
+            Some((seed, violation)) => println!("{bug} {seed}\n#   {description}: {}", violation.chars().take(160).collect::<String>()),
             None => {
-                println!("# {bug}: NOT FOUND in {BUG_SEARCH_SEEDS} seeds ({what})");
+                println!("# {bug}: NOT FOUND in {BUG_SEARCH_SEEDS} seeds ({description})");
                 passed = false;
             }
         }
@@ -158,11 +158,11 @@ fn replay_injected_bugs(binary: PathBuf, name: Option<String>, jobs: usize) -> a
     let bugs: Vec<_> = bugs.map(|bug| (bug, recorded.iter().find(|(known, _)| *known == bug).map(|(_, seed)| *seed))).collect();
     // A seed exposes a bug only if it passes without it. Many bugs share a seed, so run each seed once.
     let seeds: BTreeSet<u64> = bugs.iter().filter_map(|(_, seed)| *seed).collect();
-    let without = Runner::new(binary.clone(), jobs).run_many(seeds, |outcome| print_violations(outcome, None))?;
-    let is_clean = |seed: u64| without.failed.iter().all(|outcome| outcome.seed != seed);
+    let baseline = Runner::new(binary.clone(), jobs).run_many(seeds, |outcome| print_violations(outcome, None))?;
+    let is_clean = |seed: u64| baseline.failed.iter().all(|outcome| outcome.seed != seed);
 
-    let left = Mutex::new(bugs.into_iter());
-    let next = || left.lock().unwrap_or_else(PoisonError::into_inner).next();
+    let remaining = Mutex::new(bugs.into_iter());
+    let next = || remaining.lock().unwrap_or_else(PoisonError::into_inner).next();
     let replay = || -> anyhow::Result<bool> {
         let mut passed = true;
         while let Some((bug, seed)) = next() {
@@ -182,7 +182,7 @@ fn replay_injected_bugs(binary: PathBuf, name: Option<String>, jobs: usize) -> a
         let workers: Vec<_> = (0..jobs.max(1)).map(|_| scope.spawn(replay)).collect();
         let mut passed = true;
         for worker in workers {
-            passed &= worker.join().expect("it only waits for processes")?;
+            passed &= worker.join().expect("a replay worker must not panic")?;
         }
         Ok(passed)
     })
@@ -202,16 +202,16 @@ fn print_violations(outcome: &Outcome, planted: Option<&str>) {
     println!("  replay: {}", outcome.replay_command(&std::env::args().next().unwrap_or_default(), planted));
 }
 
-fn print_summary(sum: &Summary) {
-    let secs = sum.elapsed.as_secs_f64();
+fn print_summary(summary: &Summary) {
+    let secs = summary.elapsed.as_secs_f64();
     println!(
         "{} seeds, {} with violations; {} events, {} operations, {} virtual s in {secs:.1} s ({:.3} s a seed)",
-        sum.seeds,
-        sum.failed.len(),
-        sum.events,
-        sum.operations,
-        sum.virtual_ms / 1000,
-        secs / sum.seeds.max(1) as f64,
+        summary.seeds,
+        summary.failed.len(),
+        summary.events,
+        summary.operations,
+        summary.virtual_ms / 1000,
+        secs / summary.seeds.max(1) as f64,
     );
-    println!("faults: {:?}\nreached: {:?}", sum.faults, sum.reached);
+    println!("faults: {:?}\nreached: {:?}", summary.faults, summary.reached);
 }

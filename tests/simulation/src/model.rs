@@ -29,7 +29,7 @@ pub struct ServerModel {
     pub committed: u64,
     /// Applied index in the current incarnation.
     pub applied: u64,
-    pub leads: bool,
+    pub is_leader: bool,
 }
 
 impl ServerModel {
@@ -44,16 +44,16 @@ impl ServerModel {
         self.log.get(&index) == Some(&leader) || self.snapshot.is_some_and(|s| s >= index) || self.purged.is_some_and(|p| p.0 >= index)
     }
 
-    fn append(&mut self, mark: &EntrySummary) {
-        self.log.insert(mark.index, mark.leader);
-        if let Some(voters) = &mark.voters {
-            self.memberships.insert(mark.index, voters.clone());
+    fn append(&mut self, entry: &EntrySummary) {
+        self.log.insert(entry.index, entry.leader);
+        if let Some(voters) = &entry.voters {
+            self.memberships.insert(entry.index, voters.clone());
         }
     }
 
     /// Applies an operation that the store reported.
-    pub fn apply(&mut self, what: &StoreEvent) {
-        match what {
+    pub fn apply(&mut self, event: &StoreEvent) {
+        match event {
             StoreEvent::Opened { vote, purged, entries, committed, snapshot } => {
                 self.vote = *vote;
                 self.purged = purged.as_ref().map(|p| (p.index, p.leader));
@@ -106,7 +106,7 @@ pub struct Model {
     /// The entry applied at each index, as first reported by any server.
     pub canon: BTreeMap<u64, CanonicalEntry>,
     /// For each entry, the leader of the preceding entry.
-    pub before: BTreeMap<(u64, Leader), Leader>,
+    pub predecessor: BTreeMap<(u64, Leader), Leader>,
     /// Default model for a server that has reported nothing yet.
     unknown: ServerModel,
 }
@@ -130,7 +130,7 @@ impl Model {
         let voters = self.voters(server);
         let is_done = voters.is_some_and(|voters| voters.is_subset(&servers) && voters.len() == servers.len().min(VOTERS_MAX));
         (!is_done).then(|| {
-            let sets = self.servers.get(&server).and_then(|known| known.memberships.values().next_back());
+            let sets = self.servers.get(&server).and_then(|server_model| server_model.memberships.values().next_back());
             format!("the servers are {servers:?}, and server {server} knows the voters {sets:?}")
         })
     }

@@ -143,8 +143,8 @@ impl Client {
     /// Periodically resolves everything that is waiting for an operator, until the run ends.
     pub async fn run_cleanup(mut self) {
         while !self.world.is_done() {
-            let leads = |s: &Arc<crate::world::server::Server>| s.process().is_some_and(|p| p.store.status().is_leader);
-            let leader = self.world.servers().into_iter().find(leads).and_then(|s| s.process());
+            let is_leading = |s: &Arc<crate::world::server::Server>| s.process().is_some_and(|p| p.store.status().is_leader);
+            let leader = self.world.servers().into_iter().find(is_leading).and_then(|s| s.process());
             let commands = leader.map(|process| self.cleanup_commands(&process.store.state())).unwrap_or_default();
             for command in commands {
                 self.send(command, ATTEMPT_TIMEOUT).await;
@@ -176,8 +176,8 @@ pub async fn run_router(world: Arc<World>, mut rng: Rng) {
         sleep(Duration::from_millis(rng.range(50..900))).await;
         let servers = world.servers();
         let Some(server) = rng.pick(&servers).cloned() else { continue };
-        let known = call_server(&world, &server, ATTEMPT_TIMEOUT, |process| async move { process.store.state().index });
-        let Some(generation) = known.await else { continue };
+        let index_request = call_server(&world, &server, ATTEMPT_TIMEOUT, |process| async move { process.store.state().index });
+        let Some(generation) = index_request.await else { continue };
         let Some(server) = rng.pick(&servers).cloned() else { continue };
         call_server(&world, &server, ATTEMPT_TIMEOUT, move |process| async move {
             let _ = process.store.propose(Command::AckEndpoints { router: "edge".into(), generation }).await;

@@ -89,9 +89,9 @@ pub fn run(seed: u64, print: bool) -> std::io::Result<Outcome> {
 async fn simulate(seed: u64, print: bool) -> Outcome {
     let world = World::new(seed, print);
     let mut rng = Rng::new(seed, part::WORLD);
-    if let Err(what) = run_scenario(&world, &mut rng).await {
-        world.log(format!("VIOLATION {what}"));
-        world.checks(|c| c.add(what));
+    if let Err(violation) = run_scenario(&world, &mut rng).await {
+        world.log(format!("VIOLATION {violation}"));
+        world.checks(|c| c.add(violation));
     }
     world.set_done();
     for panic in PANICS.lock().unwrap_or_else(PoisonError::into_inner).drain(..) {
@@ -140,7 +140,7 @@ async fn bootstrap(world: &Arc<World>, rng: &mut Rng) -> Result<(), String> {
     poll_until(BOOTSTRAP_TIMEOUT, async || leader(world)).await.ok_or("no cluster was founded")?;
     let mut client = Client::new(world, 0);
     set_up(&mut client, vec![Command::CreateCluster { id: ClusterId(id(1)), ca_certificate: vec![], ca_key_sealed: vec![] }]).await?;
-    let upgraded = poll_until(BOOTSTRAP_TIMEOUT, async || world.newest(has_audit_log).filter(|tells| *tells));
+    let upgraded = poll_until(BOOTSTRAP_TIMEOUT, async || world.newest(has_audit_log).filter(|enabled| *enabled));
     upgraded.await.ok_or("the founder did not announce itself, or the version was not raised")?;
 
     let forever = Timestamp(u64::MAX / 2);
@@ -175,8 +175,8 @@ async fn bootstrap(world: &Arc<World>, rng: &mut Rng) -> Result<(), String> {
 
 async fn set_up(client: &mut Client, commands: Vec<Command>) -> Result<(), String> {
     for command in commands {
-        let answer = client.send(command, BOOTSTRAP_TIMEOUT).await.ok_or("the cluster could not be set up")?;
-        if let ApplyResult::Refused(refusal) = answer {
+        let response = client.send(command, BOOTSTRAP_TIMEOUT).await.ok_or("the cluster could not be set up")?;
+        if let ApplyResult::Refused(refusal) = response {
             return Err(format!("the set-up was refused: {refusal}"));
         }
     }
@@ -209,11 +209,11 @@ async fn settle(world: &Arc<World>) -> FinalState {
     let written = poll_until(WRITABLE_WITHIN, async || {
         sync_servers(world);
         // Commit an empty plan to test that the log accepts writes.
-        let nothing = Command::Plan(Plan::default());
+        let empty_plan = Command::Plan(Plan::default());
         let leader = leader(world)?;
-        let asked =
-            call_server(world, &leader, Duration::from_secs(3), |p| async move { p.store.propose_as_leader(nothing).await.is_ok() });
-        asked.await.filter(|ok| *ok)
+        let proposal =
+            call_server(world, &leader, Duration::from_secs(3), |p| async move { p.store.propose_as_leader(empty_plan).await.is_ok() });
+        proposal.await.filter(|ok| *ok)
     });
     end.writable = written.await.is_some();
     let (mut comparers, mut why) = (BTreeMap::new(), None);
@@ -230,8 +230,8 @@ async fn settle(world: &Arc<World>) -> FinalState {
         }
         let files = optimus_common::disk::Disk::list(&server.disk).map_or(0, |names| names.len() as u64);
         world.observe(&Event::Size { what: "files", server: server.id, size: files, bound: 6 });
-        let known = world.checks(|c| c.model.server(server.id).log.len() as u64);
-        world.observe(&Event::Size { what: "log entries", server: server.id, size: known, bound: 200 });
+        let log_entries = world.checks(|c| c.model.server(server.id).log.len() as u64);
+        world.observe(&Event::Size { what: "log entries", server: server.id, size: log_entries, bound: 200 });
     }
     end.processes = world.hosts().iter().flat_map(|h| h.running().into_iter().map(|id| (h.node, id)).collect::<Vec<_>>()).collect();
     end.history = world.history();
@@ -256,7 +256,7 @@ type LazyReason = Box<dyn FnOnce() -> String>;
 /// Returns the first thing that has not converged. `comparers` keeps each server's comparison with the first server
 /// between calls.
 fn unsettled(world: &Arc<World>, comparers: &mut BTreeMap<u64, StateComparator>) -> Option<LazyReason> {
-    let reason = |what: String| -> Option<LazyReason> { Some(Box::new(move || what)) };
+    let reason = |description: String| -> Option<LazyReason> { Some(Box::new(move || description)) };
     let mut states: Vec<(u64, Arc<State>)> = Vec::new();
     for server in world.servers() {
         match server.process() {
@@ -265,12 +265,12 @@ fn unsettled(world: &Arc<World>, comparers: &mut BTreeMap<u64, StateComparator>)
         }
     }
     let (first, state) = states.first()?.clone();
-    let differs = |(id, its): &&(u64, Arc<State>)| !comparers.entry(*id).or_default().are_equal(its, &state);
-    if let Some((other, its)) = states[1..].iter().find(differs) {
-        return reason(format!("server {first} is at {}, server {other} at {}", state.index, its.index));
+    let differs = |(id, other_state): &&(u64, Arc<State>)| !comparers.entry(*id).or_default().are_equal(other_state, &state);
+    if let Some((other, other_state)) = states[1..].iter().find(differs) {
+        return reason(format!("server {first} is at {}, server {other} at {}", state.index, other_state.index));
     }
-    if let Some(what) = states.iter().find_map(|(id, state)| world.checks(|c| c.model.pending_membership_change(*id, state))) {
-        return reason(what);
+    if let Some(description) = states.iter().find_map(|(id, state)| world.checks(|c| c.model.pending_membership_change(*id, state))) {
+        return reason(description);
     }
     let now = world.wall_time();
     let deployment = state.deployments.values().find(|d| !d.phase.is_final()).cloned();
@@ -285,15 +285,16 @@ fn unsettled(world: &Arc<World>, comparers: &mut BTreeMap<u64, StateComparator>)
         return reason(format!("run {} of {} is {:?}: {:?}", run.number, run.job, run.phase, describe_allocs(&state, &run.job)));
     }
     for workload in state.workloads.values().filter(|w| !is_blocked_by_release_command(&state, w)) {
-        let seen = optimus_core::view::workload(&state, workload, now);
+        let workload_view = optimus_core::view::workload(&state, workload, now);
         // There must be no replicas beyond the desired number either.
-        let (wanted, ready) = (seen.copies_wanted, state.allocs_of(&workload.key).filter(|a| a.run && a.is_ready()).count() as u32);
-        if (seen.copies_ready, ready) != (wanted, wanted) {
+        let (wanted, ready) =
+            (workload_view.copies_wanted, state.allocs_of(&workload.key).filter(|a| a.run && a.is_ready()).count() as u32);
+        if (workload_view.copies_ready, ready) != (wanted, wanted) {
             let (state, workload) = (state.clone(), workload.clone());
             return Some(Box::new(move || {
-                let copies = describe_allocs(&state, &workload.key);
+                let replicas = describe_allocs(&state, &workload.key);
                 let explained = optimus_core::view::explain_workload(&state, &workload, now).summary;
-                format!("{} has {ready} of {wanted} copies ready: {explained}; {copies:?}", workload.key)
+                format!("{} has {ready} of {wanted} copies ready: {explained}; {replicas:?}", workload.key)
             }));
         }
     }
@@ -302,10 +303,10 @@ fn unsettled(world: &Arc<World>, comparers: &mut BTreeMap<u64, StateComparator>)
         world.hosts().iter().flat_map(|h| h.running().into_iter().map(|id| (h.node, id)).collect::<Vec<_>>()).collect();
     let (node, id) = wanted.symmetric_difference(&running).next()?;
     let row = state.allocs.get(id);
-    let what = row.map_or_else(|| "no copy of the state".to_owned(), |a| format!("{} of release {}", a.name(), a.release));
+    let description = row.map_or_else(|| "no copy of the state".to_owned(), |a| format!("{} of release {}", a.name(), a.release));
     let status = row.and_then(|a| a.status.as_ref()).map(|s| (s.phase, &s.reason));
     let runs = running.contains(&(*node, *id));
-    reason(format!("{what} ({id}) on {node}: {status:?}, {}", if runs { "runs and should not" } else { "does not run and should" }))
+    reason(format!("{description} ({id}) on {node}: {status:?}, {}", if runs { "runs and should not" } else { "does not run and should" }))
 }
 
 /// Returns whether the workload has nothing to run: its release command failed or was cancelled, and no release has

@@ -95,13 +95,13 @@ impl Runner {
     /// # Errors
     /// Fails if a process cannot be started.
     pub fn run_many(&self, seeds: impl IntoIterator<Item = u64>, mut each: impl FnMut(&Outcome)) -> io::Result<Summary> {
-        let began = Instant::now();
-        let mut sum = Summary::default();
+        let started_at = Instant::now();
+        let mut summary = Summary::default();
         let mut seeds = seeds.into_iter();
         let mut running: Vec<SeedProcess> = Vec::new();
         loop {
-            let late = self.time_limit.is_some_and(|limit| began.elapsed() >= limit);
-            let found = self.until_found && !sum.failed.is_empty();
+            let late = self.time_limit.is_some_and(|limit| started_at.elapsed() >= limit);
+            let found = self.until_found && !summary.failed.is_empty();
             while running.len() < self.jobs
                 && !late
                 && !found
@@ -115,26 +115,26 @@ impl Runner {
             std::thread::sleep(POLL_INTERVAL);
             let mut at = 0;
             while at < running.len() {
-                let over = running[at].since.elapsed() > SEED_LIMIT;
-                if over || running[at].child.try_wait()?.is_some() {
+                let timed_out = running[at].since.elapsed() > SEED_LIMIT;
+                if timed_out || running[at].child.try_wait()?.is_some() {
                     let outcome = wait(running.swap_remove(at));
                     each(&outcome);
-                    sum.add(outcome);
+                    summary.add(outcome);
                 } else {
                     at += 1;
                 }
             }
         }
-        sum.elapsed = began.elapsed();
-        sum.failed.sort_by_key(|o| o.seed);
-        Ok(sum)
+        summary.elapsed = started_at.elapsed();
+        summary.failed.sort_by_key(|o| o.seed);
+        Ok(summary)
     }
 }
 
 /// Waits for a process and parses its outcome. A timeout or unparsable output counts as a violation.
 fn wait(mut running: SeedProcess) -> Outcome {
     let seed = running.seed;
-    let failed = |what: String| Outcome { seed, violations: vec![what], ..Outcome::default() };
+    let failed = |violation: String| Outcome { seed, violations: vec![violation], ..Outcome::default() };
     while matches!(running.child.try_wait(), Ok(None)) {
         if running.since.elapsed() > SEED_LIMIT {
             let _ = running.child.kill();

@@ -25,15 +25,15 @@ fn runner() -> Runner {
 #[test]
 fn no_seed_violates_an_invariant() {
     let seeds = seed_count();
-    let sum = runner().run_many(1..seeds + 1, |_| ()).unwrap();
-    println!("{} of {seeds} seeds in {:?}, faults {:?}, reached {:?}", sum.seeds, sum.elapsed, sum.faults, sum.reached);
-    for bad in &sum.failed {
+    let summary = runner().run_many(1..seeds + 1, |_| ()).unwrap();
+    println!("{} of {seeds} seeds in {:?}, faults {:?}, reached {:?}", summary.seeds, summary.elapsed, summary.faults, summary.reached);
+    for bad in &summary.failed {
         println!("seed {}: {:?}\n  replay: {}", bad.seed, bad.violations, bad.replay_command(SIMULATE, None));
         bad.tail.iter().for_each(|line| println!("    {line}"));
     }
-    assert!(sum.failed.is_empty(), "seeds {:?} violate an invariant", sum.failed.iter().map(|o| o.seed).collect::<Vec<_>>());
-    assert!(sum.seeds > 0, "no seed was run");
-    assert_eq!(sum.seeds, seeds, "not every seed was run");
+    assert!(summary.failed.is_empty(), "seeds {:?} violate an invariant", summary.failed.iter().map(|o| o.seed).collect::<Vec<_>>());
+    assert!(summary.seeds > 0, "no seed was run");
+    assert_eq!(summary.seeds, seeds, "not every seed was run");
     // Every kind of fault must have occurred, or the suite covers less than it claims.
     let kinds = [
         "agent cut off",
@@ -57,12 +57,12 @@ fn no_seed_violates_an_invariant() {
         "server added",
         "server removed",
     ];
-    if sum.seeds >= 30 {
+    if summary.seeds >= 30 {
         for kind in kinds {
-            assert!(sum.faults.contains_key(kind), "no `{kind}` in {} seeds", sum.seeds);
+            assert!(summary.faults.contains_key(kind), "no `{kind}` in {} seeds", summary.seeds);
         }
         for (invariant, _) in Checks::default().exercise_counts() {
-            assert!(sum.reached.get(invariant).is_some_and(|n| *n > 0), "`{invariant}` had nothing to judge in {} seeds", sum.seeds);
+            assert!(summary.reached.get(invariant).is_some_and(|n| *n > 0), "`{invariant}` was never exercised in {} seeds", summary.seeds);
         }
     }
 }
@@ -71,12 +71,12 @@ fn no_seed_violates_an_invariant() {
 fn replay_command_reproduces_the_trace() {
     for seed in [1, 2, 3, 5, 8, 13].into_iter().take(seed_count().div_ceil(4) as usize) {
         let one = runner().run_one(seed).unwrap();
-        assert!(one.events > 100, "seed {seed} did next to nothing: {one:?}");
+        assert!(one.events > 100, "seed {seed} produced too few events: {one:?}");
         let two = Command::new("sh").args(["-c", &one.replay_command(SIMULATE, None)]).output().unwrap();
         let text = String::from_utf8_lossy(&two.stdout);
         let last_line = text.lines().next_back().unwrap_or_default();
         let same = format!("seed {seed}: trace {} of {} events,", one.hash, one.events);
-        assert!(last_line.starts_with(&same), "expected `{same}`, was told `{last_line}`");
+        assert!(last_line.starts_with(&same), "expected `{same}`, got `{last_line}`");
     }
 }
 

@@ -141,9 +141,9 @@ impl ChaosProxy {
             to_server: TestRng(seed),
             from_server: TestRng(seed ^ 0x5851_f42d_4c95_7f2d),
             flows: BTreeMap::new(),
-            held: BinaryHeap::new(),
+            delayed: BinaryHeap::new(),
             sequence: 0,
-            answers,
+            replies: answers,
         };
         Ok(Self { addr, control, task: tokio::spawn(proxy.run(incoming)) })
     }
@@ -214,7 +214,7 @@ struct DelayedDatagram {
 struct Flow {
     upstream: Arc<UdpSocket>,
     reader: AbortHandle,
-    used: Instant,
+    last_used: Instant,
 }
 
 impl Drop for Flow {
@@ -229,16 +229,16 @@ struct Proxy {
     to_server: TestRng,
     from_server: TestRng,
     flows: BTreeMap<SocketAddr, Flow>,
-    held: BinaryHeap<Reverse<DelayedDatagram>>,
+    delayed: BinaryHeap<Reverse<DelayedDatagram>>,
     sequence: u64,
-    answers: mpsc::Sender<(SocketAddr, Vec<u8>)>,
+    replies: mpsc::Sender<(SocketAddr, Vec<u8>)>,
 }
 
 impl Proxy {
-    async fn run(mut self, mut answers: mpsc::Receiver<(SocketAddr, Vec<u8>)>) {
+    async fn run(mut self, mut reply_rx: mpsc::Receiver<(SocketAddr, Vec<u8>)>) {
         let mut buffer = vec![0; MTU];
         loop {
-            let due = self.held.peek().map(|Reverse(held)| held.at);
+            let due = self.delayed.peek().map(|Reverse(datagram)| datagram.at);
             tokio::select! {
                 received = self.socket.recv_from(&mut buffer) => {
                     // An error here reports an earlier send to a closed port.
@@ -246,7 +246,7 @@ impl Proxy {
                         self.enqueue(Direction::ToServer, client, &buffer[..len]);
                     }
                 }
-                Some((client, bytes)) = answers.recv() => self.enqueue(Direction::FromServer, client, &bytes),
+                Some((client, bytes)) = reply_rx.recv() => self.enqueue(Direction::FromServer, client, &bytes),
                 () = tokio::time::sleep_until(due.unwrap_or_else(Instant::now)), if due.is_some() => {}
             }
             self.deliver().await;
@@ -271,31 +271,32 @@ impl Proxy {
             _ => counts.duplicated += 1,
         }
         for after in plan.after {
-            if self.held.len() >= MAX_HELD {
+            if self.delayed.len() >= MAX_HELD {
                 counts.overflow += 1;
                 continue;
             }
             self.sequence += 1;
-            let held = DelayedDatagram { at: Instant::now() + after, sequence: self.sequence, direction, client, bytes: bytes.to_vec() };
-            self.held.push(Reverse(held));
+            let datagram =
+                DelayedDatagram { at: Instant::now() + after, sequence: self.sequence, direction, client, bytes: bytes.to_vec() };
+            self.delayed.push(Reverse(datagram));
         }
     }
 
     /// Sends all datagrams that are due.
     async fn deliver(&mut self) {
         let now = Instant::now();
-        while self.held.peek().is_some_and(|Reverse(held)| held.at <= now) {
-            let Some(Reverse(held)) = self.held.pop() else { break };
-            let sent = match held.direction {
-                Direction::ToServer => match self.upstream_of(held.client).await {
-                    Ok(upstream) => upstream.send(&held.bytes).await,
+        while self.delayed.peek().is_some_and(|Reverse(datagram)| datagram.at <= now) {
+            let Some(Reverse(datagram)) = self.delayed.pop() else { break };
+            let sent = match datagram.direction {
+                Direction::ToServer => match self.upstream_of(datagram.client).await {
+                    Ok(upstream) => upstream.send(&datagram.bytes).await,
                     Err(e) => Err(e),
                 },
-                Direction::FromServer => self.socket.send_to(&held.bytes, held.client).await,
+                Direction::FromServer => self.socket.send_to(&datagram.bytes, datagram.client).await,
             };
             // A failed send (full buffer, server down) counts as loss, as on any network.
             let mut control = lock(&self.control);
-            let counts = control.counts.entry(held.direction).or_default();
+            let counts = control.counts.entry(datagram.direction).or_default();
             match sent {
                 Ok(_) => counts.delivered += 1,
                 Err(_) => counts.lost += 1,
@@ -306,11 +307,11 @@ impl Proxy {
     /// Returns the upstream socket for `client`, creating it on the first datagram.
     async fn upstream_of(&mut self, client: SocketAddr) -> io::Result<Arc<UdpSocket>> {
         if let Some(flow) = self.flows.get_mut(&client) {
-            flow.used = Instant::now();
+            flow.last_used = Instant::now();
             return Ok(flow.upstream.clone());
         }
         if self.flows.len() >= MAX_FLOWS
-            && let Some(oldest) = self.flows.iter().min_by_key(|(_, flow)| flow.used).map(|(client, _)| *client)
+            && let Some(oldest) = self.flows.iter().min_by_key(|(_, flow)| flow.last_used).map(|(client, _)| *client)
         {
             self.flows.remove(&oldest);
         }
@@ -318,18 +319,18 @@ impl Proxy {
         let any = SocketAddr::new(if target.is_ipv4() { IpAddr::V4(Ipv4Addr::UNSPECIFIED) } else { [0u16; 8].into() }, 0);
         let upstream = Arc::new(UdpSocket::bind(any).await?);
         upstream.connect(target).await?;
-        let reader = tokio::spawn(read_replies(client, upstream.clone(), self.answers.clone())).abort_handle();
-        self.flows.insert(client, Flow { upstream: upstream.clone(), reader, used: Instant::now() });
+        let reader = tokio::spawn(read_replies(client, upstream.clone(), self.replies.clone())).abort_handle();
+        self.flows.insert(client, Flow { upstream: upstream.clone(), reader, last_used: Instant::now() });
         Ok(upstream)
     }
 }
 
-async fn read_replies(client: SocketAddr, upstream: Arc<UdpSocket>, answers: mpsc::Sender<(SocketAddr, Vec<u8>)>) {
+async fn read_replies(client: SocketAddr, upstream: Arc<UdpSocket>, reply_tx: mpsc::Sender<(SocketAddr, Vec<u8>)>) {
     let mut buffer = vec![0; MTU];
     loop {
         match upstream.recv(&mut buffer).await {
             Ok(len) => {
-                if answers.send((client, buffer[..len].to_vec())).await.is_err() {
+                if reply_tx.send((client, buffer[..len].to_vec())).await.is_err() {
                     return;
                 }
             }

@@ -24,14 +24,14 @@ fn same_seed_gives_the_same_faults() {
     };
     assert_eq!(draw_plans(7, &faults, 1000), draw_plans(7, &faults, 1000));
     assert_ne!(draw_plans(7, &faults, 1000), draw_plans(8, &faults, 1000));
-    let fates = draw_plans(7, &faults, 10_000);
-    let share = |is: fn(&DeliveryPlan) -> bool| fates.iter().filter(|f| is(f)).count();
+    let plans = draw_plans(7, &faults, 10_000);
+    let share = |predicate: fn(&DeliveryPlan) -> bool| plans.iter().filter(|f| predicate(f)).count();
     for (what, n) in
         [("lost", share(|f| f.after.is_empty())), ("twice", share(|f| f.after.len() == 2)), ("reordered", share(|f| f.reordered))]
     {
         assert!((700..1300).contains(&n), "{n} of 10000 {what}");
     }
-    let all = fates.iter().flat_map(|f| &f.after);
+    let all = plans.iter().flat_map(|f| &f.after);
     assert!(all.clone().all(|d| (5..=75).contains(&d.as_millis())), "delays within their bounds");
 }
 
@@ -69,7 +69,7 @@ async fn send(client: &UdpSocket, n: u32) {
 async fn until(what: &str, mut condition: impl FnMut() -> bool) {
     let end = Instant::now() + RECEIVE_TIMEOUT;
     while !condition() {
-        assert!(Instant::now() < end, "gave up waiting for {what}");
+        assert!(Instant::now() < end, "timed out waiting for {what}");
         tokio::time::sleep(Duration::from_millis(2)).await;
     }
 }
@@ -97,14 +97,14 @@ async fn blackhole_affects_one_direction_and_heals() {
     client.connect(proxy.addr()).await.unwrap();
     proxy.set(Direction::FromServer, Faults::blackhole());
     send(&client, 1).await;
-    until("the answer to be swallowed", || proxy.counts(Direction::FromServer).lost == 1).await;
+    until("the response to be dropped", || proxy.counts(Direction::FromServer).lost == 1).await;
     assert_eq!(proxy.counts(Direction::ToServer).delivered, 1);
     proxy.set_both(Faults::blackhole());
     send(&client, 2).await;
-    until("the request to be swallowed", || proxy.counts(Direction::ToServer).lost == 1).await;
+    until("the request to be dropped", || proxy.counts(Direction::ToServer).lost == 1).await;
     proxy.heal();
     send(&client, 3).await;
-    assert_eq!(receive(&client).await, 3, "neither of the swallowed ones comes after all");
+    assert_eq!(receive(&client).await, 3, "dropped datagrams must not arrive after healing");
 }
 
 #[tokio::test]
@@ -132,7 +132,7 @@ async fn loss_duplication_and_reordering_are_applied() {
     unique.sort_unstable();
     unique.dedup();
     assert_eq!(unique.len() as u64, u64::from(sent) - counts.lost);
-    assert!(got.windows(2).any(|w| w[0] > w[1]), "nothing overtook anything");
+    assert!(got.windows(2).any(|w| w[0] > w[1]), "no datagram was reordered");
 }
 
 #[tokio::test]
@@ -145,7 +145,7 @@ async fn delay_queue_is_bounded_under_a_flood() {
     while proxy.counts(Direction::ToServer).overflow == 0 {
         send(&client, 0).await;
         sent += 1;
-        assert!(sent < 20 * MAX_HELD as u64, "no bound");
+        assert!(sent < 20 * MAX_HELD as u64, "the delay queue must be bounded");
         if sent.is_multiple_of(64) {
             tokio::task::yield_now().await;
         }
@@ -163,7 +163,7 @@ async fn redirect_reaches_a_moved_server() {
     let proxy = ChaosProxy::start(1, gone).await.unwrap();
     client.connect(proxy.addr()).await.unwrap();
     send(&client, 1).await;
-    until("the datagram to be taken", || proxy.counts(Direction::ToServer).received == 1).await;
+    until("the proxy to receive the datagram", || proxy.counts(Direction::ToServer).received == 1).await;
     // A new client is forwarded to the new address.
     proxy.redirect(server);
     let client = UdpSocket::bind("127.0.0.1:0").await.unwrap();

@@ -64,7 +64,7 @@ impl Op {
     fn step(&self, state: Value) -> Option<Value> {
         match self.kind {
             OpKind::Write(value) => Some(Some(value)),
-            OpKind::Read(seen) => (seen == state).then_some(state),
+            OpKind::Read(observed) => (observed == state).then_some(state),
             OpKind::CompareAndSet { expected, new, done } => match (expected == state, self.end.is_none() || done) {
                 (true, true) => Some(Some(new)),
                 (false, false) => Some(state),
@@ -84,7 +84,7 @@ impl fmt::Display for Op {
         }
         match self.kind {
             OpKind::Write(value) => write!(f, "write {value}"),
-            OpKind::Read(seen) => write!(f, "read {}", show(seen)),
+            OpKind::Read(observed) => write!(f, "read {}", show(observed)),
             OpKind::CompareAndSet { expected, new, done } => {
                 write!(f, "{} -> {new} {}", show(expected), if done { "done" } else { "refused" })
             }
@@ -152,9 +152,9 @@ pub fn check(history: &[Op]) -> Result<(), Violation> {
 fn drop_irrelevant(mut ops: Vec<Op>) -> Vec<Op> {
     ops.retain(|op| op.end.is_some() || op.written_value().is_some());
     loop {
-        let seen = ObservedValues::from_ops(&ops);
+        let observed = ObservedValues::from_ops(&ops);
         let before = ops.len();
-        ops.retain(|op| op.end.is_some() || !seen.unobserved(op));
+        ops.retain(|op| op.end.is_some() || !observed.unobserved(op));
         if ops.len() == before {
             return ops;
         }
@@ -171,7 +171,7 @@ struct ObservedValues {
 impl ObservedValues {
     fn from_ops(ops: &[Op]) -> Self {
         let values = ops.iter().filter_map(|op| match op.kind {
-            OpKind::Read(seen) => seen,
+            OpKind::Read(observed) => observed,
             OpKind::CompareAndSet { expected, .. } => expected,
             OpKind::Write(_) => None,
         });

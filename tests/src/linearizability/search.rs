@@ -29,7 +29,7 @@ impl OpSet {
 /// Call and end events in a doubly linked list, so that removing and restoring an operation takes constant time.
 struct Events {
     /// For each event, the operation's index and whether the event is its call.
-    what: Vec<(usize, bool)>,
+    entries: Vec<(usize, bool)>,
     next: Vec<usize>,
     previous: Vec<usize>,
     /// The list positions of each operation's call and end events.
@@ -63,7 +63,7 @@ impl Events {
         }
         let next = (1..=len).map(|n| if n < len { n } else { NONE }).collect();
         let previous = (0..len).map(|n| n.wrapping_sub(1)).collect();
-        Self { what, next, previous, call_at, end_at }
+        Self { entries: what, next, previous, call_at, end_at }
     }
 
     fn unlink(&mut self, at: usize) {
@@ -114,7 +114,7 @@ pub(super) fn search(ops: &[Op], max_steps: u64) -> Outcome {
             return Outcome::Undecided;
         }
         // `at` stays inside the list: while an operation with an end is missing, the walk stops at its end event.
-        let (op, is_call) = events.what[at];
+        let (op, is_call) = events.entries[at];
         if is_call {
             if let Some(after) = ops[op].step(state) {
                 done.flip(op);

@@ -64,7 +64,7 @@ fn shortest_prefix(ops: Vec<Op>) -> Vec<Op> {
 /// write that was read would make any history fail, which proves nothing.
 fn without(ops: &[Op], from: usize, upto: usize) -> Option<Vec<Op>> {
     let fewer: Vec<Op> = ops[..from].iter().chain(&ops[upto..]).cloned().collect();
-    let seen = ObservedValues::from_ops(&fewer);
-    let harmless = ops[from..upto].iter().all(|op| seen.unobserved(op));
+    let observed = ObservedValues::from_ops(&fewer);
+    let harmless = ops[from..upto].iter().all(|op| observed.unobserved(op));
     (harmless && is_violation(&fewer)).then_some(fewer)
 }

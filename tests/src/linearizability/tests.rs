@@ -24,7 +24,7 @@ fn cas(client: u32, call: u64, end: impl Into<Option<u64>>, expected: u64, new: 
 #[track_caller]
 fn expect_linearizable(history: &[Op]) {
     if let Err(violation) = check(history) {
-        panic!("refused a good history: {violation}");
+        panic!("a linearizable history was rejected: {violation}");
     }
 }
 
@@ -33,7 +33,7 @@ fn expect_linearizable(history: &[Op]) {
 fn expect_violation(history: &[Op]) -> Vec<Op> {
     match check(history) {
         Err(Violation::NotLinearizable { operations, .. }) => operations,
-        other => panic!("a bad history gave {other:?}"),
+        other => panic!("expected a violation, got {other:?}"),
     }
 }
 
@@ -240,7 +240,7 @@ proptest! {
         if let Err(violation) = check(&history) {
             let Violation::NotLinearizable { operations, .. } = violation else { panic!("{violation}") };
             prop_assert!(check(&operations).is_err());
-            prop_assert!(operations.len() <= 12, "{} operations told", operations.len());
+            prop_assert!(operations.len() <= 12, "the counterexample has {} operations", operations.len());
         }
     }
 

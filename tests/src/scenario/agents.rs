@@ -43,7 +43,7 @@ pub const BEHAVIOURS: &[(&str, &str, Behaviour, &str)] = &[
 
 impl Behaviour {
     pub fn named(name: &str) -> anyhow::Result<Self> {
-        match BEHAVIOURS.iter().find(|(many, one, ..)| *many == name || *one == name) {
+        match BEHAVIOURS.iter().find(|(plural, singular, ..)| *plural == name || *singular == name) {
             Some((_, _, behaviour, _)) => Ok(*behaviour),
             None => bail!("copies do not `{name}`"),
         }
@@ -65,7 +65,7 @@ pub struct Agents {
     pub mute: BTreeSet<NodeId>,
     /// The run time and exit status of replicas, by job name.
     pub work: BTreeMap<String, (Span, i32)>,
-    began: BTreeMap<AllocId, Timestamp>,
+    started_at: BTreeMap<AllocId, Timestamp>,
 }
 
 impl Agents {
@@ -86,13 +86,13 @@ impl Agents {
             return None;
         }
         let name = if alloc.is_release_step() { alloc.name() } else { alloc.key.workload.to_string() };
-        let began = *self.began.entry(alloc.id).or_insert(now);
-        let (takes, code) = self.work.get(&name).copied().unwrap_or((Span::secs(5), 0));
-        if now < began + takes {
+        let began = *self.started_at.entry(alloc.id).or_insert(now);
+        let (duration, code) = self.work.get(&name).copied().unwrap_or((Span::secs(5), 0));
+        if now < began + duration {
             return None;
         }
         self.seq += 1;
-        let exit = Exit { code: Some(code), signal: None, oom: None, at: now, ran_for: takes };
+        let exit = Exit { code: Some(code), signal: None, oom: None, at: now, ran_for: duration };
         let old = alloc.status.as_deref().cloned().unwrap_or_else(|| AllocStatus::unknown(alloc.id));
         let phase = if code == 0 { Phase::Stopped } else { Phase::Failed };
         Some(AllocStatus {
@@ -120,8 +120,8 @@ impl Agents {
         }
         let behaviour = self.behaviour(alloc);
         let old = alloc.status.as_deref();
-        let ends = if let Exits(code) = behaviour { Some(code) } else { None };
-        let exit = Exit { code: ends, signal: None, oom: None, at: now, ran_for: Span::secs(1) };
+        let exit_code = if let Exits(code) = behaviour { Some(code) } else { None };
+        let exit = Exit { code: exit_code, signal: None, oom: None, at: now, ran_for: Span::secs(1) };
         let failed = |step: &str| Reason::StartFailed { step: step.into(), error: "no such device".into() };
         let restarts = old.map_or(0, |s| s.restarts);
         let (phase, ready, restarts, reason) = match (alloc.run, behaviour) {
@@ -142,8 +142,8 @@ impl Agents {
             (true, Broken) => (Phase::Failed, false, restarts, Some(failed("mount the volume"))),
         };
         let crashed_now = old.and_then(|s| s.last_exit.as_ref()).is_some_and(|e| e.at == now);
-        let known = old.is_some_and(|s| s.phase == phase && s.ready == ready);
-        if known && (ends.is_none() || crashed_now || !alloc.run) {
+        let unchanged = old.is_some_and(|s| s.phase == phase && s.ready == ready);
+        if unchanged && (exit_code.is_none() || crashed_now || !alloc.run) {
             return None;
         }
         self.seq += 1;
@@ -158,7 +158,7 @@ impl Agents {
             restarts,
             pid: ready.then_some(7),
             started_at: (phase == Phase::Running).then_some(now),
-            last_exit: (ends.is_some() && alloc.run).then_some(exit),
+            last_exit: (exit_code.is_some() && alloc.run).then_some(exit),
             unenforced: vec![],
             last_lines: vec![],
             limits: None,

@@ -124,13 +124,13 @@ impl Args {
 pub fn matches(pattern: &'static str, line: &[Token]) -> Option<(usize, Args)> {
     let mut args = Args::default();
     let mut literal = 0;
-    let mut left = line.iter();
+    let mut remaining = line.iter();
     for part in pattern.split_whitespace() {
         if part.ends_with("...") {
-            args.rest = left.map(|t| t.text.clone()).collect();
+            args.rest = remaining.map(|t| t.text.clone()).collect();
             return Some((literal, args));
         }
-        let token = left.next()?;
+        let token = remaining.next()?;
         if let Some(name) = part.strip_prefix('"') {
             if !token.quoted {
                 return None;
@@ -144,7 +144,7 @@ pub fn matches(pattern: &'static str, line: &[Token]) -> Option<(usize, Args)> {
             return None;
         }
     }
-    left.next().is_none().then_some((literal, args))
+    remaining.next().is_none().then_some((literal, args))
 }
 
 /// A failed comparison in a check step.

@@ -66,17 +66,19 @@ pub fn changes(before: &State, after: &State) -> Vec<String> {
 
 fn alloc_changes(before: &State, after: &State, lines: &mut Vec<String>) {
     for (id, alloc) in &after.allocs {
-        let what = describe(after, alloc);
+        let description = describe(after, alloc);
         match before.allocs.get(id) {
-            None => lines
-                .push(format!("  + {what}{}", if alloc.status.is_some() { format!(": {}", status_text(alloc)) } else { String::new() })),
+            None => lines.push(format!(
+                "  + {description}{}",
+                if alloc.status.is_some() { format!(": {}", status_text(alloc)) } else { String::new() }
+            )),
             Some(old) => {
                 if old.run && !alloc.run {
                     let reason_text = alloc.stop_reason.as_ref().map_or_else(String::new, |r| format!(": {r}"));
-                    lines.push(format!("  - {what}: told to stop{reason_text}"));
+                    lines.push(format!("  - {description}: told to stop{reason_text}"));
                 }
                 if (old.phase(), old.is_ready()) != (alloc.phase(), alloc.is_ready()) {
-                    lines.push(format!("    {what}: {}", status_text(alloc)));
+                    lines.push(format!("    {description}: {}", status_text(alloc)));
                 }
             }
         }
@@ -147,11 +149,11 @@ pub fn table(world: &World) -> String {
         }
         let mut slots: BTreeMap<u32, Vec<String>> = BTreeMap::new();
         for alloc in state.allocs_of(&workload.key) {
-            let wish = if alloc.run { "should run" } else { "should not run" };
-            slots.entry(alloc.index).or_default().push(format!("{}: {wish}, {}", describe(state, alloc), status_text(alloc)));
+            let desired = if alloc.run { "should run" } else { "should not run" };
+            slots.entry(alloc.index).or_default().push(format!("{}: {desired}, {}", describe(state, alloc), status_text(alloc)));
         }
-        for copy in slots.into_values().flatten() {
-            let _ = writeln!(text, "      {copy}");
+        for line in slots.into_values().flatten() {
+            let _ = writeln!(text, "      {line}");
         }
     }
     text
@@ -178,12 +180,12 @@ pub fn print(name: &str, text: &str, played: &ScenarioRun) -> String {
         };
         let _ = writeln!(out, "{mark} {:4}  {}", step.line, step.text);
         let shown = if step.trace.is_empty() { &step.changes } else { &step.trace };
-        let most = if step.trace.is_empty() { CHANGES_SHOWN } else { usize::MAX };
-        for change in shown.iter().take(most) {
+        let limit = if step.trace.is_empty() { CHANGES_SHOWN } else { usize::MAX };
+        for change in shown.iter().take(limit) {
             let _ = writeln!(out, "                {change}");
         }
-        if shown.len() > most {
-            let _ = writeln!(out, "                and {} more (--trace shows all)", shown.len() - most);
+        if shown.len() > limit {
+            let _ = writeln!(out, "                and {} more (--trace shows all)", shown.len() - limit);
         }
     }
     match &played.failure {
@@ -198,8 +200,8 @@ pub fn print(name: &str, text: &str, played: &ScenarioRun) -> String {
             .unwrap_or_default();
             match failure.error.downcast_ref::<Mismatch>() {
                 Some(Mismatch { found, expected, contained }) => {
-                    let how = if *contained { "expected it to say" } else { "expected" };
-                    let _ = writeln!(out, "  {how:18}  {expected}\n  {:18}  {found}", "found");
+                    let label = if *contained { "expected it to say" } else { "expected" };
+                    let _ = writeln!(out, "  {label:18}  {expected}\n  {:18}  {found}", "found");
                 }
                 None => {
                     let _ = writeln!(out, "  {:#}", failure.error);

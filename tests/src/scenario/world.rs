@@ -28,9 +28,9 @@ pub const START_TIME: Timestamp = Timestamp(1_800_000_000_000);
 #[derive(Debug, Clone)]
 pub enum Rule {
     /// An upper bound on the desired replicas on nodes that are up.
-    NeverMore { most: usize, of: String },
+    NeverMore { max: usize, of: String },
     /// A lower bound on the ready, desired replicas on nodes that are up.
-    NeverFewer { least: usize, of: String },
+    NeverFewer { min: usize, of: String },
 }
 
 pub struct World {
@@ -49,7 +49,7 @@ pub struct World {
     /// Plans that were made but not yet applied, by scenario name.
     pub plans: BTreeMap<String, Plan>,
     /// Whether the cluster has no leader.
-    pub leader_away: bool,
+    pub leaderless: bool,
     pub rules: Vec<Rule>,
     /// The state at the start of the latest `when`. `placed` and `stopped` count replicas by workload since then.
     pub marked: State,
@@ -58,8 +58,8 @@ pub struct World {
     /// The commands applied by the current line. Empty unless tracing is on.
     pub trace: Vec<String>,
     tracing: bool,
-    restless: WorkloadTracker,
-    broken: Option<String>,
+    workloads: WorkloadTracker,
+    rule_violation: Option<String>,
     ids: u128,
     log: Vec<(u64, Proposal)>,
 }
@@ -77,26 +77,26 @@ impl World {
             decisions: 0,
             wake_at: None,
             plans: BTreeMap::new(),
-            leader_away: false,
+            leaderless: false,
             rules: vec![],
             marked: State::default(),
             placed: BTreeMap::new(),
             stopped: BTreeMap::new(),
             trace: vec![],
             tracing,
-            restless: WorkloadTracker::default(),
-            broken: None,
+            workloads: WorkloadTracker::default(),
+            rule_violation: None,
             ids: 0,
             log: vec![],
         };
         let id = ClusterId(Uuid::from_u128(9));
         world.apply(Command::CreateCluster { id, ca_certificate: vec![], ca_key_sealed: vec![] });
-        let facts = |text: &str| text.to_owned();
+        let owned = |text: &str| text.to_owned();
         let server = ServerFacts {
-            name: facts("server-1"),
-            address: facts("10.0.0.9:7601"),
-            api: facts("10.0.0.9:7600"),
-            version: facts("1"),
+            name: owned("server-1"),
+            address: owned("10.0.0.9:7601"),
+            api: owned("10.0.0.9:7600"),
+            version: owned("1"),
             level: LEVEL,
         };
         world.apply(Command::AdmitServer { token: None, server, key_fingerprint: vec![] });
@@ -111,15 +111,15 @@ impl World {
         let index = self.state.index + 1;
         let before = self.state.clone();
         self.log.push((index, proposal.clone()));
-        let what = self.tracing.then(|| print::command(&proposal.command));
+        let summary = self.tracing.then(|| print::command(&proposal.command));
         let planned = if let Command::Plan(plan) = &proposal.command { Some(plan.clone()) } else { None };
         let applied = self.state.apply(index, proposal);
         if let Some(plan) = planned {
             self.count(&before, &plan);
         }
-        if let Some(what) = what {
+        if let Some(summary) = summary {
             let changes = print::changes(&before, &self.state);
-            self.trace.push(format!("{} {what}", print::clock(self.now)));
+            self.trace.push(format!("{} {summary}", print::clock(self.now)));
             self.trace.extend(changes.into_iter().map(|c| format!("  {c}")));
         }
         self.check_rules();
@@ -147,9 +147,9 @@ impl World {
         // The simulation has a single clock, so the state's timestamps match what the leader would measure.
         let is_fenced = |node: &Node| !node.up && self.now.since(node.changed_at).as_duration() >= FENCED_AFTER;
         let fenced = self.state.nodes.values().filter(|node| is_fenced(node)).map(|node| node.id).collect();
-        let findings = LeaderObservations { fenced, ..LeaderObservations::default() };
+        let observations = LeaderObservations { fenced, ..LeaderObservations::default() };
         let state = Arc::new(self.state.clone());
-        let outcome = reconciler::reconcile_incremental(&mut self.restless, &state, &findings, self.now, &mut || {
+        let outcome = reconciler::reconcile_incremental(&mut self.workloads, &state, &observations, self.now, &mut || {
             ids += 1;
             AllocId(Uuid::from_u128(1_000_000 + ids))
         });
@@ -165,17 +165,17 @@ impl World {
             let answer = self.apply(command.clone());
             ensure!(!matches!(answer, ApplyResult::Refused(_)), "the leader's own command was refused: {command:?} {answer:?}");
             acted |= matches!(answer, ApplyResult::Done { .. });
-            let mut again = self.state.clone();
-            let index = again.index;
-            again.apply(index, Proposal { at: self.now, request: None, command: command.clone() });
-            ensure!(again.digest() == self.state.digest(), "applied twice it is not what it is applied once: {command:?}");
+            let mut reapplied = self.state.clone();
+            let index = reapplied.index;
+            reapplied.apply(index, Proposal { at: self.now, request: None, command: command.clone() });
+            ensure!(reapplied.digest() == self.state.digest(), "applied twice it is not what it is applied once: {command:?}");
         }
         Ok(acted)
     }
 
     /// Runs a reconcile pass and applies the result. Returns whether anything changed.
     pub fn decide(&mut self) -> anyhow::Result<bool> {
-        if self.leader_away {
+        if self.leaderless {
             return Ok(false);
         }
         let ReconcileOutcome { plan, commands, wake_at, fetch: _ } = self.reconcile();
@@ -191,17 +191,17 @@ impl World {
         ensure!(lost.is_none(), "planned but refused when applied: {lost:?}");
         // Applying the plan again, as after a lost response, must change nothing.
         let before = self.state.digest();
-        let mut again = self.state.clone();
-        let index = again.index;
-        again.apply(index, Proposal { at: self.now, request: None, command: Command::Plan(plan.clone()) });
-        ensure!(again.digest() == before, "a plan applied twice is not the plan applied once: {plan:?}");
+        let mut reapplied = self.state.clone();
+        let index = reapplied.index;
+        reapplied.apply(index, Proposal { at: self.now, request: None, command: Command::Plan(plan.clone()) });
+        ensure!(reapplied.digest() == before, "a plan applied twice is not the plan applied once: {plan:?}");
         Ok(true)
     }
 
     /// Runs one pass of backup scheduling, and completes the due work on nodes that are up. Returns whether there was
     /// anything to do.
     fn back_up(&mut self) -> bool {
-        if self.leader_away {
+        if self.leaderless {
             return false;
         }
         let mut ids = self.ids;
@@ -249,11 +249,11 @@ impl World {
         let mut any = false;
         let nodes: Vec<NodeId> = self.state.nodes.values().filter(|n| n.up).map(|n| n.id).collect();
         for node in nodes {
-            let held: Vec<Arc<Alloc>> = reconciler::desired_allocs(&self.state, node).cloned().collect();
+            let desired: Vec<Arc<Alloc>> = reconciler::desired_allocs(&self.state, node).cloned().collect();
             let is_job = |alloc: &Alloc| {
                 alloc.is_release_step() || self.state.release(&alloc.key, alloc.release).is_some_and(|r| r.spec.kind == Kind::Job)
             };
-            let statuses: Vec<_> = held.iter().filter_map(|alloc| self.agents.next_status(alloc, is_job(alloc), self.now)).collect();
+            let statuses: Vec<_> = desired.iter().filter_map(|alloc| self.agents.next_status(alloc, is_job(alloc), self.now)).collect();
             if !statuses.is_empty() {
                 any = true;
                 self.apply(Command::Report { node, statuses, gone: vec![] });
@@ -338,31 +338,31 @@ impl World {
     /// The allocations that should run on nodes that are up.
     fn reachable_allocs(&self, name: &str) -> Vec<Arc<Alloc>> {
         let Ok(key) = key(name) else { return vec![] };
-        let answers = |a: &&Arc<Alloc>| a.run && !a.is_release_step() && self.state.nodes.get(&a.node).is_some_and(|n| n.up);
-        self.state.allocs_of(&key).filter(answers).cloned().collect()
+        let is_reachable = |a: &&Arc<Alloc>| a.run && !a.is_release_step() && self.state.nodes.get(&a.node).is_some_and(|n| n.up);
+        self.state.allocs_of(&key).filter(is_reachable).cloned().collect()
     }
 
     // ---- invariants ----
 
     fn check_rules(&mut self) {
-        if self.broken.is_some() {
+        if self.rule_violation.is_some() {
             return;
         }
         let broken = self.rules.iter().find_map(|rule| match rule {
-            Rule::NeverMore { most, of } => {
+            Rule::NeverMore { max: most, of } => {
                 let count = self.reachable_allocs(of).len();
                 (count > *most).then(|| format!("{of} has {count} copies, never more than {most} are allowed"))
             }
-            Rule::NeverFewer { least, of } => {
+            Rule::NeverFewer { min: least, of } => {
                 let count = self.reachable_allocs(of).iter().filter(|a| a.is_ready()).count();
                 (count < *least).then(|| format!("{of} has {count} ready copies, never fewer than {least} are allowed"))
             }
         });
-        self.broken = broken.map(|what| format!("at {}: {what}", print::clock(self.now)));
+        self.rule_violation = broken.map(|message| format!("at {}: {message}", print::clock(self.now)));
     }
 
     pub(super) fn check_invariants(&self) -> anyhow::Result<()> {
-        if let Some(broken) = &self.broken {
+        if let Some(broken) = &self.rule_violation {
             bail!("{broken}");
         }
         self.check_capacity()
@@ -370,12 +370,12 @@ impl World {
 
     fn check_capacity(&self) -> anyhow::Result<()> {
         for (id, node) in &self.state.nodes {
-            let taken = scheduler::allocated_resources(&self.state, *id);
+            let allocated = scheduler::allocated_resources(&self.state, *id);
             let name = &node.facts.name;
-            ensure!(taken.cpu <= u64::from(node.facts.cpu.0), "{name} holds more cpu than it has");
-            ensure!(taken.memory <= node.facts.memory.0, "{name} holds more memory than it has");
+            ensure!(allocated.cpu <= u64::from(node.facts.cpu.0), "{name} holds more cpu than it has");
+            ensure!(allocated.memory <= node.facts.memory.0, "{name} holds more memory than it has");
             let ports = reconciler::desired_allocs(&self.state, *id).filter(|a| a.holds_resources()).map(|a| a.ports.len()).sum::<usize>();
-            ensure!(ports == taken.ports.len(), "a port of {name} is given twice");
+            ensure!(ports == allocated.ports.len(), "a port of {name} is given twice");
         }
         Ok(())
     }

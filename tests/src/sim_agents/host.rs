@@ -42,21 +42,21 @@ struct CachedRelease {
 /// The release cache and counters shared by all hosts in the process.
 #[derive(Default)]
 pub struct Shared {
-    known: Mutex<HashMap<(WorkloadKey, u64), Arc<CachedRelease>>>,
+    releases: Mutex<HashMap<(WorkloadKey, u64), Arc<CachedRelease>>>,
     pub starts: AtomicU64,
     pub sets: AtomicU64,
-    pub set_copies: AtomicU64,
+    pub set_allocs: AtomicU64,
 }
 
 impl Shared {
     fn cached_release(&self, alloc: &DesiredAlloc) -> Arc<CachedRelease> {
-        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut cache = self.releases.lock().unwrap_or_else(PoisonError::into_inner);
         let id = (alloc.key.clone(), alloc.release);
-        if let Some(found) = known.get(&id) {
+        if let Some(found) = cache.get(&id) {
             return Arc::clone(found);
         }
-        if known.len() >= RELEASE_CACHE_MAX {
-            known.clear();
+        if cache.len() >= RELEASE_CACHE_MAX {
+            cache.clear();
         }
         let script = alloc.spec().map_err(|e| e.to_string()).and_then(|spec| Script::from_spec(&spec).map_err(|e| e.to_string()));
         let script = script.unwrap_or_else(|error| {
@@ -64,14 +64,14 @@ impl Shared {
             Script { fail: true, ..Script::default() }
         });
         let fresh = Arc::new(CachedRelease { key: alloc.key.clone(), script });
-        known.insert(id, Arc::clone(&fresh));
+        cache.insert(id, Arc::clone(&fresh));
         fresh
     }
 }
 
 /// One simulated allocation.
 struct SimAlloc {
-    known: Arc<CachedRelease>,
+    release: Arc<CachedRelease>,
     index: u32,
     run: bool,
     ready: bool,
@@ -96,7 +96,7 @@ enum Event {
 #[derive(Default)]
 struct Inner {
     generation: u64,
-    copies: BTreeMap<AllocId, SimAlloc>,
+    allocs: BTreeMap<AllocId, SimAlloc>,
     due: BinaryHeap<Reverse<(Duration, AllocId, u32, Event)>>,
     changed: BTreeSet<AllocId>,
     gone: Vec<AllocId>,
@@ -130,7 +130,7 @@ pub struct ReplicaSnapshot {
 /// The replica counts of a host.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct ReplicaCounts {
-    pub held: usize,
+    pub allocs: usize,
     pub running: usize,
     pub ready: usize,
 }
@@ -152,26 +152,26 @@ impl Host {
 
     pub fn count(&self) -> ReplicaCounts {
         let inner = self.lock();
-        let running = inner.copies.values().filter(|c| c.run && c.phase == Phase::Running);
-        ReplicaCounts { held: inner.copies.len(), running: running.clone().count(), ready: running.filter(|c| c.ready).count() }
+        let running = inner.allocs.values().filter(|c| c.run && c.phase == Phase::Running);
+        ReplicaCounts { allocs: inner.allocs.len(), running: running.clone().count(), ready: running.filter(|c| c.ready).count() }
     }
 
     pub fn replicas(&self) -> Vec<ReplicaSnapshot> {
-        let seen = |(id, c): (&AllocId, &SimAlloc)| ReplicaSnapshot {
+        let snapshot = |(id, c): (&AllocId, &SimAlloc)| ReplicaSnapshot {
             id: *id,
-            key: c.known.key.clone(),
+            key: c.release.key.clone(),
             index: c.index,
             running: c.run && c.phase == Phase::Running,
             ready: c.ready,
             started_at: c.started_at,
         };
-        self.lock().copies.iter().map(seen).collect()
+        self.lock().allocs.iter().map(snapshot).collect()
     }
 
     /// Makes a running replica crash. Returns false if it is not running.
     pub fn crash(&self, alloc: AllocId) -> bool {
         let mut inner = self.lock();
-        let Some(attempt) = inner.copies.get(&alloc).filter(|c| c.phase == Phase::Running).map(|c| c.attempt) else { return false };
+        let Some(attempt) = inner.allocs.get(&alloc).filter(|c| c.phase == Phase::Running).map(|c| c.attempt) else { return false };
         inner.due.push(Reverse((self.env.clock.monotonic(), alloc, attempt, Event::Crash)));
         drop(inner);
         self.wake.notify_one();
@@ -186,7 +186,7 @@ impl Host {
                 return Some(at);
             }
             inner.due.pop();
-            if inner.copies.get(&id).is_some_and(|c| c.attempt == attempt) {
+            if inner.allocs.get(&id).is_some_and(|c| c.attempt == attempt) {
                 self.handle_event(inner, id, event, at);
             }
         }
@@ -194,9 +194,9 @@ impl Host {
     }
 
     fn handle_event(&self, inner: &mut Inner, id: AllocId, event: Event, at: Duration) {
-        let Some(replica) = inner.copies.get_mut(&id) else { return };
-        let script = &replica.known.script;
-        let mut plan = |after: Duration, attempt: u32, event: Event| inner.due.push(Reverse((at + after, id, attempt, event)));
+        let Some(replica) = inner.allocs.get_mut(&id) else { return };
+        let script = &replica.release.script;
+        let mut schedule = |after: Duration, attempt: u32, event: Event| inner.due.push(Reverse((at + after, id, attempt, event)));
         match (event, replica.phase, replica.run) {
             (Event::Started, Phase::Starting, true) => {
                 replica.phase = Phase::Running;
@@ -204,11 +204,11 @@ impl Host {
                 self.shared.starts.fetch_add(1, Ordering::Relaxed);
                 match script.ready {
                     Some(Duration::ZERO) => replica.ready = true,
-                    Some(after) => plan(after, replica.attempt, Event::Ready),
+                    Some(after) => schedule(after, replica.attempt, Event::Ready),
                     None => {}
                 }
                 if let Some(after) = script.crash_after(replica.attempt) {
-                    plan(after, replica.attempt, Event::Crash);
+                    schedule(after, replica.attempt, Event::Crash);
                 }
             }
             (Event::Ready, Phase::Running, true) => replica.ready = true,
@@ -219,11 +219,11 @@ impl Host {
                 (replica.phase, replica.ready, replica.exit) = (Phase::Backoff, false, Some(Box::new(exit)));
                 let pause = BACKOFF_FIRST.saturating_mul(1 << replica.attempt.min(10)).min(BACKOFF_MAX);
                 replica.attempt += 1;
-                plan(pause, replica.attempt, Event::Restart);
+                schedule(pause, replica.attempt, Event::Restart);
             }
             (Event::Restart, Phase::Backoff, true) => {
                 replica.phase = Phase::Starting;
-                plan(script.start, replica.attempt, Event::Started);
+                schedule(script.start, replica.attempt, Event::Started);
             }
             (Event::Ended, Phase::Stopping, false) => replica.phase = Phase::Stopped,
             _ => return, // the event is obsolete
@@ -236,9 +236,9 @@ impl Host {
     fn apply_desired(&self, inner: &mut Inner, wanted: Vec<DesiredAlloc>) {
         let now = self.env.clock.monotonic();
         let ids: BTreeSet<AllocId> = wanted.iter().map(|a| a.id).collect();
-        let dropped: Vec<AllocId> = inner.copies.keys().filter(|id| !ids.contains(id)).copied().collect();
+        let dropped: Vec<AllocId> = inner.allocs.keys().filter(|id| !ids.contains(id)).copied().collect();
         for id in dropped {
-            inner.copies.remove(&id);
+            inner.allocs.remove(&id);
             inner.changed.remove(&id);
             inner.gone.push(id);
             inner.gone_unreported.push(id);
@@ -248,10 +248,20 @@ impl Host {
             gone.drain(..surplus);
         }
         for alloc in wanted {
-            let replica = inner.copies.entry(alloc.id).or_insert_with(|| {
-                let known = self.shared.cached_release(&alloc);
+            let replica = inner.allocs.entry(alloc.id).or_insert_with(|| {
+                let cached = self.shared.cached_release(&alloc);
                 let (phase, seq) = (Phase::Pending, self.epoch);
-                SimAlloc { known, index: alloc.index, run: alloc.run, ready: false, phase, attempt: 0, seq, started_at: None, exit: None }
+                SimAlloc {
+                    release: cached,
+                    index: alloc.index,
+                    run: alloc.run,
+                    ready: false,
+                    phase,
+                    attempt: 0,
+                    seq,
+                    started_at: None,
+                    exit: None,
+                }
             });
             let is_new = replica.phase == Phase::Pending;
             if !is_new && replica.run == alloc.run {
@@ -260,7 +270,7 @@ impl Host {
             replica.run = alloc.run;
             replica.seq += 1;
             inner.changed.insert(alloc.id);
-            let script = &replica.known.script;
+            let script = &replica.release.script;
             match (is_new, alloc.run) {
                 (true, false) => replica.phase = Phase::Stopped, // never started on this host
                 (true, true) if script.fail => replica.phase = Phase::Failed,
@@ -306,7 +316,7 @@ impl Host {
             return None;
         }
         let changed = std::mem::take(&mut inner.changed);
-        let statuses = changed.into_iter().filter_map(|id| inner.copies.get(&id).map(|replica| self.status(id, replica))).collect();
+        let statuses = changed.into_iter().filter_map(|id| inner.allocs.get(&id).map(|replica| self.status(id, replica))).collect();
         Some(Report { generation: inner.generation, statuses, gone: std::mem::take(&mut inner.gone_unreported) })
     }
 }
@@ -343,7 +353,7 @@ impl AllocHandler for Host {
         } else {
             inner.generation = generation;
             self.shared.sets.fetch_add(1, Ordering::Relaxed);
-            self.shared.set_copies.fetch_add(allocs.len() as u64, Ordering::Relaxed);
+            self.shared.set_allocs.fetch_add(allocs.len() as u64, Ordering::Relaxed);
             self.apply_desired(&mut inner, allocs);
             Ok(())
         };
@@ -356,7 +366,7 @@ impl AllocHandler for Host {
         self.run_due_events(&mut inner);
         inner.changed.clear();
         inner.gone_unreported.clear();
-        let statuses = inner.copies.iter().map(|(id, replica)| self.status(*id, replica)).collect();
+        let statuses = inner.allocs.iter().map(|(id, replica)| self.status(*id, replica)).collect();
         Report { generation: inner.generation, statuses, gone: inner.gone.clone() }
     }
     fn next_report(&self) -> BoxFuture<'_, Report> {

@@ -87,7 +87,7 @@ pub struct Fleet {
 /// How long it took to replace the replicas of a lost host, measured from the loss.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ReplacementTimes {
-    pub copies: usize,
+    pub replicas: usize,
     /// Time until the first replacement was running. `last` is the time until all were.
     pub first: Duration,
     pub last: Duration,
@@ -110,9 +110,9 @@ pub struct Totals {
 impl Fleet {
     /// Joins and starts all agents. They connect in the background; see [`Fleet::wait_connected`].
     pub async fn start(config: &FleetConfig, env: &Env) -> anyhow::Result<Self> {
-        let FleetConfig { token, agents, prefix, dir, join_concurrency: at_once, cpu, memory, zones } = config;
+        let FleetConfig { token, agents, prefix, dir, join_concurrency: concurrency, cpu, memory, zones } = config;
         ensure!(*agents <= AGENTS_MAX, "{agents} agents are more than {AGENTS_MAX}");
-        let join_slots = Arc::new(Semaphore::new((*at_once).max(1)));
+        let join_slots = Arc::new(Semaphore::new((*concurrency).max(1)));
         let mut joining = JoinSet::new();
         for number in 0..*agents {
             let (join_slots, env, token) = (Arc::clone(&join_slots), env.clone(), token.clone());
@@ -172,11 +172,11 @@ impl Fleet {
             agents: self.agents.len(),
             starts: self.shared.starts.load(Ordering::Relaxed),
             sets: self.shared.sets.load(Ordering::Relaxed),
-            set_copies: self.shared.set_copies.load(Ordering::Relaxed),
+            set_copies: self.shared.set_allocs.load(Ordering::Relaxed),
             ..Totals::default()
         };
         for agent in &self.agents {
-            let ReplicaCounts { held, running, ready } = agent.host.count();
+            let ReplicaCounts { allocs: held, running, ready } = agent.host.count();
             totals.connected += usize::from(agent.connected());
             totals.held += held;
             totals.running += running;
@@ -241,9 +241,9 @@ impl Fleet {
 
     /// Kills a host and returns the slots of its running replicas.
     pub fn kill_and_list_slots(&mut self, agent: usize) -> BTreeSet<(WorkloadKey, u32)> {
-        let copies = self.agents[agent].host.replicas();
+        let snapshots = self.agents[agent].host.replicas();
         self.kill(agent);
-        copies.into_iter().filter(|c| c.running).map(|c| (c.key, c.index)).collect()
+        snapshots.into_iter().filter(|c| c.running).map(|c| (c.key, c.index)).collect()
     }
 
     /// Waits until each slot has a running replica on a host other than `lost`. Call this right after the kill.
@@ -254,8 +254,8 @@ impl Fleet {
         since: Instant,
         timeout: Duration,
     ) -> anyhow::Result<ReplacementTimes> {
-        let copies = missing.len();
-        if copies == 0 {
+        let total = missing.len();
+        if total == 0 {
             bail!("{} held no running copy", self.agents[lost].name);
         }
         let mut first = None;
@@ -268,9 +268,9 @@ impl Fleet {
                 }
             }
             if missing.is_empty() {
-                return Ok(ReplacementTimes { copies, first: first.unwrap_or_default(), last: since.elapsed() });
+                return Ok(ReplacementTimes { replicas: total, first: first.unwrap_or_default(), last: since.elapsed() });
             }
-            ensure!(since.elapsed() < timeout, "{} of {copies} copies are not replaced within {timeout:?}", missing.len());
+            ensure!(since.elapsed() < timeout, "{} of {total} copies are not replaced within {timeout:?}", missing.len());
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }

@@ -43,16 +43,16 @@ impl Postgres {
         let files: Vec<(String, String)> =
             files.map(|entry| (entry.file_name().into_string().unwrap(), fs::read_to_string(entry.path()).unwrap())).collect();
         // The policy is the last table of the file.
-        let more = |(name, text): &(String, String)| {
+        let with_extra_policy = |(name, text): &(String, String)| {
             (name.clone(), if name == "optimus.toml" { format!("{text}{policy}\n") } else { text.clone() })
         };
-        let files: Vec<(String, String)> = files.iter().map(more).collect();
+        let files: Vec<(String, String)> = files.iter().map(with_extra_policy).collect();
         let files: Vec<(&str, &str)> = files.iter().map(|(name, text)| (name.as_str(), text.as_str())).collect();
         let example = sandbox.project("example", &files).display().to_string();
         wait_for("the cluster takes backups", || {
-            let captured = sandbox.run(&["deploy", &example, "--project", "shop", "--env", "prod"]);
-            eprintln!("{}", captured.all());
-            (captured.code == 0).then_some(())
+            let output = sandbox.run(&["deploy", &example, "--project", "shop", "--env", "prod"]);
+            eprintln!("{}", output.all());
+            (output.code == 0).then_some(())
         });
         let postgres = Postgres { sandbox };
         postgres.ready();
@@ -80,10 +80,10 @@ impl Postgres {
         moment
     }
 
-    fn restore(&self, more: &[&str]) -> String {
-        let captured = self.sandbox.run(&[&["backup", "restore", "db"], more].concat()).expect(0).all();
+    fn restore(&self, extra_args: &[&str]) -> String {
+        let output = self.sandbox.run(&[&["backup", "restore", "db"], extra_args].concat()).expect(0).all();
         self.ready();
-        captured
+        output
     }
 
     fn wal(&self) -> std::path::PathBuf {
@@ -112,7 +112,7 @@ fn point_in_time_recovery_undoes_a_dropped_table() {
     db.sql("create table orders (what text); insert into orders values ('before the backup')");
     db.sandbox.run(&["backup", "run", "db"]).expect(0);
     db.sql("insert into orders values ('after the backup')");
-    let good = db.recovery_target();
+    let target_time = db.recovery_target();
     db.sql("drop table orders");
     wait_for("a preview that knows what the server still holds", || {
         db.sql("select pg_logical_emit_message(true, 'test', 'a change')");
@@ -120,15 +120,15 @@ fn point_in_time_recovery_undoes_a_dropped_table() {
         would["reached"]["pending"].as_str().map(drop)
     });
     db.sql("select pg_switch_wal()");
-    let handed = || db.sql("select last_archived_wal is not null and failed_count = 0 from pg_stat_archiver") == "t";
-    wait_for("the log to be handed over", || handed().then_some(()));
+    let is_archived = || db.sql("select last_archived_wal is not null and failed_count = 0 from pg_stat_archiver") == "t";
+    wait_for("the log to be handed over", || is_archived().then_some(()));
 
     let would = wait_for("a preview that knows of the drop", || {
-        let would = db.sandbox.run(&["backup", "restore", "db", "--at", &good, "--dry-run", "--json"]).expect(0).json();
+        let would = db.sandbox.run(&["backup", "restore", "db", "--at", &target_time, "--dry-run", "--json"]).expect(0).json();
         would["reached"]["next"].is_string().then_some(would)
     });
-    assert!(would["reached"]["last"].as_str() <= Some(&good) && would["reached"]["next"].as_str() >= Some(&good), "{would}");
-    let said = db.restore(&["--at", &good, "--yes"]);
+    assert!(would["reached"]["last"].as_str() <= Some(&target_time) && would["reached"]["next"].as_str() >= Some(&target_time), "{would}");
+    let said = db.restore(&["--at", &target_time, "--yes"]);
     assert!(said.contains("the last included change is from") && said.contains("the first excluded change is from"), "{said}");
     assert_eq!(db.sql("select string_agg(what, ', ' order by what) from orders"), "after the backup, before the backup");
     assert_eq!(db.sql("select pg_is_in_recovery()"), "f");
@@ -140,9 +140,9 @@ fn point_in_time_recovery_undoes_a_dropped_table() {
     db.restore(&["--at", &second, "--yes"]);
     assert_eq!(db.sql("select count(*) from orders"), "3");
     // The first timeline is still available too.
-    db.restore(&["--at", &good, "--yes"]);
+    db.restore(&["--at", &target_time, "--yes"]);
     assert_eq!(db.sql("select count(*) from orders"), "2");
-    assert_eq!(db.sql("select failed_count from pg_stat_archiver"), "0", "each history has names of its own");
+    assert_eq!(db.sql("select failed_count from pg_stat_archiver"), "0", "each timeline must have its own WAL file names");
 
     // Read the WAL archive without Optimus, using only the recovery key, restic, age and zstd.
     let (repository, wal) = (db.sandbox.path("dev/agent/backups/shop/prod"), db.wal());
@@ -159,9 +159,9 @@ fn point_in_time_recovery_undoes_a_dropped_table() {
         out.display()
     ));
     let plain = shell(&format!("grep -l 'after the backup' {}/0* | wc -l", out.display()));
-    assert_ne!(plain, "0", "it is the log of this database");
+    assert_ne!(plain, "0", "the decrypted WAL must contain this database's changes");
     let sealed = Command::new("grep").args(["-rl", "after the backup"]).arg(db.sandbox.path("dev/agent/backups")).output().unwrap();
-    assert_eq!(String::from_utf8_lossy(&sealed.stdout), "", "nobody reads it without the key");
+    assert_eq!(String::from_utf8_lossy(&sealed.stdout), "", "the WAL must be unreadable without the key");
 }
 
 #[test]
@@ -172,9 +172,9 @@ fn unarchived_wal_is_restored_too() {
     let before = db.recovery_target();
     db.sql("insert into orders values ('just now')"); // the WAL segment is far from full
     let first = db.recovery_target();
-    let captured = db.sandbox.run(&["backup", "restore", "db", "--beside", "--at", "0s"]).expect(0).all();
-    let last = captured.split("the last included change is from ").nth(1).and_then(|rest| rest.split([',', ';']).next());
-    assert!(last.is_some_and(|last| last >= before.as_str()), "{before}: {captured}");
+    let output = db.sandbox.run(&["backup", "restore", "db", "--beside", "--at", "0s"]).expect(0).all();
+    let last = output.split("the last included change is from ").nth(1).and_then(|rest| rest.split([',', ';']).next());
+    assert!(last.is_some_and(|last| last >= before.as_str()), "{before}: {output}");
     db.restore(&["--at", "0s", "--yes"]);
     assert_eq!(db.sql("select what from orders"), "just now");
     // Recovery also works on the first timeline, whose WAL was only partly archived.
@@ -191,19 +191,19 @@ fn restore_drill_starts_a_server_on_the_backup() {
     db.sql("create table orders (what text); insert into orders select 'x' from generate_series(1, 1000)");
     db.sandbox.run(&["backup", "run", "db"]).expect(0);
     // The policy triggers a restore drill as soon as there is a backup.
-    let proved = wait_for("the first trial", || {
+    let drilled = wait_for("the first trial", || {
         let shown = db.sandbox.run(&["backup", "--json"]).expect(0).json()["items"][0].clone();
         assert_ne!(shown["last_run"]["phase"], "failed", "{shown}");
         shown["proved"].is_object().then_some(shown)
     });
-    assert_eq!(proved["proved"]["checked"], true);
-    assert_eq!(proved["proved"]["id"], proved["newest"]["id"]);
+    assert_eq!(drilled["proved"]["checked"], true);
+    assert_eq!(drilled["proved"]["id"], drilled["newest"]["id"]);
     let said = db.sandbox.run(&["backup", "drill", "db"]).expect(0).all();
     assert!(said.contains("check passed"), "{said}");
     // The drill leaves nothing behind and does not affect the live database.
-    let left = |dir: &str| fs::read_dir(db.sandbox.path(dir)).unwrap().flatten().map(|e| e.file_name()).collect::<Vec<_>>();
-    assert_eq!(left("dev/agent/volumes/shop"), ["prod"]);
-    assert_eq!(left("dev/agent/allocs").len(), 1);
+    let entries_of = |dir: &str| fs::read_dir(db.sandbox.path(dir)).unwrap().flatten().map(|e| e.file_name()).collect::<Vec<_>>();
+    assert_eq!(entries_of("dev/agent/volumes/shop"), ["prod"]);
+    assert_eq!(entries_of("dev/agent/allocs").len(), 1);
     assert_eq!(db.sql("select count(*) from orders"), "1000");
 }
 
@@ -224,13 +224,13 @@ fn wal_is_replicated_to_all_copy_destinations() {
     let file = db.sql("select pg_walfile_name(pg_current_wal_lsn())");
     wait_for("a part of the file in the last place", || {
         let repository = disk.join("shop/prod");
-        let there = repository.join("wal/db").exists().then(|| fs::read_dir(database_in(&repository)).ok())??;
-        there.flatten().any(|there| there.file_name().to_string_lossy().starts_with(&file)).then_some(())
+        let wal_entry = repository.join("wal/db").exists().then(|| fs::read_dir(database_in(&repository)).ok())??;
+        wal_entry.flatten().any(|wal_entry| wal_entry.file_name().to_string_lossy().starts_with(&file)).then_some(())
     });
     // Restore the backup, the WAL key and the WAL from the bucket alone.
     wait_for("the change in the bucket", || {
-        let captured = db.sandbox.run(&["backup", "drill", "db", "--copies-in", &bucket]).expect(0).all();
-        let last = captured.split("the last included change is from ").nth(1).and_then(|rest| rest.split([',', ';']).next());
+        let output = db.sandbox.run(&["backup", "drill", "db", "--copies-in", &bucket]).expect(0).all();
+        let last = output.split("the last included change is from ").nth(1).and_then(|rest| rest.split([',', ';']).next());
         last.is_some_and(|last| last >= after.as_str()).then_some(())
     });
 }
@@ -291,27 +291,27 @@ fn point_in_time_recovery_works_in_a_container() {
     let file = CONTAINER.replace("USER", &shell("echo $(id -u postgres):$(id -g postgres)"));
     let dir = sandbox.project("db", &[("optimus.toml", &file)]).display().to_string();
     sandbox.run(&["deploy", &dir, "--env", "prod"]).expect(0);
-    let ask = |query: &str| {
+    let run_sql = |query: &str| {
         sandbox.ready_replicas("db", 1);
         let running = engine.docker(&["ps", "--format", "{{.Names}}"]);
         engine.docker(&["exec", running.lines().next().unwrap(), "psql", "-h", "/tmp", "-U", "postgres", "-qAtc", query])
     };
-    ask("create table orders (what text)");
+    run_sql("create table orders (what text)");
     sandbox.run(&["backup", "run", "db"]).expect(0);
-    ask("insert into orders values ('after the backup')");
+    run_sql("insert into orders values ('after the backup')");
     let now = "select to_char(clock_timestamp() at time zone 'UTC', 'YYYY-MM-DD\"T\"HH24:MI:SS.MS\"Z\"')";
-    let (before, good) = (ask(now), ask(now));
-    assert!(before < good);
-    ask("drop table orders");
-    let file = ask("select pg_walfile_name(pg_current_wal_lsn())");
-    ask("select pg_switch_wal()");
+    let (before, target_time) = (run_sql(now), run_sql(now));
+    assert!(before < target_time);
+    run_sql("drop table orders");
+    let file = run_sql("select pg_walfile_name(pg_current_wal_lsn())");
+    run_sql("select pg_switch_wal()");
     wait_for("the agent to take the file", || {
         let repository = sandbox.path("agent/backups/shop/prod");
         database_in(&repository).join(format!("{file}.zst.age")).exists().then_some(())
     });
-    let said = sandbox.run(&["backup", "restore", "db", "--at", &good, "--yes"]).expect(0).all();
+    let said = sandbox.run(&["backup", "restore", "db", "--at", &target_time, "--yes"]).expect(0).all();
     assert!(said.contains("the first excluded change is from"), "{said}");
-    assert_eq!(ask("select what from orders"), "after the backup");
+    assert_eq!(run_sql("select what from orders"), "after the backup");
 }
 
 const NOTES: &str = r#"
@@ -339,14 +339,14 @@ fn dump_is_kept_only_if_its_command_succeeds_and_is_restored_by_load() {
     let failed = sandbox.run(&["backup", "run", "notes"]);
     assert!(failed.code != 0 && failed.all().contains("the `backup.dump` command exited with code 1"), "{}", failed.all());
     let points = || sandbox.run(&["backup", "ls", "notes", "--json"]).expect(0).json()["items"].as_array().unwrap().len();
-    assert_eq!(points(), 1, "what it printed before it failed is no backup");
+    assert_eq!(points(), 1, "the output of a failed dump must not be kept as a backup");
     let status = sandbox.run(&["status"]).expect(0).stdout;
     assert!(status.contains("the last backup failed"), "{status}");
     fs::remove_file(state.with_extension("broken")).unwrap();
     fs::write(&state, "second").unwrap();
-    let captured = sandbox.run(&["backup", "restore", "notes", "--yes"]).expect(0).all();
+    let output = sandbox.run(&["backup", "restore", "notes", "--yes"]).expect(0).all();
     assert_eq!(fs::read_to_string(&state).unwrap(), "first");
-    let kept = sandbox.path("dev/agent/backups/shop/prod/before/notes/dump");
-    assert!(captured.contains(&kept.display().to_string()), "{captured}");
-    assert_eq!(fs::read_to_string(kept).unwrap(), "second");
+    let previous_dump = sandbox.path("dev/agent/backups/shop/prod/before/notes/dump");
+    assert!(output.contains(&previous_dump.display().to_string()), "{output}");
+    assert_eq!(fs::read_to_string(previous_dump).unwrap(), "second");
 }

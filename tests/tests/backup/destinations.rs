@@ -107,8 +107,8 @@ impl TwoNodes {
         let n = usize::from(host == "host-b");
         let agent = self.sandbox.process(self.agents[n]);
         let of_agent = format!("\nPPid:\t{}\n", agent.pid());
-        let is_its = |pid: &i32| fs::read_to_string(format!("/proc/{pid}/status")).is_ok_and(|status| status.contains(&of_agent));
-        let workers: Vec<i32> = if with_workers { pids_with(WORKER_SUBCOMMAND).into_iter().filter(is_its).collect() } else { vec![] };
+        let is_child = |pid: &i32| fs::read_to_string(format!("/proc/{pid}/status")).is_ok_and(|status| status.contains(&of_agent));
+        let workers: Vec<i32> = if with_workers { pids_with(WORKER_SUBCOMMAND).into_iter().filter(is_child).collect() } else { vec![] };
         agent.kill();
         workers.into_iter().for_each(|pid| send_signal(pid, libc::SIGKILL));
         let ports = ports(&self.sandbox, host);
@@ -131,7 +131,7 @@ fn backups_are_stored_on_and_restored_from_another_node() {
     let file = cluster.volume("host-a").join("file");
     fs::write(&file, noise(20_000_000)).unwrap();
     cluster.sandbox.run(&["backup", "run", "db"]).expect(0);
-    assert!(!cluster.sandbox.path("host-a/backups/shop").exists(), "nothing is on the node itself");
+    assert!(!cluster.sandbox.path("host-a/backups/shop").exists(), "no backup must be stored on the source node");
     assert!(cluster.restic(&["check", "--read-data"]).contains("no errors were found"));
     let listed = cluster.sandbox.run(&["backup", "ls", "db"]).expect(0).stdout;
     assert!(listed.contains("node:host-b"), "{listed}");
@@ -146,8 +146,8 @@ fn backups_are_stored_on_and_restored_from_another_node() {
     fs::write(cluster.volume("host-a").join("more"), noise(40_000_000).split_off(1)).unwrap();
     let mut run = cluster.sandbox.command(&["backup", "run", "db"]).spawn().unwrap();
     wait_for("the backup to be under way", || fs::read_dir(cluster.remote_repository().join("locks")).ok()?.next().map(drop));
-    let keeper = cluster.agents[1];
-    cluster.sandbox.process(keeper).kill();
+    let destination_agent = cluster.agents[1];
+    cluster.sandbox.process(destination_agent).kill();
     std::thread::sleep(Duration::from_millis(500)); // the length of the outage, not a wait for a condition
     let ports = ports(&cluster.sandbox, "host-b");
     cluster.sandbox.another_agent("host-b", 2, &ports);
@@ -188,8 +188,8 @@ fn two_nodes_back_up_to_one_directory_concurrently() {
     cluster.restic_in(&repository, &["check", "--read-data"]);
     for (name, volume) in files {
         let path = format!("/{}/file", volume.file_name().unwrap().display());
-        let held = cluster.restic_in(&repository, &["dump", "--tag", &format!("shop/prod/{name}"), "latest", &path]).stdout;
-        assert!(held == fs::read(volume.join("file")).unwrap(), "{name}");
+        let restored = cluster.restic_in(&repository, &["dump", "--tag", &format!("shop/prod/{name}"), "latest", &path]).stdout;
+        assert!(restored == fs::read(volume.join("file")).unwrap(), "{name}");
     }
 }
 
@@ -209,7 +209,7 @@ fn backup_completes_exactly_once_while_the_server_is_down() {
         (items == 1).then_some(())
     });
     cluster.sandbox.run(&["backup", "run", "db"]).expect(0);
-    assert_eq!(count("snapshots"), 2, "none was made twice");
+    assert_eq!(count("snapshots"), 2, "the backup must not run twice");
 }
 
 /// Default number of kills: one agent and the server during each kind of run.
@@ -218,11 +218,11 @@ const KILLS: u64 = 8;
 const RUN_MS: u64 = 800;
 
 #[test]
-fn agents_and_servers_are_killed_at_any_moment_and_every_run_comes_to_a_good_end() {
+fn backup_runs_succeed_despite_random_agent_and_server_kills() {
     let (kills, seed) = (number_from_env("OPTIMUS_BACKUP_KILLS", KILLS), seed_from_env("OPTIMUS_BACKUP_SEED"));
     println!("{kills} kills; again: OPTIMUS_BACKUP_SEED={seed} OPTIMUS_BACKUP_KILLS={kills}");
     let policy = "{ keep = { last = 2 }, copies_to = [\"node:host-b\"] }";
-    let (mut cluster, mut rng, mut server, mut cut_short) = (TwoNodes::new(policy), TestRng(seed), 0, 0);
+    let (mut cluster, mut rng, mut server, mut interrupted) = (TwoNodes::new(policy), TestRng(seed), 0, 0);
     let repositories = [cluster.sandbox.path("host-a/backups/shop/prod"), cluster.remote_repository()];
     let mut saved = BTreeMap::<String, Vec<u8>>::new(); // the expected content of each backup
     for kill in 0..kills {
@@ -237,7 +237,7 @@ fn agents_and_servers_are_killed_at_any_moment_and_every_run_comes_to_a_good_end
         }
         // Each backup is copied, and after the third, the first is removed from both repositories. Each of these is a
         // separately numbered run, and the kill hits one of them.
-        let (first, last, struck) = [(1, 2, 1), (3, 4, 4), (5, 8, 7 + rng.below(2)), (9, 9, 9)][step];
+        let (first, last, target_run) = [(1, 2, 1), (3, 4, 4), (5, 8, 7 + rng.below(2)), (9, 9, 9)][step];
         let file = cluster.sandbox.path(&format!("host-a/volumes/shop/prod/{name}/file"));
         let content = if step < 3 {
             let mut content = vec![0u8; 8 << 20];
@@ -252,7 +252,7 @@ fn agents_and_servers_are_killed_at_any_moment_and_every_run_comes_to_a_good_end
             cluster.sandbox.run(&["backup", "restore", &name, "--backup", oldest, "--yes", "--no-wait"]).expect(0);
             saved[oldest].clone()
         };
-        let begun = wait_for("the run to begin", || cluster.started_run(&name, struck));
+        let begun = wait_for("the run to begin", || cluster.started_run(&name, target_run));
         std::thread::sleep(Duration::from_millis(rng.below(RUN_MS))); // picks the moment of the kill; not a wait for a condition
         if (kill + kill / 4).is_multiple_of(2) {
             cluster.kill_agent(begun["node_name"].as_str().unwrap(), rng.below(2) == 0);
@@ -260,7 +260,7 @@ fn agents_and_servers_are_killed_at_any_moment_and_every_run_comes_to_a_good_end
             cluster.sandbox.process(server).kill();
             server = cluster.sandbox.server();
         }
-        cut_short += u64::from(cluster.started_run(&name, struck).is_some_and(|run| run["ended_at"].is_null()));
+        interrupted += u64::from(cluster.started_run(&name, target_run).is_some_and(|run| run["ended_at"].is_null()));
 
         for number in first..=last {
             let ended = wait_for("the run to be over", || cluster.started_run(&name, number).filter(|run| !run["ended_at"].is_null()));
@@ -271,16 +271,17 @@ fn agents_and_servers_are_killed_at_any_moment_and_every_run_comes_to_a_good_end
         assert_eq!(points.len(), [2, 4, 4, 4][step], "kill {kill}: {points:?}");
         for point in points {
             let text = |field: &str| point[field].as_str().map(str::to_owned);
-            let (id, of) = (text("id").unwrap(), text("copy_of"));
-            let held = cluster.restic_in(&repositories[usize::from(of.is_some())], &["dump", &id, &format!("/{name}/file")]).stdout;
-            let wanted = saved.entry(of.unwrap_or(id)).or_insert_with(|| content.clone());
-            assert!(held == *wanted, "kill {kill}: {point}");
+            let (id, copy_of) = (text("id").unwrap(), text("copy_of"));
+            let restored =
+                cluster.restic_in(&repositories[usize::from(copy_of.is_some())], &["dump", &id, &format!("/{name}/file")]).stdout;
+            let wanted = saved.entry(copy_of.unwrap_or(id)).or_insert_with(|| content.clone());
+            assert!(restored == *wanted, "kill {kill}: {point}");
         }
         for repository in &repositories {
             cluster.restic_in(repository, &["check", "--read-data"]);
         }
     }
-    println!("{cut_short} runs were not over when somebody was killed");
+    println!("{interrupted} runs were not over when somebody was killed");
 }
 
 #[test]

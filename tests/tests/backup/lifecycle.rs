@@ -119,13 +119,13 @@ fn sqlite_query(database: &std::path::Path, query: &str) -> String {
 #[test]
 fn database_under_load_is_backed_up_consistently_and_restored_with_only_the_recovery_key() {
     let bank = Bank::new("");
-    let captured = bank.sandbox.run(&["backup", "keys", "create"]).expect(0);
-    let key = captured.stdout.trim().to_owned();
+    let key_output = bank.sandbox.run(&["backup", "keys", "create"]).expect(0);
+    let key = key_output.stdout.trim().to_owned();
     assert_eq!(key.len(), 39, "{key}");
-    let copies: usize = std::env::var("OPTIMUS_FROZEN_COPIES").ok().and_then(|n| n.parse().ok()).unwrap_or(5);
-    let snapshots: Vec<String> = (0..copies).map(|_| bank.back_up()).collect();
+    let backup_count: usize = std::env::var("OPTIMUS_FROZEN_COPIES").ok().and_then(|n| n.parse().ok()).unwrap_or(5);
+    let snapshots: Vec<String> = (0..backup_count).map(|_| bank.back_up()).collect();
     let points = bank.points();
-    assert!(points.iter().all(|point| point["frozen"].is_string()), "the process stood still: {points:?}");
+    assert!(points.iter().all(|point| point["frozen"].is_string()), "the workload must be frozen for each backup: {points:?}");
     // Restore without the control plane, using only the repository, the key and restic.
     let mut transfers = 0;
     for snapshot in &snapshots {
@@ -134,9 +134,9 @@ fn database_under_load_is_backed_up_consistently_and_restored_with_only_the_reco
         let database = out.join("data/bank.db");
         assert_eq!(sqlite_query(&database, INVARIANT), "1000000 0", "torn");
         assert_eq!(sqlite_query(&database, "pragma integrity_check"), "ok");
-        let more: u64 = sqlite_query(&database, "select count(*) from transfer").parse().unwrap();
-        assert!(more > transfers, "it was under load: {more} after {transfers}");
-        transfers = more;
+        let transfer_count: u64 = sqlite_query(&database, "select count(*) from transfer").parse().unwrap();
+        assert!(transfer_count > transfers, "the workload must keep writing between backups: {transfer_count} after {transfers}");
+        transfers = transfer_count;
     }
     assert!(bank.restic(&key, &["check", "--read-data"]).contains("no errors were found"));
     // The key verifies regardless of case and separators, and a wrong key does not.
@@ -154,19 +154,19 @@ fn database_under_load_is_backed_up_consistently_and_restored_with_only_the_reco
 fn in_place_restore_recovers_a_dropped_table_and_keeps_the_previous_data() {
     let bank = Bank::new("");
     let sandbox = &bank.sandbox;
-    let good = bank.back_up();
+    let backup_id = bank.back_up();
     let pid = pid_of(&sandbox.ready_replicas("db", 1)[0]);
     wait_for("more transfers", || (sqlite_query(&bank.database(), "select count(*) > 100 from transfer") == "1").then_some(()));
     // Simulate a user error. The workload fails from now on.
     sqlite_query(&bank.database(), "drop table transfer");
     let refused = sandbox.run(&["backup", "restore", "db"]);
     assert!(refused.code != 0 && refused.all().contains("--yes"), "{}", refused.all());
-    let dry = sandbox.run(&["backup", "restore", "db", "--backup", &good[..8], "--dry-run", "--json"]).expect(0).json();
-    assert!(dry["files"].as_u64() >= Some(1) && dry["backup"]["id"] == good.as_str(), "{dry}");
-    let said = sandbox.run(&["backup", "restore", "db", "--backup", &good[..8], "--yes"]).expect(0).all();
+    let dry = sandbox.run(&["backup", "restore", "db", "--backup", &backup_id[..8], "--dry-run", "--json"]).expect(0).json();
+    assert!(dry["files"].as_u64() >= Some(1) && dry["backup"]["id"] == backup_id.as_str(), "{dry}");
+    let said = sandbox.run(&["backup", "restore", "db", "--backup", &backup_id[..8], "--yes"]).expect(0).all();
     assert!(said.contains("the previous data is kept in"), "{said}");
-    let copies = sandbox.ready_replicas("db", 1);
-    assert_ne!(pid_of(&copies[0]), pid);
+    let replicas = sandbox.ready_replicas("db", 1);
+    assert_ne!(pid_of(&replicas[0]), pid);
     // If the table had been recreated empty, the balances would not match it.
     assert_eq!(sqlite_query(&bank.database(), INVARIANT), "1000000 0");
     let kept: Vec<_> = fs::read_dir(bank.agent().join("volumes/shop/prod")).unwrap().flatten().map(|e| e.file_name()).collect();
@@ -178,14 +178,14 @@ fn in_place_restore_recovers_a_dropped_table_and_keeps_the_previous_data() {
     let beside = fs::read_dir(beside).unwrap().flatten().find(|e| e.file_name().to_string_lossy().starts_with("data-restored-"));
     let beside = beside.unwrap_or_else(|| panic!("{said}")).path();
     assert!(beside.join("bank.db").exists());
-    let files = sandbox.run(&["backup", "show", "db", &good[..8], "/data"]).expect(0).stdout;
+    let files = sandbox.run(&["backup", "show", "db", &backup_id[..8], "/data"]).expect(0).stdout;
     assert!(files.contains("bank.db"), "{files}");
 
     // Download a file, then restore into another environment as a new volume that any workload can use.
-    let here = sandbox.path("old.db");
-    sandbox.run(&["backup", "get", "db", &good[..8], "/data/bank.db", here.to_str().unwrap()]).expect(0);
-    assert!(fs::metadata(&here).unwrap().len() > 0);
-    let none = sandbox.run(&["backup", "get", "db", &good[..8], "/data/none", here.to_str().unwrap()]);
+    let download_path = sandbox.path("old.db");
+    sandbox.run(&["backup", "get", "db", &backup_id[..8], "/data/bank.db", download_path.to_str().unwrap()]).expect(0);
+    assert!(fs::metadata(&download_path).unwrap().len() > 0);
+    let none = sandbox.run(&["backup", "get", "db", &backup_id[..8], "/data/none", download_path.to_str().unwrap()]);
     assert!(none.code != 0 && none.all().contains("/data/none not found"), "{}", none.all());
     sandbox.run(&["backup", "restore", "db", "--beside", "--into", "staging"]).expect(0);
     let volumes = sandbox.run(&["volume", "ls"]).expect(0).stdout;
@@ -205,14 +205,14 @@ fn restore_is_rolled_back_if_the_workload_fails_to_start() {
     let bad = bank.back_up();
     fs::remove_file(&broken).unwrap();
     let transfers = || sqlite_query(&bank.database(), "select count(*) from transfer").parse::<u64>().unwrap();
-    let least = wait_for("transfers", || Some(transfers()).filter(|now| *now > 100));
+    let min_transfers = wait_for("transfers", || Some(transfers()).filter(|now| *now > 100));
     let failed = bank.sandbox.run(&["backup", "restore", "db", "--backup", &bad[..8], "--yes"]);
     assert!(failed.code != 0 && failed.all().contains("failed to start with the restored data"), "{}", failed.all());
     assert!(failed.all().contains("the previous data was put back"), "{}", failed.all());
     bank.sandbox.ready_replicas("db", 1);
-    assert!(transfers() >= least && !broken.exists());
+    assert!(transfers() >= min_transfers && !broken.exists());
     let kept = fs::read_dir(&volumes).unwrap().flatten().find(|entry| entry.file_name().to_string_lossy().ends_with(".undone"));
-    assert!(kept.unwrap().path().join("data/broken").exists(), "what was restored is there to be looked at");
+    assert!(kept.unwrap().path().join("data/broken").exists(), "the restored data must be kept for inspection");
 }
 
 #[test]
@@ -261,22 +261,22 @@ fn point_in_time_recovery_restores_changes_made_after_the_backup() {
     bank.back_up();
     let transfers = || sqlite_query(&bank.database(), "select count(*) from transfer").parse::<u64>().unwrap();
     let backed_up = transfers();
-    let least = wait_for("more transfers", || Some(transfers()).filter(|now| *now > backed_up + 100));
+    let min_transfers = wait_for("more transfers", || Some(transfers()).filter(|now| *now > backed_up + 100));
     let since = Timestamp(SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_millis() as u64).to_string();
     // Changes are shipped every 7 s, and a new backup may be needed first.
     let last = wait_for_within(Duration::from_secs(240), "its changes to be kept", || {
-        let would = bank.sandbox.run(&["backup", "restore", "db", "--at", "0s", "--dry-run", "--json"]).expect(0).json();
-        if would["reached"]["missing"].is_string() {
+        let preview = bank.sandbox.run(&["backup", "restore", "db", "--at", "0s", "--dry-run", "--json"]).expect(0).json();
+        if preview["reached"]["missing"].is_string() {
             bank.back_up(); // on a slow machine, WAL changes were missed
         }
-        would["reached"]["last"].as_str().filter(|last| *last >= since.as_str()).map(str::to_owned)
+        preview["reached"]["last"].as_str().filter(|last| *last >= since.as_str()).map(str::to_owned)
     });
     sqlite_query(&bank.database(), "drop table transfer");
     let said = bank.sandbox.run(&["backup", "restore", "db", "--at", &last, "--yes"]).expect(0).all();
     assert!(said.contains(&format!("the last included change is from {last}")), "{said}");
     bank.sandbox.ready_replicas("db", 1);
     assert_eq!(sqlite_query(&bank.database(), INVARIANT), "1000000 0");
-    assert!(transfers() >= least, "{} of {least}", transfers());
+    assert!(transfers() >= min_transfers, "{} of {min_transfers}", transfers());
 }
 
 #[test]
@@ -297,27 +297,27 @@ fn scheduled_backup_runs_and_a_frozen_workload_thaws_when_its_agent_is_killed() 
     // This file keeps changing, so the workload stays frozen for as long as it takes to read it.
     let large = fs::File::create(bank.database().with_file_name("large")).unwrap();
     large.set_len(1 << 29).unwrap();
-    let (over, ended) = std::sync::mpsc::channel::<()>();
+    let (stop_tx, stop_rx) = std::sync::mpsc::channel::<()>();
     let changing = std::thread::spawn(move || {
-        while ended.recv_timeout(Duration::from_millis(5)) == Err(std::sync::mpsc::RecvTimeoutError::Timeout) {
+        while stop_rx.recv_timeout(Duration::from_millis(5)) == Err(std::sync::mpsc::RecvTimeoutError::Timeout) {
             large.set_modified(SystemTime::now()).unwrap();
         }
     });
     let mut run = bank.sandbox.command(&["backup", "run", "db", "--no-wait"]);
-    let mut asking = run.spawn().unwrap();
+    let mut backup_command = run.spawn().unwrap();
     wait_for("the workload to stand still", || {
-        if asking.try_wait().unwrap().is_some() {
-            asking = run.spawn().unwrap(); // the freeze may have been missed, so try again
+        if backup_command.try_wait().unwrap().is_some() {
+            backup_command = run.spawn().unwrap(); // the freeze may have been missed, so try again
         }
         frozen().then_some(())
     });
     bank.sandbox.process(0).kill();
-    let dead = Instant::now();
-    drop(over);
+    let killed_at = Instant::now();
+    drop(stop_tx);
     changing.join().unwrap();
     wait_for("it to go on", || (!frozen()).then_some(()));
-    assert!(dead.elapsed() < Duration::from_secs(2), "thawed after {:?}", dead.elapsed());
-    let _ = asking.wait();
+    assert!(killed_at.elapsed() < Duration::from_secs(2), "thawed after {:?}", killed_at.elapsed());
+    let _ = backup_command.wait();
     assert_eq!(sqlite_query(&bank.database(), "select count(*) > 0 from account"), "1");
 }
 
@@ -355,18 +355,18 @@ fn hooks_run_in_a_replica_and_a_failing_pre_hook_aborts_the_backup() {
     assert_eq!(bank.points().len(), 1);
 }
 
-/// Runs a job in a new worker process, killing it after `life` if set. Returns the worker's last event, if any.
-fn run_worker(sandbox: &Sandbox, job: &WorkerJob, life: Option<Duration>) -> Option<BackupEvent> {
+/// Runs a job in a new worker process, killing it after `kill_after` if set. Returns the worker's last event, if any.
+fn run_worker(sandbox: &Sandbox, job: &WorkerJob, kill_after: Option<Duration>) -> Option<BackupEvent> {
     let mut worker = sandbox.command(&[WORKER_SUBCOMMAND]).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
     let mut input = worker.stdin.take().unwrap();
     writeln!(input, "{}", serde_json::to_string(job).unwrap()).unwrap();
-    if let Some(life) = life {
-        std::thread::sleep(life);
+    if let Some(kill_after) = kill_after {
+        std::thread::sleep(kill_after);
         worker.kill().unwrap();
     }
-    let captured = worker.wait_with_output().unwrap(); // stdin stays open until the worker has exited
+    let worker_output = worker.wait_with_output().unwrap(); // stdin stays open until the worker has exited
     drop(input);
-    String::from_utf8_lossy(&captured.stdout).lines().last().and_then(|line| serde_json::from_str(line).ok())
+    String::from_utf8_lossy(&worker_output.stdout).lines().last().and_then(|line| serde_json::from_str(line).ok())
 }
 
 /// Runs a job in a new worker process. Returns its last event and its peak memory use in bytes.
@@ -384,10 +384,10 @@ fn run_worker_measuring_memory(sandbox: &Sandbox, job: &WorkerJob) -> (Option<Ba
         peak = peak.max(kibibytes().unwrap_or(0));
         worker.try_wait().unwrap()
     });
-    let mut captured = String::new();
-    output.read_to_string(&mut captured).unwrap();
-    assert!(ended.success() && peak > 0, "{ended}: {captured}");
-    (captured.lines().last().and_then(|line| serde_json::from_str(line).ok()), peak * 1024)
+    let mut worker_output = String::new();
+    output.read_to_string(&mut worker_output).unwrap();
+    assert!(ended.success() && peak > 0, "{ended}: {worker_output}");
+    (worker_output.lines().last().and_then(|line| serde_json::from_str(line).ok()), peak * 1024)
 }
 
 /// Covers defect 5 of ADR 20: on its own, the engine uses as much memory as the data it restores.
@@ -405,13 +405,13 @@ fn backup_and_restore_memory_is_bounded() {
     let sources = vec![BackupSource { name: "data".into(), path: data }];
     let (id, workload, host) = (String::new(), "a/b/c".into(), "h".into());
     let backup = BackupParams { id, workload, host, sources, may_create: true, freeze: None, wal: None, tolerate: vec![], exclude: vec![] };
-    let (made, peak) =
+    let (created, peak) =
         run_worker_measuring_memory(&sandbox, &WorkerJob { repository: repository.clone(), task: WorkerTask::Backup(backup) });
-    let Some(BackupEvent::Done(BackupTaskOutput::Backup(made))) = made else { panic!("{made:?}") };
-    assert!(peak < 110 * MIB, "the backup took {peak} bytes for 300 MiB");
-    let order = RestoreParams { snapshot: made.snapshot, paths: vec![], target, dry_run: false, replay: None, durable: false };
-    let (_, peak) = run_worker_measuring_memory(&sandbox, &WorkerJob { repository, task: WorkerTask::Restore(order) });
-    assert!(peak < 200 * MIB, "the restore took {peak} bytes for 300 MiB");
+    let Some(BackupEvent::Done(BackupTaskOutput::Backup(created))) = created else { panic!("{created:?}") };
+    assert!(peak < 110 * MIB, "the backup used {peak} bytes of memory for 300 MiB");
+    let restore_params = RestoreParams { snapshot: created.snapshot, paths: vec![], target, dry_run: false, replay: None, durable: false };
+    let (_, peak) = run_worker_measuring_memory(&sandbox, &WorkerJob { repository, task: WorkerTask::Restore(restore_params) });
+    assert!(peak < 200 * MIB, "the restore used {peak} bytes of memory for 300 MiB");
 }
 
 /// Covers defect 8 of ADR 20, among other cases.
@@ -473,12 +473,13 @@ fn killing_a_worker_at_any_moment_leaves_the_repository_intact_and_unlocked() {
     for round in 1..=rounds {
         change(round);
         // Spread the kill times over the whole duration of a run, and slightly beyond.
-        let life = usual.mul_f64((round * 7 % 10) as f64 / 8.0);
+        let kill_after = usual.mul_f64((round * 7 % 10) as f64 / 8.0);
         match round % 5 {
             4 => {
                 let (snapshot, target) = (ids().pop().unwrap(), sandbox.path(&format!("restored-{round}")));
-                let order = RestoreParams { snapshot, paths: vec![], target: target.clone(), dry_run: false, replay: None, durable: true };
-                run_worker(&sandbox, &job(WorkerTask::Restore(order)), Some(life));
+                let restore_params =
+                    RestoreParams { snapshot, paths: vec![], target: target.clone(), dry_run: false, replay: None, durable: true };
+                run_worker(&sandbox, &job(WorkerTask::Restore(restore_params)), Some(kill_after));
                 // Every file that exists under its final name is complete.
                 for entry in fs::read_dir(target.join("data")).into_iter().flatten().flatten() {
                     assert_eq!(entry.metadata().unwrap().len(), 400_000, "{entry:?}");
@@ -490,11 +491,11 @@ fn killing_a_worker_at_any_moment_leaves_the_repository_intact_and_unlocked() {
                 run_worker(
                     &sandbox,
                     &job(WorkerTask::Forget { snapshots: old.to_vec(), hold: Span(0), log: None, last: false }),
-                    Some(life),
+                    Some(kill_after),
                 );
             }
-            1 => drop(run_worker(&sandbox, &copy(), Some(life))),
-            _ => drop(run_worker(&sandbox, &backup(), Some(life))),
+            1 => drop(run_worker(&sandbox, &copy(), Some(kill_after))),
+            _ => drop(run_worker(&sandbox, &backup(), Some(kill_after))),
         }
         restic(&["check", "--read-data"]);
     }

@@ -27,7 +27,7 @@ fn start(sandbox: &mut Sandbox, data: &Path) -> usize {
 
 fn ready(sandbox: &mut Sandbox, server: usize) -> ApiClient {
     wait_for("the server to be ready", || {
-        assert!(sandbox.process(server).is_running(), "the server ended:\n{}", sandbox.process(server).output());
+        assert!(sandbox.process(server).is_running(), "the server exited:\n{}", sandbox.process(server).output());
         (sandbox.run(&["status", "--json"]).code == 0).then_some(())
     });
     ApiClient::new(&sandbox.path("config"), vec![SocketAddr::from(([127, 0, 0, 1], sandbox.api_port))]).expect("credentials")
@@ -45,13 +45,13 @@ fn deploy(value: u64, source: &str) -> Value {
 }
 
 async fn write(api: &ApiClient, value: u64, source: &str) -> bool {
-    let answer = api.post(0, "/v1/deploy", &format!("write-{value}"), &deploy(value, source), REQUEST_TIMEOUT).await;
-    answer.is_ok_and(|answer| answer.is_success())
+    let response = api.post(0, "/v1/deploy", &format!("write-{value}"), &deploy(value, source), REQUEST_TIMEOUT).await;
+    response.is_ok_and(|response| response.is_success())
 }
 
 async fn read(api: &ApiClient) -> u64 {
-    let answer = api.get(0, "/v1/projects/disk/envs/dev/workloads/register", REQUEST_TIMEOUT).await.expect("an answer");
-    answer.body["spec"]["env"]["VALUE"].as_str().and_then(|v| v.parse().ok()).unwrap_or_else(|| panic!("{}", answer.body))
+    let response = api.get(0, "/v1/projects/disk/envs/dev/workloads/register", REQUEST_TIMEOUT).await.expect("an answer");
+    response.body["spec"]["env"]["VALUE"].as_str().and_then(|v| v.parse().ok()).unwrap_or_else(|| panic!("{}", response.body))
 }
 
 /// Fills a file system until about `leave` bytes are free.
@@ -61,8 +61,8 @@ fn fill(dir: &Path, leave: u64) {
     let block = vec![7u8; 1 << 20];
     while file.write_all(&block).is_ok() {}
     let length = file.metadata().expect("its length").len();
-    file.set_len(length - leave).expect("it can be cut");
-    file.sync_all().expect("it is on the disk");
+    file.set_len(length - leave).expect("the ballast file must be truncatable");
+    file.sync_all().expect("the ballast file must sync");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -74,17 +74,17 @@ async fn full_disk_stops_the_server_with_a_clear_error_and_loses_nothing() {
     let mut sandbox = Sandbox::new();
     let server = start(&mut sandbox, &data);
     let api = ready(&mut sandbox, server);
-    assert!(write(&api, 1, "").await, "an empty disk takes writes");
+    assert!(write(&api, 1, "").await, "a write must succeed on an empty disk");
     fill(&disk.path(), 12 << 20);
     let bulk: String = "x".repeat(BULK);
     // A write may time out on a disk that is only slow. It is retried with the same idempotency key.
-    let (mut last, mut taken) = (1, Instant::now());
+    let (mut last, mut last_accepted) = (1, Instant::now());
     while sandbox.process(server).is_running() {
         if write(&api, last + 1, &bulk).await {
-            (last, taken) = (last + 1, Instant::now());
+            (last, last_accepted) = (last + 1, Instant::now());
         }
         assert!(last < WRITES_MAX, "the disk never fills");
-        assert!(taken.elapsed() < WAIT_TIMEOUT, "the server neither takes writes nor ends");
+        assert!(last_accepted.elapsed() < WAIT_TIMEOUT, "the server neither accepts writes nor exits");
     }
     let code = sandbox.process(server).wait();
     let said = sandbox.process(server).output();
@@ -93,12 +93,12 @@ async fn full_disk_stops_the_server_with_a_clear_error_and_loses_nothing() {
     assert!(said.contains("no space left on the disk") && said.contains("raft.redb"), "{said}");
 
     // Once space is freed, the server starts with every acknowledged write.
-    fs::remove_file(disk.path().join("ballast")).expect("the ballast goes");
+    fs::remove_file(disk.path().join("ballast")).expect("the ballast file must be removable");
     let server = start(&mut sandbox, &data);
     let api = ready(&mut sandbox, server);
-    let held = read(&api).await;
-    assert!(held == last || held == last + 1, "{last} was acknowledged, {held} is there");
-    assert!(write(&api, last + 2, "").await, "it takes writes again");
+    let stored = read(&api).await;
+    assert!(stored == last || stored == last + 1, "write {last} was acknowledged, but the stored value is {stored}");
+    assert!(write(&api, last + 2, "").await, "writes must succeed after space is freed");
     assert_eq!(read(&api).await, last + 2);
 }
 
@@ -115,24 +115,25 @@ async fn corrupted_log_is_rejected_with_its_file_location_and_advice() {
     assert_eq!(sandbox.process(server).wait(), Some(0));
 
     let file = data.join("raft/raft.redb");
-    let good = fs::read(&file).expect("the log");
-    let mut bad = good.clone();
-    let offsets: Vec<usize> = good.windows(marker.len()).enumerate().filter(|(_, w)| *w == marker.as_bytes()).map(|(at, _)| at).collect();
+    let original = fs::read(&file).expect("the log");
+    let mut corrupted = original.clone();
+    let offsets: Vec<usize> =
+        original.windows(marker.len()).enumerate().filter(|(_, w)| *w == marker.as_bytes()).map(|(at, _)| at).collect();
     assert!(!offsets.is_empty(), "the marker is in the log");
-    offsets.iter().for_each(|at| bad[*at] ^= 0x20);
-    fs::write(&file, &bad).expect("the log can be changed");
+    offsets.iter().for_each(|at| corrupted[*at] ^= 0x20);
+    fs::write(&file, &corrupted).expect("the log can be changed");
 
     let server = start(&mut sandbox, &data);
     let code = sandbox.process(server).wait();
     let said = sandbox.process(server).output();
     println!("exit code {code:?}: {}", said.lines().last().unwrap_or_default());
     assert_eq!(code, Some(1), "{said}");
-    for word in ["corrupt record in file raft.redb", "table ", "key ", "replace this server"] {
-        assert!(said.contains(word), "`{word}` is missing in: {said}");
+    for expected in ["corrupt record in file raft.redb", "table ", "key ", "replace this server"] {
+        assert!(said.contains(expected), "`{expected}` is missing in: {said}");
     }
-    assert_eq!(fs::read(&file).expect("the log"), bad, "it is left as it was found");
+    assert_eq!(fs::read(&file).expect("the corrupt log must be left unchanged"), corrupted, "it is left as it was found");
 
-    fs::write(&file, &good).expect("the log is put back");
+    fs::write(&file, &original).expect("the log is put back");
     let server = start(&mut sandbox, &data);
     let api = ready(&mut sandbox, server);
     assert_eq!(read(&api).await, 2);

@@ -27,16 +27,16 @@ async fn scaling_from_one_to_five_to_three_servers_loses_no_acknowledged_write()
         cluster.wait_voters(n + 1).await;
         load.wait_more(WRITES).await;
     }
-    for gone in (FINAL_SERVERS..PEAK_SERVERS).rev() {
+    for leaving in (FINAL_SERVERS..PEAK_SERVERS).rev() {
         // Remove the leader, which is the hard case: it must transfer leadership before it loses its vote.
-        let (id, end) = (cluster.server_id(gone).await.to_string(), Instant::now() + WAIT_TIMEOUT);
-        while cluster.leader().await != gone {
+        let (id, end) = (cluster.server_id(leaving).await.to_string(), Instant::now() + WAIT_TIMEOUT);
+        while cluster.leader().await != leaving {
             let out = cluster.cli(0, &["cluster", "transfer-leader", "--to", &id]); // rejected during a membership change
-            assert!(Instant::now() < end, "server {gone} never leads: {}", out.all());
+            assert!(Instant::now() < end, "server {leaving} never became the leader: {}", out.all());
         }
         cluster.cli(0, &["cluster", "leave", "--server", &id]).expect(0);
-        assert_eq!(cluster.servers[gone].wait_exit(), Some(0), "it ends by itself");
-        cluster.wait_voters(gone).await;
+        assert_eq!(cluster.servers[leaving].wait_exit(), Some(0), "a removed server must exit automatically");
+        cluster.wait_voters(leaving).await;
         load.wait_more(WRITES).await;
     }
     let history = load.stop().await;

@@ -36,7 +36,7 @@ async fn crash_at_failpoint(cluster: &mut Cluster, rng: &mut TestRng) {
         cluster.servers[leader].kill();
         down.push(leader);
     }
-    assert_eq!(cluster.servers[victim].wait_exit(), None, "it was to be killed, and has ended by itself");
+    assert_eq!(cluster.servers[victim].wait_exit(), None, "the server exited instead of being killed at the failpoint");
     cluster.servers[victim].env.clear();
     down.iter().for_each(|n| cluster.start_server(*n));
 }
@@ -49,11 +49,11 @@ async fn kills_of_any_and_of_all_servers_lose_no_acknowledged_write() {
     let mut cluster = Cluster::in_namespaces(3, 2).await;
     cluster.add_agent().await;
     cluster.add_agent().await;
-    let trial = LoadRun::start(&cluster, seed).await;
+    let load_run = LoadRun::start(&cluster, seed).await;
     for round in 0..rounds("OPTIMUS_CLUSTER_ROUNDS", 10) {
         if round % 5 == 4 {
             crash_at_failpoint(&mut cluster, &mut rng).await;
-            trial.load.wait_more(10).await;
+            load_run.load.wait_more(10).await;
             continue;
         }
         let victims = match rng.below(4) {
@@ -66,15 +66,15 @@ async fn kills_of_any_and_of_all_servers_lose_no_acknowledged_write() {
         // Vary the outage: sometimes the others carry on, and sometimes the victim returns before they notice.
         tokio::time::sleep(Duration::from_millis(rng.below(1500))).await;
         victims.iter().for_each(|n| cluster.start_server(*n));
-        trial.load.wait_more(10).await;
+        load_run.load.wait_more(10).await;
     }
-    let (history, _) = trial.verify(&cluster).await;
+    let (history, _) = load_run.verify(&cluster).await;
     assert!(history.acknowledged() > 100, "only {} writes", history.acknowledged());
     cluster.wait_nodes_up(2).await; // agents reconnect automatically
 }
 
-fn deployment(answer: &ApiResponse) -> String {
-    answer.body["deployments"][0]["id"].as_str().unwrap_or_else(|| panic!("no deployment in {}", answer.body)).to_owned()
+fn deployment(response: &ApiResponse) -> String {
+    response.body["deployments"][0]["id"].as_str().unwrap_or_else(|| panic!("no deployment in {}", response.body)).to_owned()
 }
 
 /// Retries a deploy on one server until it succeeds, and returns the deployment id.
@@ -82,8 +82,8 @@ async fn deploy_with_retries(api: &ApiClient, server: usize, key: &str, body: &V
     let end = Instant::now() + WAIT_TIMEOUT;
     loop {
         let last = match api.post(server, "/v1/deploy", key, body, Duration::from_secs(10)).await {
-            Ok(answer) if answer.is_success() => return deployment(&answer),
-            Ok(answer) => format!("{} {}", answer.status, answer.body),
+            Ok(response) if response.is_success() => return deployment(&response),
+            Ok(response) => format!("{} {}", response.status, response.body),
             Err(error) => format!("{error:#}"),
         };
         assert!(Instant::now() < end, "server {server} does not deploy: {last}");
@@ -109,17 +109,17 @@ async fn post_retried_across_a_kill_takes_effect_once_with_the_same_response() {
         tokio::time::sleep(Duration::from_millis(rng.below(20))).await;
         cluster.servers[victim].kill();
         let first = first.await.expect("a request does not panic").ok().filter(ApiResponse::is_success);
-        let mut answers: BTreeSet<String> = first.iter().map(deployment).collect();
+        let mut deployment_ids: BTreeSet<String> = first.iter().map(deployment).collect();
         for other in (0..3).filter(|other| *other != victim) {
-            answers.insert(deploy_with_retries(&api, other, &key, &body).await);
+            deployment_ids.insert(deploy_with_retries(&api, other, &key, &body).await);
         }
         cluster.start_server(victim);
-        answers.insert(deploy_with_retries(&api, victim, &key, &body).await);
-        assert_eq!(answers.len(), 1, "one request, several deployments");
-        all.extend(answers);
+        deployment_ids.insert(deploy_with_retries(&api, victim, &key, &body).await);
+        assert_eq!(deployment_ids.len(), 1, "one idempotency key must create only one deployment");
+        all.extend(deployment_ids);
     }
-    let kept = cluster.api.get(0, "/v1/deployments?page_size=1000", WAIT_TIMEOUT).await.expect("an answer");
-    assert_eq!((kept.body["items"].as_array().map(Vec::len), all.len() as u64), (Some(rounds as usize), rounds), "{}", kept.body);
+    let listed = cluster.api.get(0, "/v1/deployments?page_size=1000", WAIT_TIMEOUT).await.expect("an answer");
+    assert_eq!((listed.body["items"].as_array().map(Vec::len), all.len() as u64), (Some(rounds as usize), rounds), "{}", listed.body);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -128,17 +128,17 @@ async fn resumed_leader_serves_no_stale_reads() {
     let seed = seed("freezes");
     let mut rng = TestRng(seed);
     let cluster = Cluster::in_namespaces(3, 0).await;
-    let trial = LoadRun::start(&cluster, seed).await;
+    let load_run = LoadRun::start(&cluster, seed).await;
     for round in 0..rounds("OPTIMUS_CLUSTER_ROUNDS", 2) {
         let leader = cluster.leader().await;
         println!("round {round}: server {leader} freezes");
         cluster.servers[leader].pause();
         // The others elect a new leader and keep writing. The old one then resumes, still believing that it leads.
-        trial.load.wait_more(20 + rng.below(40)).await;
+        load_run.load.wait_more(20 + rng.below(40)).await;
         cluster.servers[leader].resume();
-        trial.load.wait_more(20).await;
+        load_run.load.wait_more(20).await;
     }
-    trial.verify(&cluster).await;
+    load_run.verify(&cluster).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -149,9 +149,9 @@ async fn peer_failure_and_recovery_are_each_logged_once() {
     let peer = format!("peer={} ", cluster.server_id(victim).await);
     let others = [(victim + 1) % 3, (victim + 2) % 3];
     let count_lines = |log: &str, what: &str| log.lines().filter(|line| line.contains(what) && line.contains(&peer)).count();
-    let open = |log: &str| count_lines(log, "server is not responding") - count_lines(log, "server is responding again");
+    let unresolved_failures = |log: &str| count_lines(log, "server is not responding") - count_lines(log, "server is responding again");
     cluster.servers[victim].kill();
-    wait_for("its death to be told", || others.into_iter().find(|n| open(&cluster.servers[*n].output()) > 0));
+    wait_for("its death to be told", || others.into_iter().find(|n| unresolved_failures(&cluster.servers[*n].output()) > 0));
     cluster.start_server(victim);
     cluster.wait_voters(3).await;
     let logs = wait_for("its return to be told", || {
@@ -159,7 +159,7 @@ async fn peer_failure_and_recovery_are_each_logged_once() {
         logs.iter().any(|log| count_lines(log, "server is responding again") > 0).then_some(logs)
     });
     for log in logs {
-        assert!(open(&log) <= 1 && !log.contains("openraft::replication"), "{log}");
+        assert!(unresolved_failures(&log) <= 1 && !log.contains("openraft::replication"), "{log}");
     }
 }
 
@@ -176,15 +176,15 @@ const TRIALS: &str = "OPTIMUS_GAP_TRIALS";
 struct FailoverTimes {
     /// Gaps without any fault. This is the noise floor.
     quiet: Vec<Duration>,
-    deaths: Vec<Duration>,
-    hand_overs: Vec<Duration>,
+    leader_kills: Vec<Duration>,
+    leader_transfers: Vec<Duration>,
     /// Time from restarting a killed server until it serves reads and all voters are alive.
-    returns: Vec<Duration>,
+    recoveries: Vec<Duration>,
 }
 
 impl FailoverTimes {
     fn print(&self) {
-        let Self { quiet, deaths, hand_overs, returns } = self;
+        let Self { quiet, leader_kills: deaths, leader_transfers: hand_overs, recoveries: returns } = self;
         for (what, times) in [
             ("gap in acknowledged writes after kill -9 of the leader", deaths),
             ("the same when it hands over", hand_overs),
@@ -193,23 +193,23 @@ impl FailoverTimes {
         ] {
             let mut times = times.clone();
             times.sort();
-            let at = |hundredth: usize| times.get(times.len().saturating_sub(1) * hundredth / 100).copied().unwrap_or_default();
+            let at = |percentile: usize| times.get(times.len().saturating_sub(1) * percentile / 100).copied().unwrap_or_default();
             println!("{what}, {} times: median {:.1?}, 99th hundredth {:.1?}, worst {:.1?}", times.len(), at(50), at(99), at(100));
         }
     }
 }
 
-/// Kills the leader `most` times, or until the cluster reaches its write limit. Before each kill, all servers are up to
-/// date and clients are writing. Then transfers leadership the same number of times.
+/// Kills the leader `max_kills` times, or until the cluster reaches its write limit. Before each kill, all servers are
+/// up to date and clients are writing. Then transfers leadership the same number of times.
 ///
 /// No agent may lose its lease. This is asserted only in explicit measurement runs, because an agent can stall that
 /// long anyway when other tests share the machine. `link/failover.rs` tests agent failover itself.
-async fn measure_failovers(cluster: &mut Cluster, seed: u64, most: usize, costs: &mut FailoverTimes) {
-    let trial = LoadRun::start(cluster, seed).await;
-    let load = &trial.load;
+async fn measure_failovers(cluster: &mut Cluster, seed: u64, max_kills: usize, failover_times: &mut FailoverTimes) {
+    let load_run = LoadRun::start(cluster, seed).await;
+    let load = &load_run.load;
     let (mut quiet, mut deaths, mut hand_overs) = (Vec::new(), Vec::new(), Vec::new());
     let mut died = Instant::now();
-    while deaths.len() < most && load.acknowledged() < WRITES_PER_CLUSTER {
+    while deaths.len() < max_kills && load.acknowledged() < WRITES_PER_CLUSTER {
         let before = load.now();
         load.wait_more(20).await;
         // Query the leader last, so that the result is still current.
@@ -224,7 +224,7 @@ async fn measure_failovers(cluster: &mut Cluster, seed: u64, most: usize, costs:
         cluster.start_server(leader);
         cluster.wait_ready(leader).await;
         cluster.wait_voters(cluster.servers.len()).await;
-        costs.returns.push(started.elapsed());
+        failover_times.recoveries.push(started.elapsed());
     }
     let is_measured = std::env::var_os(TRIALS).is_some();
     // A leader expires no lease until it has led for a full lease period, so let one lead long enough to notice any
@@ -234,19 +234,19 @@ async fn measure_failovers(cluster: &mut Cluster, seed: u64, most: usize, costs:
     }
     for _ in 0..deaths.len() {
         let at = load.now();
-        let answer = cluster.api.post(0, "/v1/cluster:transfer-leader", "hand-over", &json!({}), WAIT_TIMEOUT).await;
+        let response = cluster.api.post(0, "/v1/cluster:transfer-leader", "hand-over", &json!({}), WAIT_TIMEOUT).await;
         load.wait_more(20).await;
-        match answer {
-            Ok(answer) if answer.is_success() => hand_overs.push(at..load.now()),
+        match response {
+            Ok(response) if response.is_success() => hand_overs.push(at..load.now()),
             refused => println!("leadership was not handed over: {refused:?}"),
         }
     }
-    let (history, events) = trial.verify(cluster).await;
+    let (history, events) = load_run.verify(cluster).await;
     let gaps = |windows: Vec<Range<u64>>| windows.into_iter().map(|window| history.longest_gap(window)).collect::<Vec<_>>();
-    costs.quiet.extend(gaps(quiet));
-    costs.deaths.extend(gaps(deaths));
-    costs.hand_overs.extend(gaps(hand_overs));
-    costs.print();
+    failover_times.quiet.extend(gaps(quiet));
+    failover_times.leader_kills.extend(gaps(deaths));
+    failover_times.leader_transfers.extend(gaps(hand_overs));
+    failover_times.print();
     let is_loss = |item: &&Item| matches!(item, Item::Event { body, .. } if body.contains("\"kind\":\"node_down\""));
     let lost: Vec<&Item> = events.iter().flat_map(|stream| &stream.items).filter(is_loss).collect();
     println!("leases that agents lost, as all servers tell of them: {}", lost.len());
@@ -264,15 +264,15 @@ async fn the_gap_after_a_leaders_death_is_measured() {
     let _guard = CLUSTER_LOCK.lock().await;
     let seed = seed("gaps");
     let trials = rounds(TRIALS, 3) as usize;
-    let mut costs = FailoverTimes::default();
+    let mut failover_times = FailoverTimes::default();
     let mut cluster = loop {
         let mut cluster = Cluster::in_namespaces(rounds("OPTIMUS_GAP_SERVERS", 3) as usize, AGENTS).await;
         for _ in 0..AGENTS {
             cluster.add_agent().await;
         }
-        let left = trials - costs.deaths.len();
-        measure_failovers(&mut cluster, seed.wrapping_add(left as u64), left, &mut costs).await;
-        if costs.deaths.len() >= trials {
+        let remaining = trials - failover_times.leader_kills.len();
+        measure_failovers(&mut cluster, seed.wrapping_add(remaining as u64), remaining, &mut failover_times).await;
+        if failover_times.leader_kills.len() >= trials {
             break cluster;
         }
     };

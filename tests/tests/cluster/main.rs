@@ -58,13 +58,13 @@ struct LoadRun {
 
 impl LoadRun {
     async fn start(cluster: &Cluster, seed: u64) -> Self {
-        let trial = Self {
+        let run = Self {
             began: std::time::Instant::now(),
             load: Load::start(&cluster.api, CLIENTS, REGISTERS, seed),
             listeners: Listeners::start(&cluster.api),
         };
-        trial.load.wait_more(20).await;
-        trial
+        run.load.wait_more(20).await;
+        run
     }
 
     /// Stops the load, checks the history, states and event streams, and returns the history and streams for further
@@ -79,7 +79,7 @@ impl LoadRun {
             panic!("events: {fault}");
         }
         let events: usize = streams.iter().map(|s| s.items.len()).sum();
-        assert!(events > 0, "no events were seen: nothing was proven");
+        assert!(events > 0, "no events were received, so the stream check proves nothing");
         println!(
             "{:.1?} of load: {} writes acknowledged, {} of unknown outcome, {} reads, {events} events on {} streams",
             self.began.elapsed(),

@@ -90,7 +90,7 @@ for _ in range(5): s.sendto(b'x',(sys.argv[1],9))";
         }
         std::thread::sleep(Duration::from_millis(10));
     }
-    receiver.kill().and_then(|()| receiver.wait()).expect("a child that waits in vain");
+    receiver.kill().and_then(|()| receiver.wait()).expect("the waiting receiver must be killable");
     false
 }
 
@@ -99,7 +99,7 @@ fn namespaces_of_dead_processes_are_removed() {
     // Get the pid of a process that has exited.
     let mut child = std::process::Command::new("true").spawn().expect("a process");
     let pid = child.id();
-    child.wait().expect("its end");
+    child.wait().expect("the process must exit");
     let name = format!("opx{pid:x}zn0");
     optimus_tests::loop_image::run("ip", &["netns", "add", &name]).expect("a namespace");
     remove_stale();

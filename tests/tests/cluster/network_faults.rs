@@ -31,27 +31,27 @@ async fn delay_duplication_reordering_and_one_way_silence_are_survived() {
     let seed = seed("weather");
     let mut rng = TestRng(seed);
     let cluster = Cluster::behind_proxies(3, seed).await;
-    let trial = LoadRun::start(&cluster, seed).await;
+    let load_run = LoadRun::start(&cluster, seed).await;
     let counts = || cluster.proxies().iter().map(|p| p.counts(Direction::ToServer)).collect::<Vec<_>>();
-    let (least, mut round) = (rounds("OPTIMUS_CLUSTER_ROUNDS", 3), 0);
-    while round < least || !counts().iter().all(|c| c.lost > 0 && c.duplicated > 0 && c.reordered > 0) {
-        assert!(round < least + MORE_ROUNDS, "the weather was fine: nothing was proven: {:?}", counts());
+    let (min_rounds, mut round) = (rounds("OPTIMUS_CLUSTER_ROUNDS", 3), 0);
+    while round < min_rounds || !counts().iter().all(|c| c.lost > 0 && c.duplicated > 0 && c.reordered > 0) {
+        assert!(round < min_rounds + MORE_ROUNDS, "not every kind of fault was injected, so the test proves nothing: {:?}", counts());
         for proxy in cluster.proxies() {
             proxy.set(Direction::ToServer, random_faults(&mut rng));
             proxy.set(Direction::FromServer, random_faults(&mut rng));
         }
         let silent = rng.below(3) as usize;
-        let way = if rng.below(2) == 0 { Direction::ToServer } else { Direction::FromServer };
+        let direction = if rng.below(2) == 0 { Direction::ToServer } else { Direction::FromServer };
         if round % 2 == 1 {
-            println!("round {round}: nothing passes the proxy of server {silent} {way:?}");
-            cluster.proxies()[silent].set(way, Faults::blackhole());
+            println!("round {round}: nothing passes the proxy of server {silent} {direction:?}");
+            cluster.proxies()[silent].set(direction, Faults::blackhole());
         }
-        trial.load.wait_more(30).await;
+        load_run.load.wait_more(30).await;
         round += 1;
     }
     println!("{:?}", counts());
     cluster.proxies().iter().for_each(|proxy| proxy.heal());
-    trial.verify(&cluster).await;
+    load_run.verify(&cluster).await;
 }
 
 /// Simulates servers on two continents: the round trip exceeds half the election timeout used within a site.
@@ -65,15 +65,15 @@ async fn servers_with_200ms_round_trip_elect_a_leader_and_commit() {
         proxy.set(Direction::ToServer, far);
         proxy.set(Direction::FromServer, far);
     }
-    let trial = LoadRun::start(&cluster, seed).await;
-    trial.load.wait_more(10).await;
+    let load_run = LoadRun::start(&cluster, seed).await;
+    load_run.load.wait_more(10).await;
     // Cut off the leader, the only server whose latency the others have observed so far.
     let leader = cluster.leader().await;
     cluster.proxies()[leader].set(Direction::ToServer, Faults::blackhole());
     cluster.proxies()[leader].set(Direction::FromServer, Faults::blackhole());
-    trial.load.wait_more(10).await;
+    load_run.load.wait_more(10).await;
     cluster.proxies().iter().for_each(|proxy| proxy.heal());
-    trial.verify(&cluster).await;
+    load_run.verify(&cluster).await;
 }
 
 /// Debian's paths of libfaketime, which fakes the wall clock.
@@ -103,7 +103,7 @@ async fn clocks_that_jump_lose_nothing() {
         cluster.start_server(n);
         cluster.wait_voters(3).await;
     }
-    let trial = LoadRun::start(&cluster, seed).await;
+    let load_run = LoadRun::start(&cluster, seed).await;
     for round in 0..rounds("OPTIMUS_CLUSTER_ROUNDS", 4) {
         let server = if round % 2 == 0 { cluster.leader().await } else { rng.below(3) as usize };
         let jump = rng.pick(&["+3600s", "-3600s", "+86400s", "-86400s", "+20s", "+0s"]);
@@ -111,20 +111,20 @@ async fn clocks_that_jump_lose_nothing() {
         // Replace the file atomically, since a partly written number would be a different offset.
         let temp_file = dir.path().join("beside");
         std::fs::write(&temp_file, jump).and_then(|()| std::fs::rename(&temp_file, offset(server))).expect("a file");
-        trial.load.wait_more(30).await;
-        let meant: i64 = jump.trim_end_matches('s').parse().expect("seconds");
+        load_run.load.wait_more(30).await;
+        let expected_offset: i64 = jump.trim_end_matches('s').parse().expect("seconds");
         // Check the jump against the server's log timestamps, which follow it after a short delay.
         let end = Instant::now() + WAIT_TIMEOUT;
         loop {
             let log = cluster.servers[server].output();
-            let believed = log.lines().rev().find_map(|line| line.split_whitespace().next()?.parse::<jiff::Timestamp>().ok());
-            let ahead = believed.expect("a time in the log").as_second() - jiff::Timestamp::now().as_second();
-            if (ahead - meant).abs() < 15 {
+            let logged_at = log.lines().rev().find_map(|line| line.split_whitespace().next()?.parse::<jiff::Timestamp>().ok());
+            let ahead = logged_at.expect("a time in the log").as_second() - jiff::Timestamp::now().as_second();
+            if (ahead - expected_offset).abs() < 15 {
                 break;
             }
-            assert!(Instant::now() < end, "the clock of server {server} is {ahead} s ahead, not {meant}: nothing was proven");
-            trial.load.wait_more(1).await;
+            assert!(Instant::now() < end, "the clock of server {server} is {ahead} s ahead, not {expected_offset}: nothing was proven");
+            load_run.load.wait_more(1).await;
         }
     }
-    trial.verify(&cluster).await;
+    load_run.verify(&cluster).await;
 }

@@ -39,9 +39,9 @@ async fn fleet(sandbox: &Sandbox, agents: usize) -> Fleet {
     fleet
 }
 
-fn deploy(sandbox: &Sandbox, name: &str, copies: usize, script: &str) {
+fn deploy(sandbox: &Sandbox, name: &str, replicas: usize, script: &str) {
     let text = format!(
-        "project = \"load\"\nname = \"{name}\"\nrun = [\"sleep\", \"100000\"]\ncopies = {copies}\ncpu = 0.01\nmemory = \"1M\"\n\
+        "project = \"load\"\nname = \"{name}\"\nrun = [\"sleep\", \"100000\"]\ncopies = {replicas}\ncpu = 0.01\nmemory = \"1M\"\n\
          [env]\nMOCK = \"{script}\"\n[update]\ndeadline = \"30m\"\n"
     );
     let dir = sandbox.project(name, &[("optimus.toml", &text)]);
@@ -64,20 +64,20 @@ fn events(sandbox: &Sandbox, since: Option<u64>) -> Vec<Event> {
 async fn until(what: &str, mut condition: impl FnMut() -> bool) {
     let end = std::time::Instant::now() + WAIT_TIMEOUT;
     while !condition() {
-        assert!(std::time::Instant::now() < end, "gave up waiting for {what}");
+        assert!(std::time::Instant::now() < end, "timed out waiting for {what}");
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
 }
 
 /// Whether each slot runs exactly once across the connected hosts.
-fn every_slot_runs_once(fleet: &Fleet, copies: usize) -> bool {
+fn every_slot_runs_once(fleet: &Fleet, expected: usize) -> bool {
     let mut slots: BTreeMap<(String, u32), u32> = BTreeMap::new();
     for agent in fleet.agents.iter().filter(|a| a.connected()) {
         for replica in agent.host().replicas().into_iter().filter(|c| c.running) {
             *slots.entry((replica.key.to_string(), replica.index)).or_default() += 1;
         }
     }
-    slots.len() == copies && slots.values().all(|n| *n == 1)
+    slots.len() == expected && slots.values().all(|n| *n == 1)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -90,36 +90,36 @@ async fn replicas_of_a_lost_host_are_rescheduled() {
     let mut fleet = fleet(&sandbox, agents).await;
     deploy(&sandbox, "web", replicas, "");
     fleet.wait(WAIT_TIMEOUT, |t| t.running >= replicas).await.unwrap();
-    until("the server to know all of them", || ready(&sandbox) == replicas as u64).await;
+    until("the server to report all replicas ready", || ready(&sandbox) == replicas as u64).await;
     assert!(fleet.totals().sets <= 3 * replicas as u64, "{:?}", fleet.totals());
 
     // A host loses power.
     let before = events(&sandbox, None).last().unwrap().index;
     // Exclude replicas that were asked to stop.
     let running = fleet.agents[7].host().replicas().into_iter().filter(|c| c.running);
-    let held: Vec<String> = running.map(|c| format!("{}-{}", c.key, c.index)).collect();
+    let lost_slots: Vec<String> = running.map(|c| format!("{}-{}", c.key, c.index)).collect();
     let at = HostEnv::new().clock.now();
     let lost = fleet.kill_and_wait_replaced(7, WAIT_TIMEOUT).await.unwrap();
-    println!("the {} copies of a lost host ran elsewhere after {:?} to {:?}", lost.copies, lost.first, lost.last);
-    assert!(lost.copies >= PER_AGENT / 2, "{lost:?}");
-    let happened = events(&sandbox, Some(before));
+    println!("the {} copies of a lost host ran elsewhere after {:?} to {:?}", lost.replicas, lost.first, lost.last);
+    assert!(lost.replicas >= PER_AGENT / 2, "{lost:?}");
+    let new_events = events(&sandbox, Some(before));
     let host = format!("node/{}", fleet.agents[7].name);
-    let down = happened.iter().find(|e| e.kind == "node_down" && e.subject == host).unwrap();
+    let down = new_events.iter().find(|e| e.kind == "node_down" && e.subject == host).unwrap();
     let lease = down.at.since(at).as_duration();
-    assert!(lease >= LEASE - 2 * HEARTBEAT, "given up after {lease:?}, before its lease was over");
-    assert!(lease <= LEASE + LATE_MAX, "given up after {lease:?} only");
-    for replica in &held {
-        let placed = happened.iter().find(|e| e.kind == "copy_placed" && e.subject == *replica && e.index > down.index);
+    assert!(lease >= LEASE - 2 * HEARTBEAT, "marked down after {lease:?}, before its lease expired");
+    assert!(lease <= LEASE + LATE_MAX, "marked down too late, after {lease:?}");
+    for replica in &lost_slots {
+        let placed = new_events.iter().find(|e| e.kind == "copy_placed" && e.subject == *replica && e.index > down.index);
         let after = placed.unwrap_or_else(|| panic!("{replica} was not placed again")).at.since(down.at).as_duration();
-        assert!(after <= LATE_MAX, "{replica} was placed {after:?} after its host was given up");
+        assert!(after <= LATE_MAX, "{replica} was placed {after:?} after its host was marked down");
     }
 
     // Another host is only partitioned. Its replicas keep running and are replaced. After reconnecting, it stops the
     // replaced ones.
     let cut = fleet.agents[9].host().count().running;
     fleet.disconnect(9);
-    until("the cut-off host to be missed", || !fleet.agents[9].connected() && ready(&sandbox) == replicas as u64).await;
-    assert_eq!(fleet.agents[9].host().count().running, cut, "a host that is cut off keeps what it runs");
+    until("the partitioned host to be marked down", || !fleet.agents[9].connected() && ready(&sandbox) == replicas as u64).await;
+    assert_eq!(fleet.agents[9].host().count().running, cut, "a partitioned host must keep its replicas running");
     fleet.reconnect(9);
     fleet.restart(7);
     fleet.wait_connected(agents, WAIT_TIMEOUT).await.unwrap();

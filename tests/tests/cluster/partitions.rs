@@ -13,23 +13,23 @@ async fn partitioned_leader_never_serves_requests_alone() {
     let seed = seed("partitions");
     let mut rng = TestRng(seed);
     let cluster = Cluster::in_namespaces(3, 0).await;
-    let trial = LoadRun::start(&cluster, seed).await;
+    let load_run = LoadRun::start(&cluster, seed).await;
     for round in 0..rounds("OPTIMUS_CLUSTER_ROUNDS", 3) {
         let leader = cluster.leader().await;
         let victim = if rng.below(3) > 0 { leader } else { rng.below(3) as usize };
         let network = cluster.network();
-        let how = match round % 3 {
+        let fault = match round % 3 {
             0 => network.isolate(victim).map(|()| "is cut off"),
             1 => network.drop_outgoing(victim).map(|()| "is not heard"),
             _ => network.drop_incoming(victim).map(|()| "hears nobody"),
         };
-        println!("round {round}: server {victim} (leader {leader}) {}", how.expect("rules"));
+        println!("round {round}: server {victim} (leader {leader}) {}", fault.expect("rules"));
         // The majority continues. The partitioned server rejects clients, which then try the others.
-        trial.load.wait_more(20 + rng.below(40)).await;
+        load_run.load.wait_more(20 + rng.below(40)).await;
         network.heal().expect("rules");
-        trial.load.wait_more(10).await;
+        load_run.load.wait_more(10).await;
     }
-    trial.verify(&cluster).await;
+    load_run.verify(&cluster).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -38,11 +38,11 @@ async fn five_percent_packet_loss_only_adds_latency() {
     let seed = seed("loss");
     let mut cluster = Cluster::in_namespaces(3, 1).await;
     cluster.add_agent().await;
-    let trial = LoadRun::start(&cluster, seed).await;
+    let load_run = LoadRun::start(&cluster, seed).await;
     cluster.network().set_packet_loss(0.05).expect("rules");
-    trial.load.wait_more(rounds("OPTIMUS_CLUSTER_ROUNDS", 10) * 20).await;
+    load_run.load.wait_more(rounds("OPTIMUS_CLUSTER_ROUNDS", 10) * 20).await;
     cluster.network().heal().expect("rules");
-    trial.verify(&cluster).await;
+    load_run.verify(&cluster).await;
     assert_eq!(cluster.nodes_up().await, Some(1), "the agent kept its lease");
 }
 
@@ -68,6 +68,8 @@ async fn stale_reads_from_a_partitioned_server_are_detected() {
     let history = load.stop().await;
     match optimus_tests::linearizability::check(&history.ops) {
         Err(violation @ Violation::NotLinearizable { .. }) => println!("{violation}"),
-        other => panic!("{} writes and {} stale reads were not found out: {other:?}", history.acknowledged(), history.reads()),
+        other => {
+            panic!("the checker found no violation in {} writes and {} stale reads: {other:?}", history.acknowledged(), history.reads())
+        }
     }
 }

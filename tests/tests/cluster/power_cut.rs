@@ -102,7 +102,7 @@ fn disk_that_ignores_syncs_loses_writes() {
             verdict.is_err()
         })
         .count();
-    assert!(lost > 0, "three power cuts of a disk that does not sync lost nothing: the harness sees nothing");
+    assert!(lost > 0, "three power cuts on a disk that does not sync lost nothing, so the harness cannot detect loss");
 }
 
 /// An agent's metrics history may lose data, but must never block the agent. After any power cut it opens, accepts new
@@ -114,9 +114,9 @@ fn metrics_history_reopens_after_power_loss_without_wrong_values() {
     println!("again: OPTIMUS_POWER_SEED={seed}");
     let mut rng = TestRng(seed);
     let image = LoopImage::new().expect("a loop image");
-    let of = |image: &LoopImage, now| {
+    let open_history = |image: &LoopImage, now| {
         let config = HistoryConfig { dir: image.path().join("metrics"), keep: Span::secs(4 * 3600), bytes_max: Bytes::mib(64) };
-        History::open(config, now).expect("it opens")
+        History::open(config, now).expect("the history must open")
     };
     let at = |second: u64| Timestamp(1_800_000_000_000) + Span::secs(second);
     // The values are small enough to be stored exactly.
@@ -125,7 +125,7 @@ fn metrics_history_reopens_after_power_loss_without_wrong_values() {
         row.set(Metric::Cpu, second % 200);
         row
     };
-    let (mut history, mut now, mut found) = (of(&image, at(0)), 0, 0);
+    let (mut history, mut now, mut found) = (open_history(&image, at(0)), 0, 0);
     for cut in 0..6 {
         for _ in 0..200 + rng.below(800) {
             history.append(Subject::Host, row(now));
@@ -135,16 +135,16 @@ fn metrics_history_reopens_after_power_loss_without_wrong_values() {
             }
         }
         let after = image.power_cut().expect("a copy of the disk");
-        let mut history = of(&after, at(now));
+        let mut history = open_history(&after, at(now));
         history.append(Subject::Host, row(now));
         let from = now.saturating_sub(1800);
         let query = Query { subject: Subject::Host, metrics: vec![Metric::Cpu], from: at(from), to: at(now + 1), step: Span::secs(1) };
         let points = history.query(&query).expect("few enough points").swap_remove(0);
         let wrong = points.iter().zip(from..).find(|(point, second)| point.is_some_and(|point| point.mean != second % 200));
         assert!(wrong.is_none() && points.last().is_some_and(Option::is_some), "cut {cut}, seed {seed}: {wrong:?}");
-        let known = points.iter().flatten().count() - 1;
-        println!("cut {cut}: {known} of the last {} seconds are known", points.len() - 1);
-        found += known;
+        let recovered = points.iter().flatten().count() - 1;
+        println!("cut {cut}: {recovered} of the last {} seconds are known", points.len() - 1);
+        found += recovered;
     }
-    assert!(found > 0, "none of what was saved came back: nothing was proven");
+    assert!(found > 0, "no saved sample was recovered, so the test proves nothing");
 }

@@ -55,10 +55,10 @@ async fn cluster_without_quorum_shows_its_last_state_and_recovers_from_one_serve
     cluster.wait_ready(0).await;
     let out = cluster.cli(0, &["ps"]).expect(0);
     assert!(out.stdout.contains("sleeper") && !out.stderr.contains("the cluster has no leader"), "{}", out.all());
-    for again in [1, 2] {
-        cluster.wipe_server(again);
-        cluster.join_server(again).await;
-        cluster.wait_voters(again + 1).await;
+    for rejoining in [1, 2] {
+        cluster.wipe_server(rejoining);
+        cluster.join_server(rejoining).await;
+        cluster.wait_voters(rejoining + 1).await;
     }
     cluster.wait_nodes_up(1).await; // the agent reconnects automatically
 }

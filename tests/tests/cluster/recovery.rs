@@ -23,14 +23,14 @@ fn text(path: PathBuf) -> String {
 }
 
 /// Starts `optimus server` with extra flags and waits until it is ready.
-fn server_with(sandbox: &mut Sandbox, more: &[&str]) -> usize {
+fn server_with(sandbox: &mut Sandbox, extra_args: &[&str]) -> usize {
     let (api, agent) = (format!("127.0.0.1:{}", sandbox.api_port), format!("127.0.0.1:{}", sandbox.agent_port));
     let data = text(sandbox.path("server"));
     let mut args = vec!["server", "--data-dir", &data, "--api-listen", &api, "--agent-listen", &agent];
-    args.extend_from_slice(more);
+    args.extend_from_slice(extra_args);
     let index = sandbox.start("server", &args);
     wait_for("the server to be ready", || {
-        assert!(sandbox.process(index).is_running(), "the server ended:\n{}", sandbox.process(index).output());
+        assert!(sandbox.process(index).is_running(), "the server exited:\n{}", sandbox.process(index).output());
         (sandbox.run(&["status", "--json"]).code == 0).then_some(())
     });
     index
@@ -97,7 +97,7 @@ fn lost_server_is_restored_from_an_export_and_its_agent_reconnects() {
     // The restored desired state replaces the agent's newer one: three replicas, two of them untouched.
     let after = sandbox.ready_replicas("web", 3);
     let (before, after): (Vec<i32>, Vec<i32>) = (before.iter().map(pid_of).collect(), after.iter().map(pid_of).collect());
-    assert_eq!(after[..2], before[..2], "copies must not care");
+    assert_eq!(after[..2], before[..2], "a restore must not restart running replicas");
     // The restored cluster accepts writes.
     sandbox.run(&["scale", "web", "1"]).expect(0);
     sandbox.ready_replicas("web", 1);
@@ -110,18 +110,18 @@ fn lost_server_is_restored_from_an_export_and_its_agent_reconnects() {
 
 /// Sends a request to the admin socket as user `uid` and returns the response.
 fn request_as(uid: libc::uid_t, socket: PathBuf) -> String {
-    let asking = std::thread::spawn(move || {
+    let request_thread = std::thread::spawn(move || {
         // SAFETY: the arguments are plain integers. Unlike the libc wrapper, the raw system call affects only this
         // thread, which ends with the closure.
         assert_eq!(unsafe { libc::syscall(libc::SYS_setresuid, uid, uid, uid) }, 0);
         let mut stream = UnixStream::connect(socket).unwrap();
-        let mut answer = String::new();
+        let mut response = String::new();
         // The server may close a rejected connection before the write completes.
         let _ = stream.write_all(b"GET /v1/me HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n");
-        let _ = stream.read_to_string(&mut answer);
-        answer
+        let _ = stream.read_to_string(&mut response);
+        response
     });
-    asking.join().unwrap()
+    request_thread.join().unwrap()
 }
 
 #[test]
@@ -156,9 +156,9 @@ fn export_requires_encryption_and_opens_with_its_passphrase() {
     assert!(refused.stderr.contains("not a valid age recipient"), "{}", refused.stderr);
     assert!(!Path::new(&export).exists());
     sandbox.run(&["cluster", "snapshot", "--to", &export, "--passphrase-file", &pass]).expect(0);
-    let left: Vec<_> =
+    let leftovers: Vec<_> =
         fs::read_dir(sandbox.dir.path()).unwrap().flatten().filter(|e| e.file_name().to_string_lossy().contains(".tmp")).collect();
-    assert!(left.is_empty(), "{left:?}");
+    assert!(leftovers.is_empty(), "{leftovers:?}");
     sandbox.run(&["cluster", "snapshot", "verify", &export, "--passphrase-file", &pass]).expect(0);
     let wrong = sandbox.run(&["cluster", "snapshot", "verify", &export, "--passphrase-file", &bad]).expect(1);
     assert!(wrong.stderr.contains("passphrase is incorrect"), "{}", wrong.stderr);
@@ -181,7 +181,7 @@ fn failed_restore_names_the_problem_and_writes_nothing() {
     };
     let refused = |sandbox: &Sandbox, out: CliOutput, words: &str| {
         assert!(out.code != 0 && out.stderr.contains(words), "{words}: {}", out.all());
-        assert!(!sandbox.path("target").exists(), "{words}: something was written");
+        assert!(!sandbox.path("target").exists(), "{words}: a failed restore must write nothing");
     };
 
     let whole = fs::read(&export).unwrap();
@@ -249,11 +249,11 @@ fn log_archive_restores_any_point_and_detects_a_missing_segment() {
     let base = text(bases[0].clone());
     let out = sandbox.run(&["cluster", "archive", &archive, "--from", &base, "-i", &key]).expect(0);
     assert!(out.stdout.contains("complete and in order"), "{}", out.all());
-    let restore = |sandbox: &Sandbox, dir: &str, more: &[&str]| {
+    let restore = |sandbox: &Sandbox, dir: &str, extra_args: &[&str]| {
         let dir = text(sandbox.path(dir));
         let mut args =
             vec!["cluster", "restore", &base, "--data-dir", &dir, "-i", &key, "--root-key", &root, "--archive", &archive, "--json"];
-        args.extend_from_slice(more);
+        args.extend_from_slice(extra_args);
         sandbox.run(&args)
     };
     let all = restore(&sandbox, "all", &[]).expect(0).json();
@@ -261,8 +261,8 @@ fn log_archive_restores_any_point_and_detects_a_missing_segment() {
     let second = restore(&sandbox, "second", &["--index", &indexes[1].to_string()]).expect(0).json();
     assert_eq!((second["workloads"].as_u64(), second["restored_index"].as_u64()), (Some(2), Some(indexes[1])), "{second}");
     assert!(second["left_out"].as_u64().unwrap() > 0);
-    let then = second["restored_to"].as_str().unwrap().to_owned();
-    let timed = restore(&sandbox, "timed", &["--at", &then]).expect(0).json();
+    let restored_to = second["restored_to"].as_str().unwrap().to_owned();
+    let timed = restore(&sandbox, "timed", &["--at", &restored_to]).expect(0).json();
     assert_eq!(timed["workloads"], 2, "{timed}");
     let beyond = restore(&sandbox, "beyond", &["--index", "99999999"]);
     assert!(beyond.code != 0 && beyond.stderr.contains("the archive ends at index"), "{}", beyond.all());
@@ -282,20 +282,20 @@ fn log_archive_restores_any_point_and_detects_a_missing_segment() {
 
     // One segment in the middle is missing, then damaged, then replaced by another.
     let middle = &segments[1];
-    let kept = fs::read(middle).unwrap();
+    let original = fs::read(middle).unwrap();
     fs::remove_file(middle).unwrap();
     let gap = restore(&sandbox, "gap", &[]);
     assert!(gap.code != 0 && gap.stderr.contains("has a gap: entries"), "{}", gap.all());
-    let mut flipped = kept.clone();
-    flipped[kept.len() - 20] ^= 1;
+    let mut flipped = original.clone();
+    flipped[original.len() - 20] ^= 1;
     fs::write(middle, &flipped).unwrap();
     let damaged = restore(&sandbox, "gap", &[]);
     assert!(damaged.code != 0 && damaged.stderr.contains("corrupt or truncated"), "{}", damaged.all());
     fs::write(middle, fs::read(&segments[0]).unwrap()).unwrap();
     let swapped = restore(&sandbox, "gap", &[]);
     assert!(swapped.code != 0 && swapped.stderr.contains("which does not match the file name"), "{}", swapped.all());
-    assert!(!sandbox.path("gap").exists(), "something was written");
-    fs::write(middle, &kept).unwrap();
+    assert!(!sandbox.path("gap").exists(), "a failed restore must write nothing");
+    fs::write(middle, &original).unwrap();
     restore(&sandbox, "gap", &[]).expect(0);
 }
 

@@ -37,31 +37,31 @@ async fn logs_and_metrics_are_available_from_every_server() {
             if top["items"].as_array().is_some_and(|items| items.len() == 1) && top.get("missing").is_none() {
                 break;
             }
-            assert!(began.elapsed() < WAIT_TIMEOUT, "server {server} does not know what the copy uses: {top}");
+            assert!(began.elapsed() < WAIT_TIMEOUT, "server {server} has no usage for the replica: {top}");
         }
     }
     // Every server also aggregates the usage metrics.
     for server in 0..3 {
         let began = Instant::now();
         loop {
-            let seen = cluster.api.get(server, "/v1/fleet/metrics", REQUEST_TIMEOUT).await.expect("an answer");
-            let memory = seen.body["series"][1]["mean"].as_array().into_iter().flatten();
+            let response = cluster.api.get(server, "/v1/fleet/metrics", REQUEST_TIMEOUT).await.expect("an answer");
+            let memory = response.body["series"][1]["mean"].as_array().into_iter().flatten();
             if memory.filter_map(serde_json::Value::as_u64).any(|bytes| bytes > 0) {
                 break;
             }
-            assert!(began.elapsed() < WAIT_TIMEOUT, "server {server} does not know what the nodes use together: {}", seen.body);
+            assert!(began.elapsed() < WAIT_TIMEOUT, "server {server} has no cluster usage total: {}", response.body);
             tokio::time::sleep(Duration::from_millis(200)).await;
         }
     }
     for server in 0..3 {
         let began = Instant::now();
         loop {
-            let seen = cluster.api.get(server, "/v1/workloads?fields=workload,usage", REQUEST_TIMEOUT).await.expect("an answer");
-            let memory = seen.body["items"][0]["usage"]["memory"].as_array().into_iter().flatten();
+            let response = cluster.api.get(server, "/v1/workloads?fields=workload,usage", REQUEST_TIMEOUT).await.expect("an answer");
+            let memory = response.body["items"][0]["usage"]["memory"].as_array().into_iter().flatten();
             if memory.filter_map(serde_json::Value::as_u64).any(|bytes| bytes > 0) {
                 break;
             }
-            assert!(began.elapsed() < WAIT_TIMEOUT, "server {server} does not know what the workload uses: {}", seen.body);
+            assert!(began.elapsed() < WAIT_TIMEOUT, "server {server} has no usage for the workload: {}", response.body);
             tokio::time::sleep(Duration::from_millis(200)).await;
         }
     }
@@ -72,8 +72,8 @@ async fn logs_and_metrics_are_available_from_every_server() {
         while !cluster.cli(server, &["logs", "talker"]).stdout.contains("said once") {
             assert!(began.elapsed() < WAIT_TIMEOUT, "server {server} does not find the agent");
         }
-        let seen = cluster.api.get(server, "/v1/nodes/host-0/metrics?metrics=cpu", REQUEST_TIMEOUT).await.expect("an answer");
-        assert_eq!(seen.status, 200, "{}", seen.body);
+        let response = cluster.api.get(server, "/v1/nodes/host-0/metrics?metrics=cpu", REQUEST_TIMEOUT).await.expect("an answer");
+        assert_eq!(response.status, 200, "{}", response.body);
     }
     cluster.cli(1, &["rm", "talker", "--yes"]).expect(0);
 }
@@ -93,7 +93,7 @@ async fn cloned_host_is_rejected_by_a_server_that_does_not_hold_the_original_ses
     let until = async |what: &str, condition: &dyn Fn() -> bool| {
         let began = Instant::now();
         while !condition() {
-            assert!(began.elapsed() < WAIT_TIMEOUT, "gave up waiting until {what}");
+            assert!(began.elapsed() < WAIT_TIMEOUT, "timed out waiting until {what}");
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     };
@@ -101,9 +101,13 @@ async fn cloned_host_is_rejected_by_a_server_that_does_not_hold_the_original_ses
     let identity = || AgentIdentity::open(&cluster.agents[0].data()).expect("an identity").expect("it has joined");
     until("the agent knows all servers", &|| identity().learned.len() == 3).await;
     let order = identity().server_order();
-    let preferred = cluster.proxies().iter().position(|proxy| proxy.addr().to_string() == order[0]).expect("one of ours");
+    let preferred = cluster
+        .proxies()
+        .iter()
+        .position(|proxy| proxy.addr().to_string() == order[0])
+        .expect("the preferred server must be in this cluster");
     cluster.servers[preferred].kill();
-    until("the agent is with another one", &|| server_of(&cluster, 0) != Some(preferred)).await;
+    until("the agent is connected to another server", &|| server_of(&cluster, 0) != Some(preferred)).await;
     cluster.start_server(preferred);
     cluster.wait_voters(3).await;
     cluster.wait_ready(preferred).await;
@@ -114,7 +118,7 @@ async fn cloned_host_is_rejected_by_a_server_that_does_not_hold_the_original_ses
     let refusals = |cluster: &Cluster| cluster.agents[1].output().matches("OPT-1205").count();
     let mut before = 0;
     for _ in 0..STARTS_MAX {
-        until("the copy is refused", &|| refusals(&cluster) > before).await;
+        until("the clone is rejected", &|| refusals(&cluster) > before).await;
         if cluster.servers[preferred].output().contains("OPT-1205") {
             break;
         }
@@ -122,8 +126,8 @@ async fn cloned_host_is_rejected_by_a_server_that_does_not_hold_the_original_ses
         before = refusals(&cluster);
         cluster.start_agent(1, None);
     }
-    assert!(cluster.servers[preferred].output().contains("OPT-1205"), "another server has refused it");
+    assert!(cluster.servers[preferred].output().contains("OPT-1205"), "the preferred server must be the one that rejects the clone");
     let events = cluster.cli(preferred, &["events"]).expect(0).stdout;
     assert!(events.contains("rejected another host with this node's identity: host-1"), "{events}");
-    assert!(!cluster.agents[0].output().contains("newer session"), "the first host has noticed");
+    assert!(!cluster.agents[0].output().contains("newer session"), "the original host's session must not be disturbed");
 }

@@ -26,7 +26,7 @@ async fn root_key_is_rotated_on_all_servers_or_none() {
     let mut cluster = Cluster::in_namespaces(3, 2).await;
     cluster.add_agent().await;
     let old = keys(&cluster, "root.key");
-    assert!(old.iter().all(|key| key.is_some() && *key == old[0]), "one key");
+    assert!(old.iter().all(|key| key.is_some() && *key == old[0]), "all servers must have the same key");
 
     cluster.servers[2].kill();
     let refused = rotate(&cluster, 0, "without-2").await;
@@ -46,12 +46,12 @@ async fn root_key_is_rotated_on_all_servers_or_none() {
         if new[0] != old[0] && new.iter().all(|key| *key == new[0]) {
             break new;
         }
-        assert!(Instant::now() < end, "not all servers took it up");
+        assert!(Instant::now() < end, "not all servers adopted the new key");
         tokio::time::sleep(Duration::from_millis(20)).await;
     };
-    assert_eq!(keys(&cluster, "root.key.retired"), old, "what was exported before can be restored");
-    let again = rotate(&cluster, 1, "with-all").await;
-    assert_eq!((again.status, keys(&cluster, "root.key")), (200, new.clone()), "the same request has one effect");
+    assert_eq!(keys(&cluster, "root.key.retired"), old, "the retired key must be kept for older exports");
+    let retried = rotate(&cluster, 1, "with-all").await;
+    assert_eq!((retried.status, keys(&cluster, "root.key")), (200, new.clone()), "a retried request must not rotate the key again");
 
     // Restart all servers from disk, then join a node and a server. The new server must get the new key.
     for n in 0..3 {
@@ -70,7 +70,7 @@ async fn root_key_is_rotated_on_all_servers_or_none() {
     cluster.join_server(2).await;
     let joined = cluster.servers[2].data().join("root.key");
     while std::fs::read_to_string(&joined).ok() != new[0] {
-        assert!(cluster.servers[2].is_running() && Instant::now() < end + WAIT_TIMEOUT, "it joins with the new key");
+        assert!(cluster.servers[2].is_running() && Instant::now() < end + WAIT_TIMEOUT, "a joining server must get the new key");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }

@@ -40,13 +40,13 @@ fn deployed() -> Sandbox {
 fn exec_runs_in_the_replicas_context_and_returns_the_exit_code() {
     let sandbox = deployed();
     let pid = pid_of(&sandbox.replicas("box")[0]);
-    let captured =
+    let result =
         sandbox.run(&["exec", "box-0", "--", "sh", "-c", "echo $COLOUR; pwd; cat /proc/self/cgroup; echo oops >&2; exit 7"]).expect(7);
     let dir = fs::read_link(format!("/proc/{pid}/cwd")).unwrap().display().to_string();
-    assert!(captured.stdout.starts_with(&format!("green\n{dir}\n")), "{}", captured.all());
+    assert!(result.stdout.starts_with(&format!("green\n{dir}\n")), "{}", result.all());
     let groups = fs::read_to_string(format!("/proc/{pid}/cgroup")).unwrap();
-    assert!(captured.stdout.ends_with(&groups), "in the same groups:\n{}\n{groups}", captured.stdout);
-    assert_eq!(captured.stderr, "oops\n");
+    assert!(result.stdout.ends_with(&groups), "in the same groups:\n{}\n{groups}", result.stdout);
+    assert_eq!(result.stderr, "oops\n");
 
     // Input of any length, and its EOF, reach the command.
     let mut big = vec![0u8; 3 << 20];
@@ -54,12 +54,12 @@ fn exec_runs_in_the_replicas_context_and_returns_the_exit_code() {
     let mut child = sandbox.command(&["exec", "box", "--", "cat"]).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
     let (mut stdin, mut stdout) = (child.stdin.take().unwrap(), child.stdout.take().unwrap());
     let sent = big.clone();
-    let feed = std::thread::spawn(move || stdin.write_all(&sent).unwrap());
-    let mut back = Vec::new();
-    stdout.read_to_end(&mut back).unwrap();
-    feed.join().unwrap();
+    let writer = std::thread::spawn(move || stdin.write_all(&sent).unwrap());
+    let mut echoed = Vec::new();
+    stdout.read_to_end(&mut echoed).unwrap();
+    writer.join().unwrap();
     assert!(child.wait().unwrap().success());
-    assert!(back == big, "{} of {} bytes came back", back.len(), big.len());
+    assert!(echoed == big, "{} of {} bytes came back", echoed.len(), big.len());
 
     let killed = sandbox.run(&["exec", "box", "--", "sh", "-c", "kill -9 $$"]);
     assert_eq!(killed.code, 137, "{}", killed.all());
@@ -79,18 +79,18 @@ fn exec_runs_in_the_replicas_context_and_returns_the_exit_code() {
 struct PtySession {
     child: Child,
     terminal: File,
-    seen: String,
+    output: String,
 }
 
 impl PtySession {
     fn start(sandbox: &Sandbox, args: &[&str]) -> Self {
-        let ours = openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC).unwrap();
-        grantpt(&ours).unwrap();
-        unlockpt(&ours).unwrap();
-        let theirs = ioctl_tiocgptpeer(&ours, OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC).unwrap();
-        resize(&ours, 33, 99);
+        let master = openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC).unwrap();
+        grantpt(&master).unwrap();
+        unlockpt(&master).unwrap();
+        let slave = ioctl_tiocgptpeer(&master, OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC).unwrap();
+        resize(&master, 33, 99);
         let mut command = sandbox.command(args);
-        command.env("TERM", "vt100").stdin(theirs.try_clone().unwrap()).stdout(theirs.try_clone().unwrap()).stderr(theirs);
+        command.env("TERM", "vt100").stdin(slave.try_clone().unwrap()).stdout(slave.try_clone().unwrap()).stderr(slave);
         // SAFETY: plain system calls between fork and exec.
         unsafe {
             command.pre_exec(|| {
@@ -101,7 +101,7 @@ impl PtySession {
         }
         let child = command.spawn().unwrap();
         drop(command); // closes our handles to the child's side of the terminal
-        PtySession { child, terminal: File::from(ours), seen: String::new() }
+        PtySession { child, terminal: File::from(master), output: String::new() }
     }
     fn type_text(&mut self, text: &str) {
         self.terminal.write_all(text.as_bytes()).unwrap();
@@ -111,15 +111,15 @@ impl PtySession {
         let mut buffer = [0; 4096];
         let timeout = Timespec { tv_sec: 60, tv_nsec: 0 };
         loop {
-            if let Some(at) = self.seen.find(text) {
-                self.seen.drain(..at + text.len());
+            if let Some(at) = self.output.find(text) {
+                self.output.drain(..at + text.len());
                 return;
             }
             let ready = poll(&mut [PollFd::new(&self.terminal, PollFlags::IN)], Some(&timeout)).unwrap();
-            assert!(ready > 0, "{text:?} was never seen, and nothing else for a minute: {:?}", self.seen);
+            assert!(ready > 0, "{text:?} was never seen, and nothing else for a minute: {:?}", self.output);
             match self.terminal.read(&mut buffer) {
-                Ok(n) if n > 0 => self.seen.push_str(&String::from_utf8_lossy(&buffer[..n])),
-                ended => panic!("{text:?} was never seen ({ended:?}): {:?}", self.seen),
+                Ok(n) if n > 0 => self.output.push_str(&String::from_utf8_lossy(&buffer[..n])),
+                ended => panic!("{text:?} was never seen ({ended:?}): {:?}", self.output),
             }
         }
     }
@@ -190,9 +190,9 @@ fn port_forward_cp_and_signal_reach_the_replica() {
     let mut line = String::new();
     std::io::BufRead::read_line(&mut std::io::BufReader::new(other.stdout.take().unwrap()), &mut line).unwrap();
     let local: u16 = line.split(" -> ").next().unwrap().rsplit(':').next().unwrap().parse().unwrap();
-    let mut answer = Vec::new();
-    TcpStream::connect(("127.0.0.1", local)).unwrap().read_to_end(&mut answer).unwrap();
-    assert!(answer.is_empty());
+    let mut response = Vec::new();
+    TcpStream::connect(("127.0.0.1", local)).unwrap().read_to_end(&mut response).unwrap();
+    assert!(response.is_empty());
     let mut said = vec![0; 400];
     let n = other.stderr.as_mut().unwrap().read(&mut said).unwrap();
     let said = String::from_utf8_lossy(&said[..n]).into_owned();
@@ -213,7 +213,11 @@ fn port_forward_cp_and_signal_reach_the_replica() {
     wait_for("the copy to say so", || sandbox.run(&["logs", "box"]).stdout.contains("reloaded").then_some(()));
     assert!(alive(pid_of(replica)));
     let events = sandbox.run(&["events"]).expect(0).stdout;
-    assert_eq!(events.matches(&format!("connected to port {}", port_of(replica))).count(), 1, "once for many connections: {events}");
+    assert_eq!(
+        events.matches(&format!("connected to port {}", port_of(replica))).count(),
+        1,
+        "many connections must produce one event: {events}"
+    );
     for expected in ["read app.py", "wrote copied", "sent SIGHUP"] {
         assert!(events.contains(expected), "{expected}: {events}");
     }

@@ -12,8 +12,8 @@ fn dev_deploys_the_example_and_ctrl_c_leaves_nothing_behind() {
     let mut sandbox = Sandbox::new();
     let example = repo_root().join("examples/python-web").display().to_string();
     let dev = sandbox.dev(&[&example]);
-    let copies = sandbox.ready_replicas("web", 3);
-    for replica in &copies {
+    let items = sandbox.ready_replicas("web", 3);
+    for replica in &items {
         let (status, body) = http_get(port_of(replica), "/").unwrap();
         assert_eq!(status, 200, "{body}");
         let url = format!(":{}", port_of(replica));
@@ -32,15 +32,15 @@ fn dev_deploys_the_example_and_ctrl_c_leaves_nothing_behind() {
     sandbox.run(&["nodes"]).expect(0);
 
     // The kernel enforces the limits from the project file.
-    let memory = cgroup_file(pid_of(&copies[0]), "memory", "memory.limit_in_bytes").unwrap();
+    let memory = cgroup_file(pid_of(&items[0]), "memory", "memory.limit_in_bytes").unwrap();
     assert_eq!(memory.trim(), (128u64 << 20).to_string());
 
-    let pids: Vec<i32> = copies.iter().map(pid_of).collect();
+    let pids: Vec<i32> = items.iter().map(pid_of).collect();
     let groups: Vec<_> = pids.iter().map(|&pid| cgroup_dir(pid, "memory").unwrap()).collect();
     sandbox.process(dev).signal(libc::SIGINT);
     assert_eq!(sandbox.process(dev).wait(), Some(0), "{}", sandbox.process(dev).output());
     for pid in pids {
-        assert!(!alive(pid), "copy {pid} outlived dev");
+        assert!(!alive(pid), "replica {pid} outlived dev");
     }
     for group in groups {
         assert!(!group.exists(), "{} was left behind", group.display());
@@ -59,7 +59,7 @@ fn dev_keep_leaves_replicas_running_and_readopts_them() {
     let before: Vec<i32> = sandbox.ready_replicas("web", 3).iter().map(pid_of).collect();
     sandbox.process(dev).signal(libc::SIGINT);
     assert_eq!(sandbox.process(dev).wait(), Some(0));
-    assert!(before.iter().all(|&pid| alive(pid)), "--keep must leave the copies running");
+    assert!(before.iter().all(|&pid| alive(pid)), "--keep must leave the replicas running");
 
     let dev = sandbox.dev(&["--keep"]);
     let after = sandbox.ready_replicas("web", 3);
@@ -120,8 +120,8 @@ fn a_memory_hog_is_shown_as_out_of_memory_with_limit_and_peak() {
     let example = repo_root().join("examples/memory-hog").display().to_string();
     sandbox.run(&["deploy", &example, "--no-wait"]).expect(0);
     let replica = wait_for("an out-of-memory end", || {
-        let copies = sandbox.replicas("memory-hog");
-        copies.into_iter().find(|c| c["last_exit"]["oom"].is_object())
+        let items = sandbox.replicas("memory-hog");
+        items.into_iter().find(|c| c["last_exit"]["oom"].is_object())
     });
     let oom = &replica["last_exit"]["oom"];
     assert_eq!(oom["limit"], 64 << 20);
@@ -182,7 +182,7 @@ fn the_server_and_the_agent_may_be_killed_and_nothing_is_lost() {
     // Acknowledged writes survive the kill.
     let revision = sandbox.run(&["scale", "web", "2", "--json", "--no-wait"]).expect(0).json()["index"].as_u64().unwrap();
     sandbox.process(server).kill();
-    assert!(before.iter().filter(|&&pid| alive(pid)).count() >= 2, "copies must not care");
+    assert!(before.iter().filter(|&&pid| alive(pid)).count() >= 2, "replicas must survive a server kill");
     let down = sandbox.run(&["status"]);
     assert_eq!(down.code, 8, "{}", down.all());
     sandbox.server();
@@ -198,12 +198,12 @@ fn the_server_and_the_agent_may_be_killed_and_nothing_is_lost() {
     wait_for("the killed copy to be gone", || (!alive(before[1])).then_some(()));
     sandbox.agent();
     let found = wait_for("one old and one new copy", || {
-        let copies = sandbox.replicas("web");
-        let ready = copies.iter().filter(|c| c["ready"] == true).count() == 2;
-        (ready && pid_of(&copies[0]) == before[0] && pid_of(&copies[1]) != before[1]).then_some(copies)
+        let items = sandbox.replicas("web");
+        let ready = items.iter().filter(|c| c["ready"] == true).count() == 2;
+        (ready && pid_of(&items[0]) == before[0] && pid_of(&items[1]) != before[1]).then_some(items)
     });
     assert_eq!(found[0]["restarts"], 0);
-    assert_eq!(found[1]["last_exit"]["signal"], 9, "the exit that nobody watched is known: {}", found[1]);
+    assert_eq!(found[1]["last_exit"]["signal"], 9, "an exit while the agent was down must be recorded: {}", found[1]);
     sandbox.run(&["rm", "web", "--yes"]).expect(0);
     wait_for("the copies to end", || sandbox.run(&["ps", "--json"]).json()["items"].as_array().is_some_and(Vec::is_empty).then_some(()));
 }
@@ -244,9 +244,9 @@ fn replicas_survive_an_agent_upgrade_and_rollback() {
     sandbox.process(new).kill();
     sandbox.restart_agent();
     wait_for("the node to be heard again", || {
-        let copies = sandbox.replicas("count");
+        let items = sandbox.replicas("count");
         let exec_works = sandbox.run(&["exec", "count-1", "--", "true"]).code == 0;
-        (exec_works && copies.iter().map(pid_of).collect::<Vec<_>>() == mixed).then_some(())
+        (exec_works && items.iter().map(pid_of).collect::<Vec<_>>() == mixed).then_some(())
     });
     let out = sandbox.run(&["logs", "count-0", "--tail", "all"]).expect(0).stdout;
     let numbers: Vec<u64> = out.lines().filter_map(|line| line.rsplit(' ').next()?.parse().ok()).collect();
@@ -316,19 +316,19 @@ fn failures_report_their_reason() {
         ("never-ready", "run = \"python3 app.py\"\nport = \"auto\"\nhealth = \"/healthz\"".to_owned(), "OPT-2201", "/healthz"),
         ("exits", "run = \"false\"".to_owned(), "OPT-2301", "status 1"),
     ];
-    for (name, body, code, word) in cases {
+    for (name, body, code, detail) in cases {
         let text = format!("name = \"{name}\"\n{body}\n{rest}");
         let dir = sandbox.project(name, &[("optimus.toml", &text), ("app.py", silent)]);
         let out = sandbox.run(&["deploy", dir.to_str().unwrap()]).expect(6);
-        assert!(out.stderr.contains(code) && out.stderr.contains(word), "{name}: deploy\n{}", out.all());
+        assert!(out.stderr.contains(code) && out.stderr.contains(detail), "{name}: deploy\n{}", out.all());
         // The reason is also shown between restarts. Poll, because it is absent during the moment the replica runs.
         let replica = format!("{name}-0");
-        for (args, words) in
-            [(vec!["status"], [name, code]), (vec!["explain", replica.as_str()], [code, word]), (vec!["ps", "--json"], [name, word])]
+        for (args, expected) in
+            [(vec!["status"], [name, code]), (vec!["explain", replica.as_str()], [code, detail]), (vec!["ps", "--json"], [name, detail])]
         {
-            wait_for(&format!("{words:?} in the answer of {args:?}"), || {
+            wait_for(&format!("{expected:?} in the answer of {args:?}"), || {
                 let out = sandbox.run(&args).expect(0).all();
-                words.iter().all(|word| out.contains(word)).then_some(())
+                expected.iter().all(|detail| out.contains(detail)).then_some(())
             });
         }
         sandbox.run(&["rm", name, "--yes"]).expect(0);
@@ -341,21 +341,21 @@ fn broken_update_is_rolled_back() {
     let mut sandbox = Sandbox::new();
     sandbox.dev(&[]);
     let app = fs::read_to_string(repo_root().join("examples/python-web/app.py")).unwrap();
-    let good = "name = \"web\"\nrun = \"python3 app.py\"\ncopies = 2\nport = \"auto\"\nhealth = \"/healthz\"\n";
-    let dir = sandbox.project("web", &[("optimus.toml", good), ("app.py", &app)]);
+    let working = "name = \"web\"\nrun = \"python3 app.py\"\ncopies = 2\nport = \"auto\"\nhealth = \"/healthz\"\n";
+    let dir = sandbox.project("web", &[("optimus.toml", working), ("app.py", &app)]);
     let dir = dir.to_str().unwrap().to_owned();
     sandbox.run(&["deploy", &dir]).expect(0);
     let before: Vec<i32> = sandbox.ready_replicas("web", 2).iter().map(pid_of).collect();
 
-    let again = sandbox.run(&["deploy", &dir]).expect(0);
-    assert!(again.all().contains("already up to date"), "{}", again.all());
+    let redeploy = sandbox.run(&["deploy", &dir]).expect(0);
+    assert!(redeploy.all().contains("already up to date"), "{}", redeploy.all());
 
-    let broken = good.replace("python3 app.py", "python3 nothing-here.py") + "[update]\ndeadline = \"15s\"\n";
+    let broken = working.replace("python3 app.py", "python3 nothing-here.py") + "[update]\ndeadline = \"15s\"\n";
     fs::write(format!("{dir}/optimus.toml"), broken).unwrap();
     let out = sandbox.run(&["deploy", &dir]).expect(6);
-    assert!(out.stderr.contains("nothing-here.py"), "the last lines say why:\n{}", out.stderr);
+    assert!(out.stderr.contains("nothing-here.py"), "the error must include the last log lines:\n{}", out.stderr);
     let after = sandbox.ready_replicas("web", 2);
-    assert_eq!(after.iter().map(pid_of).collect::<Vec<_>>(), before, "the old copies were kept to the end");
+    assert_eq!(after.iter().map(pid_of).collect::<Vec<_>>(), before, "the old replicas must keep running throughout");
 }
 
 #[test]
@@ -375,7 +375,7 @@ fn full_log_disk_is_reported_and_the_replica_keeps_running() {
     let copy = wait_for("the full disk to be told", || {
         sandbox.replicas("chatty").into_iter().find(|c| c["reason"].to_string().contains("OPT-2108"))
     });
-    assert_eq!(copy["phase"], "running", "it keeps running: {copy}");
+    assert_eq!(copy["phase"], "running", "the replica must keep running: {copy}");
     let explain = sandbox.run(&["explain", "chatty-0"]).expect(0).all();
     assert!(explain.contains("OPT-2108"), "{explain}");
     assert!(sandbox.run(&["status"]).expect(0).all().contains("OPT-2108"));
@@ -416,16 +416,16 @@ fn rootless_mode_runs_workloads_and_reports_unenforced_limits() {
         .env("NO_COLOR", "1");
     let dev = sandbox.start_command("dev", command);
     wait_for("the server to be ready", || {
-        assert!(sandbox.process(dev).is_running(), "dev ended:\n{}", sandbox.process(dev).output());
+        assert!(sandbox.process(dev).is_running(), "dev exited:\n{}", sandbox.process(dev).output());
         (sandbox.run(&["status", "--json"]).code == 0).then_some(())
     });
-    let copies = sandbox.ready_replicas("web", 3);
-    assert_eq!(http_get(port_of(&copies[0]), "/").unwrap().0, 200);
-    assert!(!copies[0]["unenforced"].as_array().unwrap().is_empty(), "{}", copies[0]);
+    let items = sandbox.ready_replicas("web", 3);
+    assert_eq!(http_get(port_of(&items[0]), "/").unwrap().0, 200);
+    assert!(!items[0]["unenforced"].as_array().unwrap().is_empty(), "{}", items[0]);
     wait_for("dev to say what is not enforced", || sandbox.process(dev).output().contains("not enforced").then_some(()));
     sandbox.process(dev).signal(libc::SIGINT);
     assert_eq!(sandbox.process(dev).wait(), Some(0));
-    assert!(copies.iter().all(|c| !alive(pid_of(c))));
+    assert!(items.iter().all(|c| !alive(pid_of(c))));
 }
 
 // ---- kernel helpers ----

@@ -134,9 +134,10 @@ fn config_files_and_secrets_are_updated_while_the_replica_runs() {
     assert!(std::fs::read_to_string(&bundle).unwrap().contains("\"web-0\""));
     let mut found = Vec::new();
     find_files_containing(sandbox.dir.path(), "zebra-", &mut found);
-    assert!(found.is_empty(), "in the clear: {found:?}");
-    let shows = |pid: &i32| String::from_utf8_lossy(&std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default()).contains("zebra-");
-    assert!(!pids_with("zebra-").iter().any(shows), "in the arguments of a process");
+    assert!(found.is_empty(), "secrets are stored in plain text: {found:?}");
+    let has_secret_in_args =
+        |pid: &i32| String::from_utf8_lossy(&std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default()).contains("zebra-");
+    assert!(!pids_with("zebra-").iter().any(has_secret_in_args), "a secret appears in the arguments of a process");
     for args in
         [&["secret", "--json"][..], &["explain", "web", "--json"], &["releases", "web", "--json"], &["events", "--json"], &["logs", "web"]]
     {
@@ -155,10 +156,10 @@ fn a_repository_and_an_image_are_deployed_without_a_directory() {
     let file = "name = \"app\"\nrun = \"sh -c 'cat said; exec sleep 600'\"\nmemory = \"16M\"\ncpu = 0.05\n";
     let repository = sandbox.project("depot", &[("optimus.toml", file), ("said", "first\n")]);
     let git = |args: &[&str]| {
-        let who = ["-c", "user.name=t", "-c", "user.email=t@example.org", "-c", "init.defaultBranch=main"];
-        let ran = Command::new("git").current_dir(&repository).args(who).args(args).output().unwrap();
-        assert!(ran.status.success(), "{}", String::from_utf8_lossy(&ran.stderr));
-        String::from_utf8_lossy(&ran.stdout).trim().to_owned()
+        let git_config = ["-c", "user.name=t", "-c", "user.email=t@example.org", "-c", "init.defaultBranch=main"];
+        let output = Command::new("git").current_dir(&repository).args(git_config).args(args).output().unwrap();
+        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+        String::from_utf8_lossy(&output.stdout).trim().to_owned()
     };
     git(&["init", "--quiet"]);
     git(&["add", "."]);
@@ -172,7 +173,7 @@ fn a_repository_and_an_image_are_deployed_without_a_directory() {
     sandbox.run(&["deploy", "--git", &url, "--ref", "v1"]).expect(0);
     wait_for("what the tag says", || sandbox.run(&["logs", "app"]).stdout.contains("first").then_some(()));
     let commit = git(&["rev-parse", "v1"]);
-    assert!(sandbox.run(&["releases", "app", "--json"]).all().contains(&commit), "the release says which commit it is");
+    assert!(sandbox.run(&["releases", "app", "--json"]).all().contains(&commit), "the release must record its commit");
     let out = sandbox.run(&["deploy", "--git", &url, "--ref", "nowhere"]);
     assert!(out.code == 1 && out.stderr.contains("nowhere"), "{}", out.stderr);
     let out = sandbox.run(&["deploy", "--git", &url, "--ref=--upload-pack=touch x"]);

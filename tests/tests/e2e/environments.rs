@@ -6,9 +6,9 @@ use std::process::Stdio;
 use optimus_tests::harness::*;
 use serde_json::Value;
 
-fn set_secret(sandbox: &Sandbox, name: &str, value: &str, more: &[&str]) -> String {
+fn set_secret(sandbox: &Sandbox, name: &str, value: &str, extra_args: &[&str]) -> String {
     let mut args = vec!["secret", "set", name];
-    args.extend_from_slice(more);
+    args.extend_from_slice(extra_args);
     let mut child = sandbox.command(&args).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     child.stdin.take().unwrap().write_all(value.as_bytes()).unwrap();
     let out = child.wait_with_output().unwrap();
@@ -31,21 +31,21 @@ fn deploy(sandbox: &Sandbox, version: &str) -> CliOutput {
     sandbox.run(&["deploy", &dir, "--env", "dev"])
 }
 
-fn promote(sandbox: &Sandbox, from: &str, to: &str, more: &[&str]) -> CliOutput {
+fn promote(sandbox: &Sandbox, from: &str, to: &str, extra_args: &[&str]) -> CliOutput {
     let mut args = vec!["promote", "web", "--from", from, "--to", to, "--project", "shop"];
-    args.extend_from_slice(more);
+    args.extend_from_slice(extra_args);
     sandbox.run(&args)
 }
 
 /// Waits until the environment's only replica has these variables, and returns the random id of its build.
 fn wait_running_with(sandbox: &Sandbox, environment: &str, wanted: &[&str]) -> String {
     wait_for(&format!("a process in {environment} with {wanted:?}"), || {
-        let copies: Vec<Value> = sandbox.replicas(&format!("shop/{environment}/web"));
-        let [replica] = copies.as_slice() else { return None };
+        let items: Vec<Value> = sandbox.replicas(&format!("shop/{environment}/web"));
+        let [replica] = items.as_slice() else { return None };
         let bytes = std::fs::read(format!("/proc/{}/environ", replica["pid"].as_i64()?)).ok()?;
         let text = String::from_utf8_lossy(&bytes).into_owned();
-        let made = text.split('\0').find_map(|line| line.strip_prefix("MADE="))?;
-        wanted.iter().all(|pair| text.split('\0').any(|line| line == *pair)).then(|| made.to_owned())
+        let build_id = text.split('\0').find_map(|line| line.strip_prefix("MADE="))?;
+        wanted.iter().all(|pair| text.split('\0').any(|line| line == *pair)).then(|| build_id.to_owned())
     })
 }
 
@@ -65,9 +65,9 @@ fn release_is_promoted_to_prod_and_rolled_back_with_its_code_config_and_secrets(
         set_secret(&sandbox, &format!("shop/{environment}/API_KEY"), value, &[]);
     }
     deploy(&sandbox, "one").expect(0);
-    let made = wait_running_with(&sandbox, "dev", &["VERSION=one", "LEVEL=debug", "API_KEY=zebra-dev"]);
+    let build_id = wait_running_with(&sandbox, "dev", &["VERSION=one", "LEVEL=debug", "API_KEY=zebra-dev"]);
     promote(&sandbox, "dev", "staging", &[]).expect(0);
-    assert_eq!(wait_running_with(&sandbox, "staging", &["VERSION=one", "LEVEL=debug", "API_KEY=zebra-staging"]), made);
+    assert_eq!(wait_running_with(&sandbox, "staging", &["VERSION=one", "LEVEL=debug", "API_KEY=zebra-staging"]), build_id);
     let dry_run = promote(&sandbox, "staging", "prod", &["--dry-run"]).expect(0);
     assert!(dry_run.all().contains("waiting for approval"), "{}", dry_run.all());
     // The deployment is held: nothing runs until a user approves it.
@@ -75,7 +75,7 @@ fn release_is_promoted_to_prod_and_rolled_back_with_its_code_config_and_secrets(
     assert!(held.all().contains("optimus approve"), "{}", held.all());
     assert!(sandbox.replicas("shop/prod/web").is_empty());
     sandbox.run(&["approve", "shop/prod/web", "--reason", "looks good"]).expect(0);
-    assert_eq!(wait_running_with(&sandbox, "prod", &["VERSION=one", "LEVEL=warn", "API_KEY=zebra-prod-1"]), made);
+    assert_eq!(wait_running_with(&sandbox, "prod", &["VERSION=one", "LEVEL=warn", "API_KEY=zebra-prod-1"]), build_id);
     let digests = ["dev", "staging", "prod"].map(|environment| artifact(&sandbox, environment));
     assert!(digests.iter().all(|digest| *digest == digests[0]), "{digests:?}");
 
@@ -84,15 +84,15 @@ fn release_is_promoted_to_prod_and_rolled_back_with_its_code_config_and_secrets(
     deploy(&sandbox, "two").expect(0);
     promote(&sandbox, "dev", "staging", &[]).expect(0);
     promote(&sandbox, "staging", "prod", &[]).expect(0);
-    assert_eq!(wait_running_with(&sandbox, "prod", &["VERSION=one", "API_KEY=zebra-prod-1"]), made);
+    assert_eq!(wait_running_with(&sandbox, "prod", &["VERSION=one", "API_KEY=zebra-prod-1"]), build_id);
     sandbox.run(&["approve", "shop/prod/web"]).expect(0);
-    assert_ne!(wait_running_with(&sandbox, "prod", &["VERSION=two", "LEVEL=warn", "API_KEY=zebra-prod-2"]), made);
+    assert_ne!(wait_running_with(&sandbox, "prod", &["VERSION=two", "LEVEL=warn", "API_KEY=zebra-prod-2"]), build_id);
     assert_ne!(artifact(&sandbox, "prod"), digests[0]);
     let shown = sandbox.run(&["env", "show", "shop/prod"]).expect(0).all();
     assert!(shown.contains("web release 2, from staging release 2, 1/1 ready"), "{shown}");
     let diff = sandbox.run(&["env", "diff", "shop/staging", "prod"]).expect(0).all();
     assert!(diff.contains("same project file") && diff.contains("env.LEVEL") && !diff.contains("zebra"), "{diff}");
     sandbox.run(&["rollback", "shop/prod/web"]).expect(0);
-    assert_eq!(wait_running_with(&sandbox, "prod", &["VERSION=one", "LEVEL=warn", "API_KEY=zebra-prod-1"]), made);
+    assert_eq!(wait_running_with(&sandbox, "prod", &["VERSION=one", "LEVEL=warn", "API_KEY=zebra-prod-1"]), build_id);
     assert_eq!(artifact(&sandbox, "prod"), digests[0]);
 }

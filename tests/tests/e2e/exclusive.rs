@@ -12,12 +12,12 @@ fn writer_sequence(log: &std::path::Path) -> Vec<String> {
     let mut lines: Vec<(u128, &str)> = text
         .split_inclusive('\n')
         .filter_map(|line| line.strip_suffix('\n')?.split_once(' '))
-        .map(|(at, who)| (at.parse().unwrap(), who))
+        .map(|(at, node)| (at.parse().unwrap(), node))
         .collect();
     lines.sort_unstable();
-    let mut turns: Vec<String> = lines.into_iter().map(|(_, who)| who.to_owned()).collect();
-    turns.dedup();
-    turns
+    let mut writers: Vec<String> = lines.into_iter().map(|(_, node)| node.to_owned()).collect();
+    writers.dedup();
+    writers
 }
 
 #[test]
@@ -37,7 +37,7 @@ fn exclusive_replica_never_runs_twice_when_its_agent_stops_or_dies_or_its_host_s
     let deploy = |sandbox: &Sandbox| (sandbox.run(&["deploy", &dir]).code == 0).then_some(());
     wait_for("the cluster takes it", || deploy(&sandbox));
     let holder = |sandbox: &Sandbox| sandbox.ready_replicas("db", 1)[0]["node_name"].as_str().unwrap().to_owned();
-    let moved = |from: &str| {
+    let wait_for_new_writer = |from: &str| {
         wait_for("another one writes", || writer_sequence(&log).last().filter(|last| *last != from).cloned());
     };
 
@@ -46,8 +46,8 @@ fn exclusive_replica_never_runs_twice_when_its_agent_stops_or_dies_or_its_host_s
     let stopped = agents.iter().find(|(name, _)| *name == first).unwrap().1;
     let pid = pid_of(&sandbox.replicas("db")[0]);
     sandbox.process(stopped).signal(libc::SIGSTOP);
-    moved(&first);
-    assert!(!alive(pid), "the runner ended it without its agent");
+    wait_for_new_writer(&first);
+    assert!(!alive(pid), "the runner must kill the replica without its agent");
     sandbox.process(stopped).signal(libc::SIGCONT);
     let second = holder(&sandbox);
     assert_ne!(first, second);
@@ -66,7 +66,7 @@ fn exclusive_replica_never_runs_twice_when_its_agent_stops_or_dies_or_its_host_s
     for pid in [agent, runner, pid] {
         send_signal(pid, libc::SIGSTOP);
     }
-    moved(&second);
+    wait_for_new_writer(&second);
     assert!(alive(pid));
     // On wake-up, the runner checks the clock before contacting anything else.
     send_signal(runner, libc::SIGCONT);
@@ -77,6 +77,6 @@ fn exclusive_replica_never_runs_twice_when_its_agent_stops_or_dies_or_its_host_s
     // Kill the agent that now holds the replica, which could otherwise keep running.
     let killed = agents.iter().find(|(name, _)| *name == first).unwrap().1;
     sandbox.process(killed).kill();
-    moved(&first);
-    assert_eq!(writer_sequence(&log), [first.clone(), second.clone(), first, second], "each wrote only while no other did");
+    wait_for_new_writer(&first);
+    assert_eq!(writer_sequence(&log), [first.clone(), second.clone(), first, second], "writers must never overlap");
 }

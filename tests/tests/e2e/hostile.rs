@@ -46,8 +46,8 @@ impl Random {
                 1 => drop(out.remove(at)),
                 2 => out.insert(at, self.next() as u8),
                 _ => {
-                    let piece = out[at..(at + self.below(32)).min(out.len())].to_vec();
-                    out.splice(at..at, piece);
+                    let chunk = out[at..(at + self.below(32)).min(out.len())].to_vec();
+                    out.splice(at..at, chunk);
                 }
             }
         }
@@ -102,19 +102,19 @@ impl Target {
         let name = rustls_pki_types::ServerName::try_from("localhost").unwrap();
         let mut stream = rustls::StreamOwned::new(rustls::ClientConnection::new(self.tls.clone(), name).unwrap(), tcp);
         let _ = stream.write_all(bytes);
-        let mut answer = Vec::new();
+        let mut response = Vec::new();
         let mut buffer = [0u8; 4096];
-        while answer.len() < 64 * 1024 {
+        while response.len() < 64 * 1024 {
             match stream.read(&mut buffer) {
                 Ok(0) | Err(_) => break,
-                Ok(n) => answer.extend_from_slice(&buffer[..n]),
+                Ok(n) => response.extend_from_slice(&buffer[..n]),
             }
             // Stop after one response, to avoid waiting for the read timeout.
-            if String::from_utf8_lossy(&answer).contains("\r\n\r\n") {
+            if String::from_utf8_lossy(&response).contains("\r\n\r\n") {
                 break;
             }
         }
-        answer
+        response
     }
 
     fn request(&self, method: &str, path: &str, body: &str) -> Vec<u8> {
@@ -145,8 +145,8 @@ impl Target {
             // A TLS record header gets the noise past the first check.
             self.raw_tcp(&[&[22, 3, 1, 2, 0, 1, 0, 1, 252, 3, 3][..], &noise].concat());
             let mutant = random.mutate(&seeds[n as usize % seeds.len()]);
-            let answer = self.send_tls(&mutant);
-            let text = String::from_utf8_lossy(&answer);
+            let response = self.send_tls(&mutant);
+            let text = String::from_utf8_lossy(&response);
             assert!(!text.starts_with("HTTP/1.1 500"), "{}\n{text}", String::from_utf8_lossy(&mutant));
             for _ in 0..4 {
                 let _ = udp.send(&noise);
@@ -175,12 +175,12 @@ fn garbage_on_the_ports_is_rejected_without_memory_growth() {
     let warm = rss_kib(pid);
     target.round(&mut random, ROUNDS);
     // The server frees the memory of the last connections once it notices that they are closed.
-    let (most, began) = (warm + warm / 10, Instant::now());
-    while rss_kib(pid) > most && began.elapsed() < 2 * HANDSHAKE_TIMEOUT {
+    let (max_rss, began) = (warm + warm / 10, Instant::now());
+    while rss_kib(pid) > max_rss && began.elapsed() < 2 * HANDSHAKE_TIMEOUT {
         std::thread::sleep(Duration::from_millis(100));
     }
     let after = rss_kib(pid);
-    assert!(after <= most, "RSS grew from {warm} KiB to {after} KiB");
+    assert!(after <= max_rss, "RSS grew from {warm} KiB to {after} KiB");
     sandbox.run(&["status"]).expect(0);
     let log = sandbox.process(server).output();
     assert!(!log.contains("panicked"), "{log}");
@@ -216,16 +216,16 @@ fn connections_are_limited_per_address() {
         }
         true
     };
-    let here = || TcpStream::connect(("127.0.0.1", target.api)).unwrap();
-    let held: Vec<TcpStream> = (0..CONNECTIONS_PER_ADDRESS).map(|_| here()).collect();
-    let mut further = here();
-    further.set_read_timeout(Some(HANDSHAKE_TIMEOUT / 2)).unwrap();
-    let closed = match further.read(&mut [0]) {
+    let connect_local = || TcpStream::connect(("127.0.0.1", target.api)).unwrap();
+    let held: Vec<TcpStream> = (0..CONNECTIONS_PER_ADDRESS).map(|_| connect_local()).collect();
+    let mut extra = connect_local();
+    extra.set_read_timeout(Some(HANDSHAKE_TIMEOUT / 2)).unwrap();
+    let closed = match extra.read(&mut [0]) {
         Ok(read) => read == 0,
         Err(error) => error.kind() == std::io::ErrorKind::ConnectionReset,
     };
-    assert!(closed, "it took another connection");
-    assert!(is_served(&|| connect_from([127, 0, 0, 2], target.api)), "another address is kept out");
+    assert!(closed, "a connection over the limit must be closed");
+    assert!(is_served(&|| connect_from([127, 0, 0, 2], target.api)), "another address must still be served");
     drop(held);
-    assert!(is_served(&here), "no place came free");
+    assert!(is_served(&connect_local), "closed connections must free their slots");
 }

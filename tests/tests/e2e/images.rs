@@ -47,8 +47,8 @@ fn newest_build_id(sandbox: &Sandbox) -> String {
 fn processes(id: &str) -> Vec<String> {
     let group = format!("build.{id}");
     let all = fs::read_dir("/proc").unwrap().flatten().map(|pid| pid.path());
-    let its = all.filter(|pid| fs::read_to_string(pid.join("cgroup")).is_ok_and(|groups| groups.contains(&group)));
-    its.filter_map(|pid| fs::read_to_string(pid.join("cmdline")).ok()).map(|line| line.replace('\0', " ")).collect()
+    let build_processes = all.filter(|pid| fs::read_to_string(pid.join("cgroup")).is_ok_and(|groups| groups.contains(&group)));
+    build_processes.filter_map(|pid| fs::read_to_string(pid.join("cmdline")).ok()).map(|line| line.replace('\0', " ")).collect()
 }
 
 /// Lists the cgroups, mounts, processes and files that a build has left behind.
@@ -56,11 +56,11 @@ fn leftovers(sandbox: &Sandbox, id: &str) -> Vec<String> {
     let groups = Command::new("find").args(["/sys/fs/cgroup", "-name", &format!("build.{id}*")]).output().unwrap();
     let mounts = fs::read_to_string("/proc/self/mountinfo").unwrap();
     let mounts = mounts.lines().filter(|mount| mount.contains("/run/optimus/"));
-    let mut left: Vec<String> = String::from_utf8(groups.stdout).unwrap().lines().chain(mounts).map(str::to_owned).collect();
-    left.extend(processes(id));
+    let mut found: Vec<String> = String::from_utf8(groups.stdout).unwrap().lines().chain(mounts).map(str::to_owned).collect();
+    found.extend(processes(id));
     let files = sandbox.path("agent").join("builds").join(id).join("engine");
-    left.extend(files.exists().then(|| files.display().to_string()));
-    left
+    found.extend(files.exists().then(|| files.display().to_string()));
+    found
 }
 
 #[test]
@@ -77,8 +77,8 @@ fn directory_with_a_dockerfile_is_built_and_serves_requests() {
     sandbox.run(&["deploy", dir.to_str().unwrap()]).expect(0);
     let replica = &sandbox.ready_replicas("boxed", 1)[0];
     assert_eq!(http_get(port_of(replica), "/index.html").unwrap(), (200, "built\n".to_owned()));
-    let again = sandbox.run(&["deploy", dir.to_str().unwrap()]).expect(0);
-    assert!(again.stderr.contains("already up to date"), "{}", again.all());
+    let redeploy = sandbox.run(&["deploy", dir.to_str().unwrap()]).expect(0);
+    assert!(redeploy.stderr.contains("already up to date"), "{}", redeploy.all());
     // The build steps ran as root in their container, mapped to an unprivileged host uid.
     let who = http_get(port_of(replica), "/who").unwrap().1;
     let words: Vec<&str> = who.split_whitespace().collect();
@@ -86,7 +86,7 @@ fn directory_with_a_dockerfile_is_built_and_serves_requests() {
     let id = newest_build_id(&sandbox);
     wait_for("nothing to be left of it", || leftovers(&sandbox, &id).is_empty().then_some(()));
     let ours = fs::read_to_string(sandbox.path("agent").join("images.json")).unwrap();
-    assert!(ours.contains("optimus-build:"), "once unused for long, it is ours to delete: {ours}");
+    assert!(ours.contains("optimus-build:"), "a built image must be tracked for garbage collection: {ours}");
 
     // Deploy the same image by name, without a directory.
     let images = engine.docker(&["images", "--format", "{{.Repository}}:{{.Tag}}"]);
@@ -108,7 +108,7 @@ fn the_steps_of_a_dockerfile_are_limited_and_do_not_reach_the_host() {
     let host = TcpListener::bind("0.0.0.0:0").unwrap();
     host.set_nonblocking(true).unwrap();
     let port = host.local_addr().unwrap().port();
-    let own = host_address();
+    let host_ip = host_address();
     for (name, network, expected) in [("curious", "internet", "was not established"), ("alone", "none", "unreachable")] {
         let file = format!(
             "name = \"{name}\"\nbuild = {{ dockerfile = \"Dockerfile\", network = \"{network}\" }}\nport = \"auto\"\ncontainer.ports.http = 8080\n"
@@ -116,7 +116,7 @@ fn the_steps_of_a_dockerfile_are_limited_and_do_not_reach_the_host() {
         let probe_step = |to: &str, port: u16| format!("RUN nc -w 3 {to} {port} < /dev/null || true\n");
         let text = format!(
             "FROM {IMAGE}\nRUN : {name} # no layer of another build\n{}{}{LIMITED}CMD [\"httpd\", \"-f\", \"-p\", \"8080\", \"-h\", \"/\"]\n",
-            probe_step(&own.to_string(), port),
+            probe_step(&host_ip.to_string(), port),
             probe_step(&engine.bridge_ip, port)
         );
         let dir = sandbox.project(name, &[("optimus.toml", &file), ("Dockerfile", &text)]);
@@ -125,13 +125,13 @@ fn the_steps_of_a_dockerfile_are_limited_and_do_not_reach_the_host() {
         let log = sandbox.run(&["builds", name]).expect(0).all();
         assert_eq!(http_get(port_of(replica), "/processes").unwrap(), (200, "limited\n".to_owned()), "{log}");
         assert_eq!(log.matches(expected).count(), 2, "{log}");
-        assert!(host.accept().is_err(), "nobody came");
+        assert!(host.accept().is_err(), "the build must not connect to the host");
     }
     // The builder itself cannot fetch from the host either.
-    let dir = sandbox.project("thief", &[("Dockerfile", &format!("FROM {IMAGE}\nADD http://{own}:{port}/x /x\n"))]);
+    let dir = sandbox.project("thief", &[("Dockerfile", &format!("FROM {IMAGE}\nADD http://{host_ip}:{port}/x /x\n"))]);
     let out = sandbox.run(&["deploy", dir.to_str().unwrap()]);
     assert!(out.code != 0 && out.all().contains("ADD failed"), "{}", out.all());
-    assert!(host.accept().is_err(), "nobody came");
+    assert!(host.accept().is_err(), "the builder must not connect to the host");
 }
 
 #[test]
@@ -144,7 +144,7 @@ fn image_build_is_cleaned_up_after_its_agent_is_killed() {
     let runs = |command: &str| processes(&id).iter().any(|line| line.starts_with(command));
     wait_for("its step to run", || runs("sleep 1234").then_some(()));
     sandbox.process(AGENT).kill();
-    assert!(runs("dockerd"), "what builds it outlives the agent");
+    assert!(runs("dockerd"), "the build daemon must outlive the agent");
     sandbox.run(&["builds", "endless", "--cancel"]).expect(0);
     start_agent(&mut sandbox, &engine, 50);
     wait_for("nothing to be left of it", || leftovers(&sandbox, &id).is_empty().then_some(()));
@@ -154,7 +154,7 @@ fn image_build_is_cleaned_up_after_its_agent_is_killed() {
 fn unavailable_image_fails_the_deployment_while_the_old_replica_keeps_running() {
     let engine = Engine::new();
     let sandbox = cluster(&engine, 1);
-    let deploy = |image: &str, more: &[&str]| {
+    let deploy = |image: &str, extra_args: &[&str]| {
         // With a fixed port, the old replica must stop before the new one can start.
         let file = format!(
             "name = \"web\"\nproject = \"shop\"\nimage = \"{image}\"\nrun = [\"httpd\", \"-f\", \"-p\", \"{port}\"]\nports = {{ http = {port} }}\n",
@@ -162,7 +162,7 @@ fn unavailable_image_fails_the_deployment_while_the_old_replica_keeps_running() 
         );
         let dir = sandbox.project("web", &[("optimus.toml", &file)]);
         let mut args = vec!["deploy", dir.to_str().unwrap()];
-        args.extend_from_slice(more);
+        args.extend_from_slice(extra_args);
         sandbox.run(&args)
     };
     deploy(IMAGE, &[]).expect(0);

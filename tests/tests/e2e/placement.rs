@@ -26,8 +26,8 @@ fn with_devices() -> Sandbox {
     fs::write(dir.join("groups.json"), groups.to_string()).unwrap();
     let agent = sandbox.path("dev/agent");
     fs::create_dir_all(&agent).unwrap();
-    let said = dir.join("groups.json");
-    fs::write(agent.join("node.toml"), format!("labels = {{ zone = \"a\" }}\ndevices = [[\"cat\", {said:?}]]\n")).unwrap();
+    let groups_file = dir.join("groups.json");
+    fs::write(agent.join("node.toml"), format!("labels = {{ zone = \"a\" }}\ndevices = [[\"cat\", {groups_file:?}]]\n")).unwrap();
     dev(&mut sandbox);
     sandbox
 }
@@ -44,10 +44,10 @@ fn project(sandbox: &Sandbox, name: &str, lines: &str) -> String {
     sandbox.project(name, &[("optimus.toml", &file)]).display().to_string()
 }
 
-fn deploy(sandbox: &Sandbox, name: &str, lines: &str, more: &[&str]) -> CliOutput {
+fn deploy(sandbox: &Sandbox, name: &str, lines: &str, extra_args: &[&str]) -> CliOutput {
     let dir = project(sandbox, name, lines);
     let mut args = vec!["deploy", &dir, "--env", "prod"];
-    args.extend_from_slice(more);
+    args.extend_from_slice(extra_args);
     sandbox.run(&args)
 }
 
@@ -70,8 +70,8 @@ fn replica_over_quota_waits_and_explains_the_shortfall() {
     sandbox.run(&["quota", "set", "shop/prod", "--copies", "2", "--memory", "1G"]).expect(0);
     deploy(&sandbox, "web", "run = \"exec sleep 600\"\ncopies = 3", &["--no-wait"]).expect(0);
     let explain = wait_for("the reason", || {
-        let said = sandbox.run(&["explain", "web"]).all();
-        said.contains("quota of shop/prod").then_some(said)
+        let output = sandbox.run(&["explain", "web"]).all();
+        output.contains("quota of shop/prod").then_some(output)
     });
     assert!(explain.contains("1 copies asked") || explain.contains("0 left") || explain.contains("copies"), "{explain}");
     wait_for("two copies run", || (sandbox.replicas("web").len() == 2).then_some(()));
@@ -87,8 +87,8 @@ fn unsatisfiable_constraint_is_explained_per_node() {
     deploy(&sandbox, "web", "run = \"exec sleep 600\"\nconstraints = [\"label.zone = b\"]", &["--no-wait"]).expect(0);
     let node = sandbox.run(&["nodes", "--json"]).expect(0).json()["items"][0]["name"].as_str().unwrap().to_owned();
     let explain = wait_for("the reason", || {
-        let said = sandbox.run(&["explain", "web"]).all();
-        said.contains("label.zone = b").then_some(said)
+        let output = sandbox.run(&["explain", "web"]).all();
+        output.contains("label.zone = b").then_some(output)
     });
     assert!(explain.contains(&format!("could not run on {node}")), "{explain}");
     sandbox.run(&["nodes", "label", &node, "zone=b"]).expect(0);
@@ -111,8 +111,8 @@ fn device_is_accessible_only_to_the_replica_that_requests_it() {
     let third = deploy(&sandbox, "greedy", "run = \"exec sleep 600\"\ndevices = [\"2 acme/fpga\"]", &["--no-wait"]).expect(0);
     drop(third);
     wait_for("why it waits", || {
-        let said = sandbox.run(&["explain", "greedy"]).all();
-        said.contains("acme/fpga").then_some(said)
+        let output = sandbox.run(&["explain", "greedy"]).all();
+        output.contains("acme/fpga").then_some(output)
     });
 }
 
@@ -141,10 +141,10 @@ fn volume_outlives_its_replicas_and_is_removed_only_explicitly() {
     sandbox.run(&["rm", "db", "--yes"]).expect(0);
     wait_for("the volume to be removed", || (sandbox.run(&["volume", "rm", "shop/prod/data", "--yes"]).code == 0).then_some(()));
     let files = sandbox.path("dev/agent/volumes/shop/prod/data");
-    assert!(files.join("runs").exists(), "its files stay");
+    assert!(files.join("runs").exists(), "removing a volume must keep its files");
     sandbox.run(&["volume", "create", "shop/prod/data", "--node", &node]).expect(0);
     sandbox.run(&["volume", "rm", "shop/prod/data", "--files", "--yes"]).expect(0);
-    assert!(!files.exists(), "unless they are to go too");
+    assert!(!files.exists(), "--files must delete the files");
 }
 
 #[test]
@@ -156,8 +156,8 @@ fn stale_plan_is_rejected_and_forced_drain_does_not_wait() {
     // Returns the plan's output and the revision it was made at.
     let plan = |lines: &str| {
         let said = sandbox.run(&["plan", &project(&sandbox, "web", lines), "--env", "prod", "--out", &out]).expect(0).stdout;
-        let kept: serde_json::Value = serde_json::from_slice(&fs::read(&out).unwrap()).unwrap();
-        (said, kept["index"].to_string())
+        let saved_plan: serde_json::Value = serde_json::from_slice(&fs::read(&out).unwrap()).unwrap();
+        (said, saved_plan["index"].to_string())
     };
     let (said, _) = plan(one);
     assert!(said.contains("create shop/prod/web: release 1") && said.contains("places 2 replicas"), "{said}");
@@ -166,7 +166,7 @@ fn stale_plan_is_rejected_and_forced_drain_does_not_wait() {
     sandbox.ready_replicas("web", 2);
     assert!(
         sandbox.run(&["releases", "web", "1"]).expect(0).stdout.contains("# ten minutes"),
-        "its release keeps the file as it was written"
+        "a release must keep its project file verbatim"
     );
 
     // After a concurrent change, both the plan and the revision are stale, and nothing is deployed.
@@ -192,7 +192,7 @@ fn stale_plan_is_rejected_and_forced_drain_does_not_wait() {
     let waits = sandbox.run(&["nodes", "drain", node, "--timeout", "1s"]).expect(7).stderr;
     assert!(waits.contains("2 replicas left") && copies.iter().all(|c| alive(pid_of(c))), "{waits}");
     sandbox.run(&["nodes", "drain", node, "--force"]).expect(0);
-    assert!(!copies.iter().any(|c| alive(pid_of(c))), "it is empty");
+    assert!(!copies.iter().any(|c| alive(pid_of(c))), "a forced drain must stop all replicas");
     sandbox.run(&["nodes", "uncordon", node]).expect(0);
     sandbox.ready_replicas("web", 2);
 }

@@ -12,9 +12,9 @@ fn instant_query(port: u16, query: &str) -> Option<Vec<Value>> {
     let encoded: String =
         query.bytes().map(|b| if b.is_ascii_alphanumeric() { (b as char).to_string() } else { format!("%{b:02X}") }).collect();
     let (status, body) = http_get(port, &format!("/api/v1/query?query={encoded}")).ok()?;
-    let answer: Value = serde_json::from_str(&body).ok()?;
+    let response: Value = serde_json::from_str(&body).ok()?;
     assert_eq!(status, 200, "{query}: {body}");
-    answer["data"]["result"].as_array().cloned()
+    response["data"]["result"].as_array().cloned()
 }
 
 fn value(series: &Value) -> f64 {
@@ -31,9 +31,9 @@ fn prometheus_scrapes_node_and_replica_metrics_and_sees_a_node_go_down() {
     sandbox.run(&["deploy", &dir, "--env", "prod"]).expect(0);
 
     // The CLI context has what Prometheus needs: the CA and a token.
-    let kept: Value = serde_json::from_slice(&fs::read(sandbox.path("config/optimus/contexts/server.json")).unwrap()).unwrap();
+    let context: Value = serde_json::from_slice(&fs::read(sandbox.path("config/optimus/contexts/server.json")).unwrap()).unwrap();
     for (name, field) in [("ca.pem", "ca_pem"), ("token", "token")] {
-        fs::write(sandbox.path(name), kept[field].as_str().unwrap()).unwrap();
+        fs::write(sandbox.path(name), context[field].as_str().unwrap()).unwrap();
     }
     let config = serde_json::json!({
         "global": { "scrape_interval": "1s" },

@@ -11,9 +11,9 @@ use optimus_runner::START_FILE;
 use optimus_tests::harness::*;
 use serde_json::json;
 
-fn set(sandbox: &Sandbox, name: &str, value: &str, more: &[&str]) -> String {
+fn set(sandbox: &Sandbox, name: &str, value: &str, extra_args: &[&str]) -> String {
     let mut args = vec!["secret", "set", name];
-    args.extend_from_slice(more);
+    args.extend_from_slice(extra_args);
     let mut child = sandbox.command(&args).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     child.stdin.take().unwrap().write_all(value.as_bytes()).unwrap();
     let out = child.wait_with_output().unwrap();
@@ -23,12 +23,12 @@ fn set(sandbox: &Sandbox, name: &str, value: &str, more: &[&str]) -> String {
     text
 }
 
-fn deploy(sandbox: &Sandbox, more: &[&str]) -> CliOutput {
+fn deploy(sandbox: &Sandbox, extra_args: &[&str]) -> CliOutput {
     let file = "name = \"web\"\nproject = \"shop\"\nrun = \"exec sleep 600\"\nmemory = \"16M..32M\"\ncpu = 0.1\nsecrets = [\"API_KEY\"]\n\
         files.conf = \"key = {{ secret.API_KEY }} of {{ environment }}\"\n";
     let dir = sandbox.project("web", &[("optimus.toml", file)]).display().to_string();
     let mut args = vec!["deploy", &dir, "--env", "prod"];
-    args.extend_from_slice(more);
+    args.extend_from_slice(extra_args);
     sandbox.run(&args)
 }
 
@@ -44,8 +44,8 @@ fn deploy_without_secret(sandbox: &Sandbox) -> String {
 /// The value of `API_KEY` in the environment of the only replica.
 fn replica_api_key(sandbox: &Sandbox) -> String {
     wait_for("the process and its environment", || {
-        let copies = sandbox.replicas("web");
-        let [replica] = copies.as_slice() else { return None };
+        let items = sandbox.replicas("web");
+        let [replica] = items.as_slice() else { return None };
         let bytes = std::fs::read(format!("/proc/{}/environ", replica["pid"].as_i64()?)).ok()?;
         let own = bytes.split(|b| *b == 0).find_map(|line| line.strip_prefix(b"API_KEY="));
         own.map(|value| String::from_utf8_lossy(value).into_owned())
@@ -94,9 +94,10 @@ fn a_deploy_without_its_secret_is_refused_and_no_file_log_or_process_list_shows_
     sandbox.run(&["support-bundle", "--out", &sandbox.path("bundle.json").display().to_string()]).expect(0);
     let mut found = Vec::new();
     find_files_containing(sandbox.dir.path(), "zebra-", &mut found);
-    assert!(found.is_empty(), "in the clear: {found:?}");
-    let shows = |pid: &i32| String::from_utf8_lossy(&std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default()).contains("zebra-");
-    assert!(!pids_with("zebra-").iter().any(shows), "in the arguments of a process");
+    assert!(found.is_empty(), "secrets are stored in plain text: {found:?}");
+    let has_secret_in_args =
+        |pid: &i32| String::from_utf8_lossy(&std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default()).contains("zebra-");
+    assert!(!pids_with("zebra-").iter().any(has_secret_in_args), "a secret appears in the arguments of a process");
     for args in [
         &["secret", "--json"][..],
         &["secret", "show", "shop/prod/API_KEY", "--json"],
@@ -110,7 +111,7 @@ fn a_deploy_without_its_secret_is_refused_and_no_file_log_or_process_list_shows_
     }
     let limits = std::fs::read_to_string(format!("/proc/{}/limits", sandbox.process(dev).pid())).unwrap();
     let core = limits.lines().find_map(|line| line.strip_prefix("Max core file size")).unwrap();
-    assert_eq!(core.split_whitespace().take(2).collect::<Vec<_>>(), ["0", "0"], "no crash leaves one in a file");
+    assert_eq!(core.split_whitespace().take(2).collect::<Vec<_>>(), ["0", "0"], "core dumps must be disabled");
     let refused = sandbox.run(&["secret", "rm", "shop/prod/API_KEY"]);
     assert!(refused.code != 0 && refused.all().contains("used by shop/prod/web"), "{}", refused.all());
 }
@@ -143,21 +144,21 @@ fn restarted_agent_provides_secrets_without_a_server() {
     sandbox.restart_agent();
     // SAFETY: plain kill(2) on a replica that this test started.
     assert_eq!(unsafe { libc::kill(before, libc::SIGKILL) }, 0);
-    let again =
+    let restarted_pid =
         wait_for("another process with the secret", || pids_with("API_KEY=zebra-third-4713").into_iter().find(|pid| *pid != before));
     // The config file is also rendered again, from the agent's sealed copy of the secret.
-    let environment = std::fs::read_to_string(format!("/proc/{again}/environ")).unwrap();
+    let environment = std::fs::read_to_string(format!("/proc/{restarted_pid}/environ")).unwrap();
     let files = environment.split('\0').find_map(|line| line.strip_prefix("OPTIMUS_FILES=")).unwrap();
     assert_eq!(std::fs::read_to_string(format!("{files}/conf")).unwrap(), "key = zebra-third-4713 of prod");
-    let in_the_clear = || {
+    let plaintext_files = || {
         let mut found = Vec::new();
         find_files_containing(sandbox.dir.path(), "zebra-", &mut found);
         found
     };
     // The agent deletes the start file once the runner reports that the replica runs.
-    let starts = || in_the_clear().iter().any(|file| file.ends_with(START_FILE));
-    wait_for("its start file to be deleted", || (!starts()).then_some(()));
-    assert_eq!(in_the_clear(), Vec::<String>::new());
+    let has_start_file = || plaintext_files().iter().any(|file| file.ends_with(START_FILE));
+    wait_for("its start file to be deleted", || (!has_start_file()).then_some(()));
+    assert_eq!(plaintext_files(), Vec::<String>::new());
 }
 
 #[test]
@@ -180,5 +181,5 @@ fn workload_identity_token_verifies_against_the_published_keys() {
     let verify_for = |client: &str| id_token::verify(&token, &keys, ExpectedClaims { issuer: &issuer, client, nonce: None, now });
     let claims = verify_for("https://vault").unwrap();
     assert_eq!((&claims["sub"], &claims["environment"], &claims["release"]), (&json!("shop/prod/web"), &json!("prod"), &json!(1)));
-    assert!(verify_for("https://another").is_err(), "it is for one alone");
+    assert!(verify_for("https://another").is_err(), "a token must be valid for only one audience");
 }

@@ -29,7 +29,7 @@ fn every_bad_spec_says_what_is_wrong_and_where() {
     let dir = repo_root().join("tests/bad-specs");
     let update = std::env::var_os("UPDATE_EXPECT").is_some();
     let mut seen: BTreeMap<String, String> = BTreeMap::new();
-    let mut wrong = Vec::new();
+    let mut failures = Vec::new();
     let mut files: Vec<PathBuf> =
         fs::read_dir(&dir).unwrap().map(|e| e.unwrap().path()).filter(|p| p.extension().is_some_and(|e| e == "toml")).collect();
     files.sort();
@@ -42,16 +42,16 @@ fn every_bad_spec_says_what_is_wrong_and_where() {
         }
         let expected = fs::read_to_string(&expected_file).unwrap_or_default();
         if found.is_empty() {
-            wrong.push(format!("{name}: nothing is wrong with it"));
+            failures.push(format!("{name}: nothing is wrong with it"));
         } else if found != expected {
-            wrong.push(format!("{name}: expected\n{expected}\nfound\n{found}"));
+            failures.push(format!("{name}: expected\n{expected}\nfound\n{found}"));
         }
         if let Some(other) = seen.insert(found, name.clone()) {
-            wrong.push(format!("{name}: has the same message as {other}"));
+            failures.push(format!("{name}: has the same message as {other}"));
         }
     }
-    assert!(files.len() >= FILES_MIN, "{} files; at least {FILES_MIN} are wanted", files.len());
-    assert!(wrong.is_empty(), "{} of {}:\n{}", wrong.len(), files.len(), wrong.join("\n"));
+    assert!(files.len() >= FILES_MIN, "found {} files, expected at least {FILES_MIN}", files.len());
+    assert!(failures.is_empty(), "{} of {}:\n{}", failures.len(), files.len(), failures.join("\n"));
 }
 
 #[test]

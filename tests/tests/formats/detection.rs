@@ -47,8 +47,8 @@ impl Listing for Files {
         Ok(entries)
     }
 
-    fn read(&self, path: &str, most: usize) -> io::Result<Option<Vec<u8>>> {
-        Ok(self.0.get(path).map(|text| text[..text.len().min(most)].to_vec()))
+    fn read(&self, path: &str, max_bytes: usize) -> io::Result<Option<Vec<u8>>> {
+        Ok(self.0.get(path).map(|text| text[..text.len().min(max_bytes)].to_vec()))
     }
 }
 
@@ -78,7 +78,7 @@ fn parse_case(text: &str) -> Case {
             Some(("many", n)) => {
                 texts.extend((0..n.parse::<u32>().unwrap()).map(|n| (format!("data/{:02}/{n}.txt", n % 100), String::new())))
             }
-            Some((word, _)) => panic!("what is `{word}`?"),
+            Some((word, _)) => panic!("unknown directive `{word}`"),
             None if line.is_empty() => {}
             None => {
                 last = line.to_owned();
@@ -140,14 +140,14 @@ fn each_source_directory_is_detected_as_expected() {
     let mut paths: Vec<PathBuf> = fs::read_dir(&dir).unwrap().map(|entry| entry.unwrap().path()).collect();
     paths.sort();
     let update = std::env::var_os("UPDATE_EXPECT").is_some();
-    let mut wrong = Vec::new();
+    let mut failures = Vec::new();
     for path in &paths {
         let text = fs::read_to_string(path).unwrap();
         let (tree, expected) = text.split_once("----\n").unwrap_or((&text, ""));
         let case = parse_case(tree);
         let found = render(&case);
         if found != expected {
-            wrong.push(format!("{}: expected\n{expected}\nfound\n{found}", path.file_stem().unwrap().to_string_lossy()));
+            failures.push(format!("{}: expected\n{expected}\nfound\n{found}", path.file_stem().unwrap().to_string_lossy()));
             if update {
                 fs::write(path, format!("{tree}----\n{found}")).unwrap();
             }
@@ -164,6 +164,12 @@ fn each_source_directory_is_detected_as_expected() {
             assert_eq!(on_disk, detect::detect(&case.files, &case.options), "{}", path.display());
         }
     }
-    assert!(paths.len() >= CASES_MIN, "{} directories; at least {CASES_MIN} are wanted", paths.len());
-    assert!(update || wrong.is_empty(), "{} of {}:\n{}\nUPDATE_EXPECT=1 rewrites them", wrong.len(), paths.len(), wrong.join("\n"));
+    assert!(paths.len() >= CASES_MIN, "found {} cases, expected at least {CASES_MIN}", paths.len());
+    assert!(
+        update || failures.is_empty(),
+        "{} of {}:\n{}\nUPDATE_EXPECT=1 rewrites them",
+        failures.len(),
+        paths.len(),
+        failures.join("\n")
+    );
 }

@@ -167,7 +167,7 @@ fn each_target_can_be_fuzzed() {
     targets.sort();
     assert_eq!(binaries, targets);
     for target in targets {
-        assert!(manifest.contains(&format!("name = \"{target}\"")), "{target} is no binary of fuzz/Cargo.toml");
+        assert!(manifest.contains(&format!("name = \"{target}\"")), "{target} is not a binary in fuzz/Cargo.toml");
     }
 }
 

@@ -217,7 +217,7 @@ fn commands() -> Vec<(&'static str, Command)> {
         ),
         ("steer", Command::Steer { key: key(), act: DeploymentAction::RollBack { to: Some(1) }, why: Some("slow".into()), deployment }),
         ("plan_migrate", Command::Plan(Plan { migrate: vec![alloc], ..Plan::default() })),
-        ("start_run", Command::StartRun(run_order())),
+        ("start_run", Command::StartRun(job_run_request())),
         ("cancel_run", Command::CancelRun { key: key(), number: 3 }),
         ("run_steps", Command::RunSteps(run_steps(alloc))),
         ("change_node", Command::ChangeNode { node, change: NodeChange::Labels(BTreeMap::from([("zone".into(), Some("b".into()))])) }),
@@ -242,7 +242,7 @@ fn commands() -> Vec<(&'static str, Command)> {
         ("enter_copy", Command::EnterCopy { alloc, by: "admin".into(), what: "ran `sh`".into() }),
         (
             "artifact_held",
-            Command::Artifact(ArtifactChange::Held { digest: Digest([7; 32]), size: Bytes(9), server: 1, made_of: Some(made_of()) }),
+            Command::Artifact(ArtifactChange::Held { digest: Digest([7; 32]), size: Bytes(9), server: 1, made_of: Some(provenance()) }),
         ),
         ("artifact_lost", Command::Artifact(ArtifactChange::Lost { digest: Digest([7; 32]), server: 1 })),
         ("artifact_drop", Command::Artifact(ArtifactChange::Drop { digests: vec![Digest([7; 32])] })),
@@ -337,8 +337,8 @@ fn drill_task() -> BackupTask {
 }
 
 fn drill_outcome() -> BackupOutcome {
-    let proof = DrillRecord { snapshot: "4f1a".into(), of: Timestamp(60_500), at: Timestamp(80_000), took: Span(900), checked: true };
-    BackupOutcome { said: "7 files".into(), proof: Some(proof), ..BackupOutcome::default() }
+    let drill = DrillRecord { snapshot: "4f1a".into(), of: Timestamp(60_500), at: Timestamp(80_000), took: Span(900), checked: true };
+    BackupOutcome { said: "7 files".into(), proof: Some(drill), ..BackupOutcome::default() }
 }
 
 fn backup_outcome(node: NodeId) -> BackupOutcome {
@@ -370,7 +370,7 @@ fn copied_outcome(node: NodeId) -> BackupOutcome {
     BackupOutcome { said: "1 copied".into(), copies: vec![copy], repository, ..BackupOutcome::default() }
 }
 
-fn run_order() -> JobRunRequest {
+fn job_run_request() -> JobRunRequest {
     let params = BTreeMap::from([("CUSTOMER".to_owned(), "7".to_owned())]);
     JobRunRequest { key: key(), id: RunId(uuid(12)), params, payload: Some(Arc::new(vec![1, 2, 255])) }
 }
@@ -391,7 +391,7 @@ fn run_steps(alloc: AllocId) -> Vec<RunStep> {
     ]
 }
 
-fn made_of() -> ArtifactProvenance {
+fn provenance() -> ArtifactProvenance {
     ArtifactProvenance { source: Digest([8; 32]), plan: Digest([9; 32]), tools: BTreeMap::from([("python".into(), "3.11.2".into())]) }
 }
 

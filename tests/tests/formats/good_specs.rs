@@ -16,7 +16,7 @@ fn each_good_spec_is_read_as_expected() {
     let mut specs: Vec<PathBuf> = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()).collect();
     specs.retain(|path| path.extension().is_some_and(|e| e == "toml"));
     specs.sort();
-    let mut wrong = Vec::new();
+    let mut failures = Vec::new();
     for path in &specs {
         let text = fs::read_to_string(path).unwrap();
         let environment = text.lines().next().and_then(|line| line.strip_prefix("# environment: ")).map(|name| Name::new(name).unwrap());
@@ -36,10 +36,10 @@ fn each_good_spec_is_read_as_expected() {
             fs::write(&expected, &shown).unwrap();
         }
         if fs::read_to_string(&expected).unwrap_or_default() != shown {
-            wrong.push(format!("{} is read as\n{shown}", path.display()));
+            failures.push(format!("{} is read as\n{shown}", path.display()));
         }
     }
-    assert!(wrong.is_empty(), "{}\nUPDATE_EXPECT=1 rewrites them", wrong.join("\n"));
+    assert!(failures.is_empty(), "{}\nUPDATE_EXPECT=1 rewrites them", failures.join("\n"));
     assert!(specs.len() >= 20, "{} good specs", specs.len());
 }
 

@@ -15,14 +15,14 @@ fn dependency_tree(package: &str) -> Vec<String> {
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     let text = String::from_utf8(output.stdout).unwrap();
     let names: Vec<String> = text.lines().filter_map(|l| l.split(' ').next()).map(str::to_owned).collect();
-    assert!(names.len() > 1, "{package} stands on nothing?");
+    assert!(names.len() > 1, "no dependencies were found for {package}");
     names
 }
 
 fn assert_no_dependency_on(package: &str, banned: &[&str]) {
     let names = dependency_tree(package);
     let found: Vec<&&str> = banned.iter().filter(|b| names.iter().any(|n| n == **b)).collect();
-    assert!(found.is_empty(), "{package} stands on {found:?}");
+    assert!(found.is_empty(), "{package} must not depend on {found:?}");
 }
 
 #[test]
@@ -141,16 +141,17 @@ fn cycle_check_follows_imports_and_ignores_comments_and_tests() {
 #[test]
 fn build_fails_if_the_console_is_required_but_missing() {
     let dir = tempfile::tempdir().unwrap();
-    let [script, own, out, site] = ["script", "control-plane/api", "out", "web/dist/site"].map(|name| dir.path().join(name));
+    let [script, manifest_dir, out, site] = ["script", "control-plane/api", "out", "web/dist/site"].map(|name| dir.path().join(name));
     let source = repo_root().join("control-plane/api/build.rs");
     let compiled = Command::new("rustc").args(["--edition", "2024", "-o"]).arg(&script).arg(source).status().unwrap();
     assert!(compiled.success());
-    for made in [&own, &out] {
+    for made in [&manifest_dir, &out] {
         fs::create_dir_all(made).unwrap();
     }
     let refuses = |required: &str| {
         let mut run = Command::new(&script);
-        let run = run.env("CARGO_MANIFEST_DIR", &own).env("OUT_DIR", &out).env("OPTIMUS_REQUIRE_CONSOLE", required).output().unwrap();
+        let run =
+            run.env("CARGO_MANIFEST_DIR", &manifest_dir).env("OUT_DIR", &out).env("OPTIMUS_REQUIRE_CONSOLE", required).output().unwrap();
         assert!(run.status.success(), "{}", String::from_utf8_lossy(&run.stderr));
         String::from_utf8(run.stdout).unwrap().contains("cargo::error=the console is not built")
     };

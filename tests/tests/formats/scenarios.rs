@@ -20,8 +20,8 @@ fn scenarios() {
 }
 
 #[test]
-fn a_scenario_that_is_wrong_fails() {
-    for (text, says) in [
+fn invalid_scenarios_fail_with_a_clear_error() {
+    for (text, expected) in [
         ("node a\ndeploy web\nsettle\nweb has 2 of 1 ready", "expected `2 of 1`"),
         ("node a\ndeploy web\nwhatever", "no such line"),
         ("node a\ndeploy web copies", "written key=value"),
@@ -34,7 +34,7 @@ fn a_scenario_that_is_wrong_fails() {
         ("# nothing", "proves nothing"),
     ] {
         let error = scenario::run(text).unwrap_err();
-        assert!(format!("{error:#}").contains(says), "{text}: {error:#}");
+        assert!(format!("{error:#}").contains(expected), "{text}: {error:#}");
     }
 }
 

@@ -129,11 +129,11 @@ async fn measure(operation: Operation, in_flight: usize, seconds: f64, pids: &[u
     for writer in 0..in_flight {
         let (operation, sequence) = (operation.clone(), sequence.clone());
         writers.spawn(async move {
-            let (mut took, mut errors, mut error) = (Vec::with_capacity(1 << 14), 0u64, None);
+            let (mut latencies, mut errors, mut error) = (Vec::with_capacity(1 << 14), 0u64, None);
             while Instant::now() < end && errors < ERRORS_MAX {
                 let before = Instant::now();
                 match operation(writer, sequence.fetch_add(1, Ordering::Relaxed)).await {
-                    Ok(()) if before >= begin => took.push(before.elapsed().as_micros() as u32),
+                    Ok(()) if before >= begin => latencies.push(before.elapsed().as_micros() as u32),
                     Ok(()) => {}
                     Err(e) => {
                         errors += 1;
@@ -141,34 +141,34 @@ async fn measure(operation: Operation, in_flight: usize, seconds: f64, pids: &[u
                     }
                 }
             }
-            (took, errors, error)
+            (latencies, errors, error)
         });
     }
     tokio::time::sleep_until(begin.into()).await;
     let before = cpu_ticks(pids);
     tokio::time::sleep_until(end.into()).await;
     let used = cpu_ticks(pids) - before;
-    let (mut took, mut errors) = (Vec::new(), 0);
+    let (mut latencies, mut errors) = (Vec::new(), 0);
     while let Some(writer) = writers.join_next().await {
-        let (more, failed, error) = writer?;
+        let (writer_latencies, failed, error) = writer?;
         if let Some(error) = error.filter(|_| errors == 0) {
             eprintln!("first error of a writer: {error:#}");
         }
-        took.extend(more);
+        latencies.extend(writer_latencies);
         errors += failed;
     }
-    took.sort_unstable();
+    latencies.sort_unstable();
     // SAFETY: sysconf takes no pointers.
     let tick_us = 1e6 / unsafe { libc::sysconf(libc::_SC_CLK_TCK) } as f64;
     println!(
         "{}",
         json!({
-            "puts": took.len(),
-            "per_second": took.len() as f64 / seconds,
-            "p50_us": quantile(&took, 0.5),
-            "p99_us": quantile(&took, 0.99),
+            "puts": latencies.len(),
+            "per_second": latencies.len() as f64 / seconds,
+            "p50_us": quantile(&latencies, 0.5),
+            "p99_us": quantile(&latencies, 0.99),
             "errors": errors,
-            "cpu_us": used as f64 * tick_us / took.len().max(1) as f64,
+            "cpu_us": used as f64 * tick_us / latencies.len().max(1) as f64,
         })
     );
     Ok(())
@@ -223,8 +223,8 @@ pub async fn gap(endpoints: &str, in_flight: usize, seconds: f64) -> anyhow::Res
     }
     let (mut puts, mut errors) = (0, 0);
     while let Some(writer) = writers.join_next().await {
-        let (more, failed) = writer?;
-        puts += more;
+        let (writer_puts, failed) = writer?;
+        puts += writer_puts;
         errors += failed;
     }
     // The time since the last acknowledgement also counts as a gap.

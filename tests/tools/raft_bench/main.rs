@@ -38,7 +38,7 @@ fn main() -> anyhow::Result<()> {
             runtime.block_on(load::api(workloads, credentials, in_flight.parse()?, seconds.parse()?, &pids))
         }
         ["gap", endpoints, in_flight, seconds] => runtime.block_on(load::gap(endpoints, in_flight.parse()?, seconds.parse()?)),
-        ["disk", dir, seconds, how] => disk::probe(dir, seconds.parse()?, how),
+        ["disk", dir, seconds, mode] => disk::probe(dir, seconds.parse()?, mode),
         _ => bail!(
             "usage: certs DIR N | node DIR CERTS ID PEERS DOORS | load ENDPOINTS IN_FLIGHT SECONDS [PID...] | gap ENDPOINTS IN_FLIGHT SECONDS | disk DIR SECONDS HOW"
         ),

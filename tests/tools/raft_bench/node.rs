@@ -30,24 +30,24 @@ pub async fn run(dir: &str, certs: &Path, id: u64, peers: &str, grpc_addrs: &str
     let own = |list: &[SocketAddr]| list.get(id as usize - 1).copied().context("no address for this server");
     let (settings, resolver) = certs::load(certs, id, addresses.len() as u64)?;
     // As in production, consensus and QUIC get a dedicated runtime, and the client API uses the main one.
-    let home = DedicatedRuntime::new("consensus")?;
-    let calls = {
-        let _home = home.enter();
+    let consensus_runtime = DedicatedRuntime::new("consensus")?;
+    let quic_peers = {
+        let _runtime_guard = consensus_runtime.enter();
         QuicPeers::new(settings.clone())?
     };
-    let alone = addresses.len() == 1;
-    let network: Arc<dyn PeerTransport> = if alone { Arc::new(NoPeers) } else { calls.clone() };
+    let is_single_server = addresses.len() == 1;
+    let network: Arc<dyn PeerTransport> = if is_single_server { Arc::new(NoPeers) } else { quic_peers.clone() };
     let (machine, consensus) = RaftConsensus::machine();
     let disk = Arc::new(HostDisk::open(dir)?);
     let starting = RaftNode::start(RaftConfig { node_id: id, disk, machine, tuning: Tuning::default(), network });
-    let node = Box::pin(home.run(starting)).await?;
+    let node = Box::pin(consensus_runtime.run(starting)).await?;
     let consensus = consensus(node.clone());
 
     let tls = tls::machine_server(&settings.roots, resolver, settings.pins.clone(), &[ALPN_RAFT], &settings.env.clock)?;
     let (endpoint, server) = {
-        let _home = home.enter();
+        let _runtime_guard = consensus_runtime.enter();
         let endpoint = transport::server_endpoint(transport::server_config(tls)?, own(&addresses)?, &[id as u8; 32])?;
-        (endpoint, PeerServer::new(&settings, Arc::new(node.clone()), Some(calls)))
+        (endpoint, PeerServer::new(&settings, Arc::new(node.clone()), Some(quic_peers)))
     };
     tokio::spawn(async move {
         while let Some(incoming) = endpoint.accept().await {
@@ -104,14 +104,14 @@ impl HostTime {
 }
 
 async fn report_leadership(node: RaftNode<CoreMachine>) -> anyhow::Result<()> {
-    let (mut leads, mut hand_over) = (node.is_leader(), signal(SignalKind::user_defined1())?);
+    let (mut leadership, mut transfer_signal) = (node.is_leader(), signal(SignalKind::user_defined1())?);
     loop {
-        let now = *leads.borrow_and_update();
-        println!("{}", if now { "leads" } else { "follows" });
+        let is_leading = *leadership.borrow_and_update();
+        println!("{}", if is_leading { "leads" } else { "follows" });
         std::io::stdout().flush()?;
         tokio::select! {
-            changed = leads.changed() => changed?,
-            _ = hand_over.recv() => println!("handed over: {:?}", node.transfer_leader(None).await),
+            changed = leadership.changed() => changed?,
+            _ = transfer_signal.recv() => println!("handed over: {:?}", node.transfer_leader(None).await),
             reason = node.fatal() => anyhow::bail!("stopped: {reason}"),
         }
     }

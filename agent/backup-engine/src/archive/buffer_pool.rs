@@ -15,26 +15,26 @@ pub struct BufferPool {
 }
 
 impl BufferPool {
-    /// Creates a pool that drops buffers larger than `most` bytes. Otherwise a few large chunks would grow every buffer
-    /// in turn.
-    pub fn new(most: usize) -> Self {
-        BufferPool { buffers: Arc::default(), max_capacity: most }
+    /// Creates a pool that drops buffers larger than `max_buffer_size` bytes. Otherwise a few large chunks would grow
+    /// every buffer in turn.
+    pub fn new(max_buffer_size: usize) -> Self {
+        BufferPool { buffers: Arc::default(), max_capacity: max_buffer_size }
     }
 
     /// Returns a buffer with a capacity of at least `wanted` bytes. It may hold old contents.
     pub fn take(&self, wanted: usize) -> Vec<u8> {
-        let known = if wanted < POOLED_MIN { None } else { self.buffers.lock().unwrap_or_else(PoisonError::into_inner).pop() };
-        let mut memory = known.unwrap_or_default();
-        if memory.capacity() < wanted {
-            memory.clear(); // avoid copying the old contents
-            memory.reserve_exact(wanted);
+        let pooled = if wanted < POOLED_MIN { None } else { self.buffers.lock().unwrap_or_else(PoisonError::into_inner).pop() };
+        let mut buffer = pooled.unwrap_or_default();
+        if buffer.capacity() < wanted {
+            buffer.clear(); // avoid copying the old contents
+            buffer.reserve_exact(wanted);
         }
-        memory
+        buffer
     }
 
-    pub fn release(&self, memory: Vec<u8>) {
-        if (POOLED_MIN..=self.max_capacity).contains(&memory.capacity()) {
-            self.buffers.lock().unwrap_or_else(PoisonError::into_inner).push(memory);
+    pub fn release(&self, buffer: Vec<u8>) {
+        if (POOLED_MIN..=self.max_capacity).contains(&buffer.capacity()) {
+            self.buffers.lock().unwrap_or_else(PoisonError::into_inner).push(buffer);
         }
     }
 }
@@ -45,18 +45,18 @@ mod tests {
 
     #[test]
     fn large_buffers_are_reused_and_grown() {
-        let spare = BufferPool::new(4 * POOLED_MIN);
+        let pool = BufferPool::new(4 * POOLED_MIN);
         let first = vec![7u8; POOLED_MIN];
         let address = first.as_ptr();
-        spare.release(first);
-        let small = spare.take(100);
-        assert_ne!(small.as_ptr(), address, "a small part does not hold a large one's");
-        let again = spare.take(POOLED_MIN);
-        assert_eq!((again.as_ptr(), again.len()), (address, POOLED_MIN));
-        spare.release(again);
-        assert!(spare.take(3 * POOLED_MIN).capacity() >= 3 * POOLED_MIN);
-        spare.release(vec![7; 100]);
-        spare.release(vec![7; 5 * POOLED_MIN]);
-        assert_eq!(spare.take(POOLED_MIN).len(), 0, "there was none left");
+        pool.release(first);
+        let small = pool.take(100);
+        assert_ne!(small.as_ptr(), address, "a small request must not take a pooled buffer");
+        let reused = pool.take(POOLED_MIN);
+        assert_eq!((reused.as_ptr(), reused.len()), (address, POOLED_MIN));
+        pool.release(reused);
+        assert!(pool.take(3 * POOLED_MIN).capacity() >= 3 * POOLED_MIN);
+        pool.release(vec![7; 100]);
+        pool.release(vec![7; 5 * POOLED_MIN]);
+        assert_eq!(pool.take(POOLED_MIN).len(), 0, "buffers that are too small or too large must not be pooled");
     }
 }

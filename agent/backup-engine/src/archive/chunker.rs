@@ -34,14 +34,14 @@ pub struct Chunker([u64; 256]);
 /// Progress of the boundary search in one chunk.
 #[derive(Default)]
 struct ScanState {
-    at: usize,
-    sum: u64,
+    offset: usize,
+    hash: u64,
 }
 
 impl Chunker {
-    pub fn new(secret: u64) -> Self {
+    pub fn new(seed: u64) -> Self {
         // SplitMix64.
-        let mut state = secret;
+        let mut state = seed;
         Chunker(std::array::from_fn(|_| {
             state = state.wrapping_add(0x9e37_79b9_7f4a_7c15);
             let mixed = (state ^ (state >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -50,15 +50,15 @@ impl Chunker {
         }))
     }
 
-    /// Splits `from` into chunks of at most [`SIZE_MAX`] bytes. `size` is an estimate of the total length. The caller
-    /// may return each chunk's buffer to `pool`.
-    pub fn chunks<R: Read>(&self, from: R, size: u64, spare: &BufferPool) -> Chunks<'_, R> {
-        let left = usize::try_from(size).unwrap_or(usize::MAX);
-        Chunks { chunker: self, from, left, rest: None, at_eof: false, pool: spare.clone() }
+    /// Splits `source` into chunks of at most [`SIZE_MAX`] bytes. `size` is an estimate of the total length. The caller
+    /// may return each chunk's buffer to `buffer_pool`.
+    pub fn chunks<R: Read>(&self, source: R, size: u64, buffer_pool: &BufferPool) -> Chunks<'_, R> {
+        let size_hint = usize::try_from(size).unwrap_or(usize::MAX);
+        Chunks { chunker: self, reader: source, remaining: size_hint, rest: None, at_eof: false, pool: buffer_pool.clone() }
     }
 
-    fn roll(&self, sum: u64, byte: u8) -> u64 {
-        (sum << 1).wrapping_add(self.0[usize::from(byte)])
+    fn roll(&self, rolling_hash: u64, byte: u8) -> u64 {
+        (rolling_hash << 1).wrapping_add(self.0[usize::from(byte)])
     }
 
     /// Returns the length of the first chunk, or `None` if more content is needed to find its end.
@@ -66,31 +66,31 @@ impl Chunker {
         if content.len() <= SIZE_MIN {
             return None;
         }
-        if scan.at == 0 {
+        if scan.offset == 0 {
             let window = &content[SIZE_MIN - WINDOW..SIZE_MIN];
-            *scan = ScanState { at: SIZE_MIN, sum: window.iter().fold(0, |sum, byte| self.roll(sum, *byte)) };
+            *scan = ScanState { offset: SIZE_MIN, hash: window.iter().fold(0, |rolling_hash, byte| self.roll(rolling_hash, *byte)) };
         }
-        for (none_of, until) in BOUNDARY_MASKS {
-            let ahead = content.get(scan.at..content.len().min(until)).unwrap_or_default();
-            let mut sum = scan.sum;
+        for (mask, max_size) in BOUNDARY_MASKS {
+            let ahead = content.get(scan.offset..content.len().min(max_size)).unwrap_or_default();
+            let mut rolling_hash = scan.hash;
             let cut = ahead.iter().position(|byte| {
-                sum = self.roll(sum, *byte);
-                sum & none_of == 0
+                rolling_hash = self.roll(rolling_hash, *byte);
+                rolling_hash & mask == 0
             });
-            if let Some(before) = cut {
-                return Some(scan.at + before + 1);
+            if let Some(index) = cut {
+                return Some(scan.offset + index + 1);
             }
-            *scan = ScanState { at: scan.at + ahead.len(), sum };
+            *scan = ScanState { offset: scan.offset + ahead.len(), hash: rolling_hash };
         }
-        (scan.at >= SIZE_MAX).then_some(SIZE_MAX)
+        (scan.offset >= SIZE_MAX).then_some(SIZE_MAX)
     }
 }
 
 pub struct Chunks<'a, R> {
     chunker: &'a Chunker,
-    from: R,
+    reader: R,
     /// Estimate of the bytes still to be read.
-    left: usize,
+    remaining: usize,
     /// Bytes that were read past the end of the previous chunk.
     rest: Option<Vec<u8>>,
     at_eof: bool,
@@ -98,12 +98,12 @@ pub struct Chunks<'a, R> {
 }
 
 impl<R> Chunks<'_, R> {
-    /// Returns a buffer for a new chunk that starts with `with`.
-    fn new_buffer(&self, with: &[u8]) -> Vec<u8> {
+    /// Returns a buffer for a new chunk that starts with `prefix`.
+    fn new_buffer(&self, prefix: &[u8]) -> Vec<u8> {
         // Reserve one extra byte, so that end of file is detected without growing the buffer.
-        let mut chunk = self.pool.take(SIZE_TYPICAL.min(self.left.saturating_add(with.len() + 1)));
+        let mut chunk = self.pool.take(SIZE_TYPICAL.min(self.remaining.saturating_add(prefix.len() + 1)));
         chunk.clear();
-        chunk.extend_from_slice(with);
+        chunk.extend_from_slice(prefix);
         chunk
     }
 }
@@ -128,8 +128,8 @@ impl<R: Read> Iterator for Chunks<'_, R> {
             }
             // There is no boundary before the minimum size.
             let wanted = SIZE_MIN.saturating_sub(chunk.len()) + READ_SIZE;
-            match self.from.by_ref().take(wanted as u64).read_to_end(&mut chunk) {
-                Ok(read) => (self.at_eof, self.left) = (read < wanted, self.left.saturating_sub(read)),
+            match self.reader.by_ref().take(wanted as u64).read_to_end(&mut chunk) {
+                Ok(read) => (self.at_eof, self.remaining) = (read < wanted, self.remaining.saturating_sub(read)),
                 Err(error) => {
                     self.at_eof = true;
                     return Some(Err(error));
@@ -155,34 +155,40 @@ mod tests {
         (0..length).map(next).collect()
     }
 
-    fn cut(secret: u64, content: &[u8]) -> Vec<Vec<u8>> {
-        let parts: Vec<Vec<u8>> =
-            Chunker::new(secret).chunks(content, content.len() as u64, &BufferPool::new(usize::MAX)).map(Result::unwrap).collect();
-        assert!(parts.concat() == content, "they are the file");
-        let (last, before) = parts.split_last().unwrap();
+    fn split_into_chunks(seed: u64, content: &[u8]) -> Vec<Vec<u8>> {
+        let all_chunks: Vec<Vec<u8>> =
+            Chunker::new(seed).chunks(content, content.len() as u64, &BufferPool::new(usize::MAX)).map(Result::unwrap).collect();
+        assert!(all_chunks.concat() == content, "the chunks must concatenate to the input");
+        let (last, before) = all_chunks.split_last().unwrap();
         assert!(before.iter().all(|chunk| (SIZE_MIN..=SIZE_MAX).contains(&chunk.len())) && !last.is_empty() && last.len() <= SIZE_MAX);
-        parts
+        all_chunks
     }
 
     #[test]
     fn most_chunks_are_near_target_size_and_an_insertion_changes_few() {
         let before = noise(12 << 20);
-        let parts = cut(7, &before);
-        assert!((7..=14).contains(&parts.len()), "{} instead of about 10", parts.len());
+        let chunks = split_into_chunks(7, &before);
+        assert!((7..=14).contains(&chunks.len()), "got {} chunks, expected about 10", chunks.len());
         let middle = before.len() / 2;
         let after = [&before[..middle], &[7; 777], &before[middle..]].concat();
-        let known: BTreeSet<Vec<u8>> = parts.into_iter().collect();
-        let new = cut(7, &after).into_iter().filter(|chunk| !known.contains(chunk)).count();
-        assert!((1..=3).contains(&new), "{new} parts are new");
-        assert!(cut(8, &before).iter().filter(|chunk| known.contains(*chunk)).count() <= 1, "others cut elsewhere");
+        let original_chunks: BTreeSet<Vec<u8>> = chunks.into_iter().collect();
+        let new = split_into_chunks(7, &after).into_iter().filter(|chunk| !original_chunks.contains(chunk)).count();
+        assert!((1..=3).contains(&new), "the insertion changed {new} chunks");
+        assert!(
+            split_into_chunks(8, &before).iter().filter(|chunk| original_chunks.contains(*chunk)).count() <= 1,
+            "a different seed must give different boundaries"
+        );
     }
 
     #[test]
     fn small_and_uniform_files_yield_the_fewest_chunks() {
         for size in [1, SIZE_MIN - 1, SIZE_MIN, SIZE_MIN + 1] {
-            assert_eq!(cut(7, &noise(size)).len(), 1, "{size}");
+            assert_eq!(split_into_chunks(7, &noise(size)).len(), 1, "{size}");
         }
-        assert_eq!(cut(7, &vec![0; 3 * SIZE_MAX + 5]).iter().map(Vec::len).collect::<Vec<_>>(), [SIZE_MAX, SIZE_MAX, SIZE_MAX, 5]);
+        assert_eq!(
+            split_into_chunks(7, &vec![0; 3 * SIZE_MAX + 5]).iter().map(Vec::len).collect::<Vec<_>>(),
+            [SIZE_MAX, SIZE_MAX, SIZE_MAX, 5]
+        );
         assert_eq!(Chunker::new(7).chunks(io::empty(), 0, &BufferPool::new(usize::MAX)).count(), 0);
     }
 }

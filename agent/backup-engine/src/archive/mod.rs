@@ -47,13 +47,13 @@ pub struct PassResult {
     pub files: u64,
     pub dirs: u64,
     pub bytes: u64,
-    pub left_out: SkippedFiles,
+    pub skipped: SkippedFiles,
 }
 
 /// Reads the sources of one backup into a repository, in one or more passes.
 pub struct Archiver {
     pub store: BlobStore,
-    cutter: Chunker,
+    chunker: Chunker,
     sources: Vec<BackupSource>,
     /// Snapshot paths below which missing files are tolerated.
     tolerated: Vec<PathBuf>,
@@ -140,12 +140,12 @@ impl PreviousTree {
     /// Returns the previous node with this name. Names must be requested in sorted order.
     fn take(&mut self, name: &OsStr) -> Option<Node> {
         while let Some(next) = self.nodes.peek() {
-            let order = (*next.name()).cmp(name);
-            if order.is_eq() {
+            let ordering = (*next.name()).cmp(name);
+            if ordering.is_eq() {
                 return self.nodes.next();
             }
             self.is_same = false;
-            if order.is_gt() {
+            if ordering.is_gt() {
                 return None;
             }
             self.nodes.next();
@@ -158,8 +158,8 @@ impl PreviousTree {
 impl OpenDir {
     /// Records that an entry changed or was skipped.
     fn mark_changed(&mut self) {
-        if let DirContent::Read(_, Some(before)) = &mut self.content {
-            before.is_same = false;
+        if let DirContent::Read(_, Some(previous)) = &mut self.content {
+            previous.is_same = false;
         }
     }
 }
@@ -177,8 +177,8 @@ impl PassContext<'_> {
     }
 }
 
-fn has_type(kind: FileType, found: &Stat) -> bool {
-    FileType::from_raw_mode(found.st_mode) == kind
+fn has_type(kind: FileType, stat: &Stat) -> bool {
+    FileType::from_raw_mode(stat.st_mode) == kind
 }
 
 /// Sorts entries by name bytes and removes duplicates, as the format requires. A file that is recreated while its
@@ -191,15 +191,15 @@ fn sort_and_dedup(mut entries: Vec<Entry>) -> Vec<Entry> {
 
 impl Archiver {
     /// Creates an archiver that trusts the timestamps of files last changed before `settled_before`.
-    pub fn new(store: BlobStore, order: &BackupParams, counters: Arc<Counters>, settled_before: Timestamp) -> Self {
-        let mut sources = order.sources.clone();
+    pub fn new(store: BlobStore, request: &BackupParams, counters: Arc<Counters>, settled_before: Timestamp) -> Self {
+        let mut sources = request.sources.clone();
         sources.sort_by(|a, b| a.name.cmp(&b.name));
         Archiver {
-            cutter: Chunker::new(store.secret),
+            chunker: Chunker::new(store.chunker_polynomial),
             store,
             sources,
-            tolerated: order.tolerate.iter().map(PathBuf::from).collect(),
-            excluded: order.exclude.iter().map(PathBuf::from).collect(),
+            tolerated: request.tolerate.iter().map(PathBuf::from).collect(),
+            excluded: request.exclude.iter().map(PathBuf::from).collect(),
             counters,
             settled_before,
             dir_states: BTreeMap::new(),
@@ -207,52 +207,57 @@ impl Archiver {
     }
 
     /// Reads all sources, each into a top-level directory of the snapshot named after it. Files unchanged since the
-    /// tree `before` are not read again. Stops early once `should_continue` returns false.
-    pub fn read(&mut self, before: Option<TreeId>, packer: &mut Packer, goes_on: &dyn Fn() -> bool) -> Result<PassResult, BackupFailure> {
-        let mut work = PassContext { pass: PassResult::default(), packer, should_continue: goes_on };
-        let before = before.and_then(|tree| self.store.tree(&tree).ok()).unwrap_or_default();
-        let mut tops = Vec::new();
+    /// tree `before` are not read again. Stops early once `keep_going` returns false.
+    pub fn read(
+        &mut self,
+        before: Option<TreeId>,
+        packer: &mut Packer,
+        keep_going: &dyn Fn() -> bool,
+    ) -> Result<PassResult, BackupFailure> {
+        let mut context = PassContext { pass: PassResult::default(), packer, should_continue: keep_going };
+        let before = before.and_then(|tree| self.store.load_tree(&tree).ok()).unwrap_or_default();
+        let mut root_nodes = Vec::new();
         for source in self.sources.clone() {
             let before = before.iter().find(|node| *node.name() == *source.name).cloned();
-            let opened = SourceRoot::for_source(&source).and_then(|top| {
-                let first = self.enter(&top, PathBuf::new(), Path::new("/").join(&source.name), Some(before))?;
-                Ok((top, first))
+            let opened = SourceRoot::for_source(&source).and_then(|root| {
+                let root_dir = self.enter(&root, PathBuf::new(), Path::new("/").join(&source.name), Some(before))?;
+                Ok((root, root_dir))
             });
             match opened {
-                Ok((top, first)) => tops.extend(self.walk(&source, &top, first, &mut work)?),
-                Err(error) => work.pass.left_out.problems.add(&source.path, error),
+                Ok((root, root_dir)) => root_nodes.extend(self.walk(&source, &root, root_dir, &mut context)?),
+                Err(error) => context.pass.skipped.problems.add(&source.path, error),
             }
         }
-        work.pass.tree = self.store.put_tree(tops, work.packer)?;
-        Ok(work.pass)
+        context.pass.tree = self.store.put_tree(root_nodes, context.packer)?;
+        Ok(context.pass)
     }
 
     /// Walks one source depth-first.
     fn walk(
         &mut self,
         source: &BackupSource,
-        top: &SourceRoot,
-        first: OpenDir,
-        work: &mut PassContext<'_>,
+        root: &SourceRoot,
+        root_dir: OpenDir,
+        context: &mut PassContext<'_>,
     ) -> Result<Option<Node>, BackupFailure> {
-        let (mut above, mut open) = (Vec::new(), first);
+        let (mut ancestors, mut current) = (Vec::new(), root_dir);
         loop {
-            work.check(&self.counters)?;
-            let Some((name, found)) = open.entries.next() else {
-                let node = self.leave(open, above.last_mut(), work)?;
-                let Some(next) = above.pop() else { return Ok(node) };
-                open = next;
+            context.check(&self.counters)?;
+            let Some((name, stat)) = current.entries.next() else {
+                let node = self.leave(current, ancestors.last_mut(), context)?;
+                let Some(next) = ancestors.pop() else { return Ok(node) };
+                current = next;
                 continue;
             };
-            let error = match found {
-                Ok(found) if has_type(FileType::Directory, &found) => {
-                    let wanted = match &mut open.content {
+            let error = match stat {
+                Ok(stat) if has_type(FileType::Directory, &stat) => {
+                    let previous_node = match &mut current.content {
                         DirContent::Unchanged(_) => None,
-                        DirContent::Read(_, before) => Some(before.as_mut().and_then(|before| before.take(&name))),
+                        DirContent::Read(_, previous) => Some(previous.as_mut().and_then(|previous| previous.take(&name))),
                     };
-                    match self.enter(top, open.relative_path.join(&name), open.snapshot_path.join(&name), wanted) {
+                    match self.enter(root, current.relative_path.join(&name), current.snapshot_path.join(&name), previous_node) {
                         Ok(next) => {
-                            above.push(std::mem::replace(&mut open, next));
+                            ancestors.push(std::mem::replace(&mut current, next));
                             continue;
                         }
                         // The directory was deleted after it was listed, even if its name has been reused.
@@ -260,47 +265,64 @@ impl Archiver {
                         Err(error) => error,
                     }
                 }
-                Ok(found) => match self.archive_file(&mut open, &name, &found, work) {
+                Ok(stat) => match self.archive_file(&mut current, &name, &stat, context) {
                     Ok(()) => continue,
                     Err(ArchiveError::Entry(error)) => error,
                     Err(ArchiveError::Fatal(failure)) => return Err(failure),
                 },
                 Err(error) => error,
             };
-            open.state.fingerprint = None;
-            open.mark_changed();
-            let snapshot_path = open.snapshot_path.join(&name);
-            let may_miss = self.tolerated.iter().any(|path| snapshot_path.starts_with(path));
-            work.pass.left_out.add(&source.path.join(&open.relative_path).join(&name), may_miss, &error);
+            current.state.fingerprint = None;
+            current.mark_changed();
+            let snapshot_path = current.snapshot_path.join(&name);
+            let is_tolerated = self.tolerated.iter().any(|path| snapshot_path.starts_with(path));
+            context.pass.skipped.add(&source.path.join(&current.relative_path).join(&name), is_tolerated, &error);
         }
     }
 
-    /// Opens and lists a directory. `wanted` is `Some` if the parent needs a new node for it, and holds the previous
-    /// node.
-    fn enter(&mut self, top: &SourceRoot, inside: PathBuf, shown: PathBuf, wanted: Option<Option<Node>>) -> io::Result<OpenDir> {
-        let path = if inside.as_os_str().is_empty() { Path::new(".") } else { &inside };
-        let handle = top.open(path, OFlags::RDONLY | OFlags::DIRECTORY)?;
-        let mut entries = self.list(&handle, &shown)?;
-        let node = match wanted {
-            Some(before) => Some((source::describe(&handle, shown.file_name().unwrap_or_default(), true)?, before)),
+    /// Opens and lists a directory. `previous_node` is `Some` if the parent needs a new node for the directory, and
+    /// holds its old node, if any.
+    fn enter(
+        &mut self,
+        root: &SourceRoot,
+        path_in_source: PathBuf,
+        path_in_snapshot: PathBuf,
+        previous_node: Option<Option<Node>>,
+    ) -> io::Result<OpenDir> {
+        let path = if path_in_source.as_os_str().is_empty() { Path::new(".") } else { &path_in_source };
+        let handle = root.open(path, OFlags::RDONLY | OFlags::DIRECTORY)?;
+        let mut entries = self.list(&handle, &path_in_snapshot)?;
+        let node = match previous_node {
+            Some(previous) => Some((source::describe(&handle, path_in_snapshot.file_name().unwrap_or_default(), true)?, previous)),
             None => None,
         };
-        let (mark, was) = (self.fingerprint(&entries), self.dir_states.get(&shown).copied());
-        let (content, seen) = match was {
-            Some(was) if mark.is_some() && mark == was.fingerprint => {
-                entries.retain(|(_, found)| found.as_ref().is_ok_and(|found| has_type(FileType::Directory, found)));
-                (DirContent::Unchanged(BTreeMap::new()), was)
+        let (current_fingerprint, previous_state) = (self.fingerprint(&entries), self.dir_states.get(&path_in_snapshot).copied());
+        let (content, dir_state) = match previous_state {
+            Some(previous_state) if current_fingerprint.is_some() && current_fingerprint == previous_state.fingerprint => {
+                entries.retain(|(_, stat)| stat.as_ref().is_ok_and(|stat| has_type(FileType::Directory, stat)));
+                (DirContent::Unchanged(BTreeMap::new()), previous_state)
             }
-            was => {
-                let tree = was.map(|was| was.tree).or_else(|| node.as_ref()?.1.as_ref()?.subtree);
+            previous_state => {
+                let tree = previous_state.map(|previous_state| previous_state.tree).or_else(|| node.as_ref()?.1.as_ref()?.subtree);
                 // If the previous tree is unreadable, the directory is read again from the source.
-                let before = tree.and_then(|tree| Some((tree, self.store.tree(&tree).ok()?)));
-                let before =
-                    before.map(|(tree, nodes)| Box::new(PreviousTree { tree, nodes: nodes.into_iter().peekable(), is_same: true }));
-                (DirContent::Read(vec![], before), DirState { fingerprint: mark, tree: TreeId::default(), files: 0, bytes: 0 })
+                let previous = tree.and_then(|tree| Some((tree, self.store.load_tree(&tree).ok()?)));
+                let previous =
+                    previous.map(|(tree, nodes)| Box::new(PreviousTree { tree, nodes: nodes.into_iter().peekable(), is_same: true }));
+                (
+                    DirContent::Read(vec![], previous),
+                    DirState { fingerprint: current_fingerprint, tree: TreeId::default(), files: 0, bytes: 0 },
+                )
             }
         };
-        Ok(OpenDir { handle, relative_path: inside, snapshot_path: shown, entries: entries.into_iter(), state: seen, node, content })
+        Ok(OpenDir {
+            handle,
+            relative_path: path_in_source,
+            snapshot_path: path_in_snapshot,
+            entries: entries.into_iter(),
+            state: dir_state,
+            node,
+            content,
+        })
     }
 
     /// Lists the entries of a directory that are not excluded.
@@ -317,10 +339,10 @@ impl Archiver {
             if matches!(name.to_bytes(), b"." | b"..") {
                 continue;
             }
-            let found = statat(dir, name, AtFlags::SYMLINK_NOFOLLOW).map_err(io::Error::from);
+            let stat = statat(dir, name, AtFlags::SYMLINK_NOFOLLOW).map_err(io::Error::from);
             let name = OsString::from_vec(name.to_bytes().to_vec());
-            if !excluded.contains(&&*name) || found.as_ref().is_ok_and(|found| has_type(FileType::Directory, found)) {
-                entries.push((name, found));
+            if !excluded.contains(&&*name) || stat.as_ref().is_ok_and(|stat| has_type(FileType::Directory, stat)) {
+                entries.push((name, stat));
             }
         }
         Ok(sort_and_dedup(entries))
@@ -333,56 +355,57 @@ impl Archiver {
     /// Hashes the metadata of a directory's entries. The hash does not cover the contents of subdirectories.
     fn fingerprint(&self, entries: &[Entry]) -> Option<u64> {
         let mut hash = DefaultHasher::new();
-        for (name, found) in entries {
-            let found = found.as_ref().ok()?;
-            if !has_type(FileType::Directory, found) && !self.is_settled(source::changed_at(found)) {
+        for (name, stat) in entries {
+            let stat = stat.as_ref().ok()?;
+            if !has_type(FileType::Directory, stat) && !self.is_settled(source::changed_at(stat)) {
                 return None;
             }
-            let Stat { st_ino, st_mode, st_size, st_mtime, st_mtime_nsec, st_ctime, st_ctime_nsec, .. } = found;
+            let Stat { st_ino, st_mode, st_size, st_mtime, st_mtime_nsec, st_ctime, st_ctime_nsec, .. } = stat;
             (name, st_ino, st_mode, st_size, st_mtime, st_mtime_nsec, st_ctime, st_ctime_nsec).hash(&mut hash);
         }
         Some(hash.finish())
     }
 
     /// Stores a finished directory and records it in its parent. Returns its node if there is no parent.
-    fn leave(&mut self, open: OpenDir, above: Option<&mut OpenDir>, work: &mut PassContext<'_>) -> Result<Option<Node>, BackupFailure> {
-        let OpenDir { snapshot_path: shown, state: mut seen, node, content, .. } = open;
-        seen.tree = match content {
-            DirContent::Unchanged(others) if others.is_empty() => seen.tree,
-            DirContent::Unchanged(others) => {
-                let nodes = self.store.tree(&seen.tree);
-                let mut nodes = nodes.map_err(|error| BackupFailure::new(FailureKind::Storage, format!("{}: {error}", shown.display())))?;
+    fn leave(&mut self, dir: OpenDir, parent: Option<&mut OpenDir>, context: &mut PassContext<'_>) -> Result<Option<Node>, BackupFailure> {
+        let OpenDir { snapshot_path: path, state: mut dir_state, node, content, .. } = dir;
+        dir_state.tree = match content {
+            DirContent::Unchanged(changed_subtrees) if changed_subtrees.is_empty() => dir_state.tree,
+            DirContent::Unchanged(changed_subtrees) => {
+                let nodes = self.store.load_tree(&dir_state.tree);
+                let mut nodes = nodes.map_err(|error| BackupFailure::new(FailureKind::Storage, format!("{}: {error}", path.display())))?;
                 for node in &mut nodes {
-                    let other = others.get(&*node.name()).copied();
-                    node.subtree = other.or(node.subtree);
+                    let changed_subtree = changed_subtrees.get(&*node.name()).copied();
+                    node.subtree = changed_subtree.or(node.subtree);
                 }
-                self.store.put_tree(nodes, work.packer)?
+                self.store.put_tree(nodes, context.packer)?
             }
-            DirContent::Read(nodes, before) => {
-                let same = before.and_then(|mut before| (before.is_same && before.nodes.next().is_none()).then_some(before.tree));
-                match same {
+            DirContent::Read(nodes, previous) => {
+                let unchanged_tree =
+                    previous.and_then(|mut previous| (previous.is_same && previous.nodes.next().is_none()).then_some(previous.tree));
+                match unchanged_tree {
                     Some(tree) => tree,
-                    None => self.store.put_tree(nodes, work.packer)?,
+                    None => self.store.put_tree(nodes, context.packer)?,
                 }
             }
         };
-        let PassResult { files, dirs, bytes, .. } = &mut work.pass;
-        (*files, *dirs, *bytes) = (*files + seen.files, *dirs + 1, *bytes + seen.bytes);
-        let name = shown.file_name().unwrap_or_default().to_owned();
-        let was = self.dir_states.insert(shown, seen).map(|was| was.tree);
-        let node = node.map(|(node, before)| (Node { subtree: Some(seen.tree), ..node }, before));
-        match (above, node) {
-            (Some(above), Some((node, before))) => {
-                if before.as_ref() != Some(&node) {
-                    above.mark_changed();
+        let PassResult { files, dirs, bytes, .. } = &mut context.pass;
+        (*files, *dirs, *bytes) = (*files + dir_state.files, *dirs + 1, *bytes + dir_state.bytes);
+        let name = path.file_name().unwrap_or_default().to_owned();
+        let previous_tree = self.dir_states.insert(path, dir_state).map(|previous_tree| previous_tree.tree);
+        let node = node.map(|(node, previous)| (Node { subtree: Some(dir_state.tree), ..node }, previous));
+        match (parent, node) {
+            (Some(parent), Some((node, previous))) => {
+                if previous.as_ref() != Some(&node) {
+                    parent.mark_changed();
                 }
-                if let DirContent::Read(nodes, _) = &mut above.content {
+                if let DirContent::Read(nodes, _) = &mut parent.content {
                     nodes.push(node);
                 }
                 Ok(None)
             }
-            (Some(OpenDir { content: DirContent::Unchanged(others), .. }), None) if was != Some(seen.tree) => {
-                others.insert(name, seen.tree);
+            (Some(OpenDir { content: DirContent::Unchanged(changed_subtrees), .. }), None) if previous_tree != Some(dir_state.tree) => {
+                changed_subtrees.insert(name, dir_state.tree);
                 Ok(None)
             }
             (_, node) => Ok(node.map(|(node, _)| node)),
@@ -390,33 +413,33 @@ impl Archiver {
     }
 
     /// Archives one non-directory entry, reusing its previous node if it is unchanged.
-    fn archive_file(&mut self, open: &mut OpenDir, name: &OsStr, found: &Stat, work: &mut PassContext<'_>) -> Result<(), ArchiveError> {
+    fn archive_file(&mut self, dir: &mut OpenDir, name: &OsStr, stat: &Stat, context: &mut PassContext<'_>) -> Result<(), ArchiveError> {
         self.counters.files.fetch_add(1, Ordering::Relaxed);
-        let DirContent::Read(nodes, before) = &mut open.content else { return Ok(()) };
-        let is_file = has_type(FileType::RegularFile, found);
-        let known = before.as_mut().and_then(|before| before.take(name)).filter(|node| {
-            let is_there = || node.content.iter().flatten().all(|part| self.store.has(part));
-            self.is_settled(source::changed_at(found)) && source::is_unchanged(node, found) && is_there()
+        let DirContent::Read(nodes, previous) = &mut dir.content else { return Ok(()) };
+        let is_file = has_type(FileType::RegularFile, stat);
+        let reusable = previous.as_mut().and_then(|previous| previous.take(name)).filter(|node| {
+            let has_all_chunks = || node.content.iter().flatten().all(|chunk_id| self.store.contains_blob(chunk_id));
+            self.is_settled(source::changed_at(stat)) && source::is_unchanged(node, stat) && has_all_chunks()
         });
-        let node = match known {
+        let node = match reusable {
             Some(node) => node,
-            None if open.relative_path.as_os_str().len() + name.len() + 2 > PATH_MAX => {
+            None if dir.relative_path.as_os_str().len() + name.len() + 2 > PATH_MAX => {
                 return Err(io::Error::from(Errno::NAMETOOLONG).into());
             }
             None => {
-                if let Some(before) = before {
-                    before.is_same = false;
+                if let Some(previous) = previous {
+                    previous.is_same = false;
                 }
-                self.store_file(&open.handle, name, is_file, work)?
+                self.store_file(&dir.handle, name, is_file, context)?
             }
         };
-        (open.state.files, open.state.bytes) = (open.state.files + 1, open.state.bytes + node.meta.size);
+        (dir.state.files, dir.state.bytes) = (dir.state.files + 1, dir.state.bytes + node.meta.size);
         nodes.push(node);
         Ok(())
     }
 
-    fn store_file(&mut self, dir: &File, name: &OsStr, is_file: bool, work: &mut PassContext<'_>) -> Result<Node, ArchiveError> {
-        let (found, mut node) = source::open(dir, name, is_file)?;
+    fn store_file(&mut self, dir: &File, name: &OsStr, is_file: bool, context: &mut PassContext<'_>) -> Result<Node, ArchiveError> {
+        let (file, mut node) = source::open(dir, name, is_file)?;
         if !self.is_settled(node.meta.ctime) {
             node.meta.ctime = Some(Timestamp::UNIX_EPOCH);
         }
@@ -424,21 +447,21 @@ impl Archiver {
             return Ok(node);
         }
         // Read only up to the size at open time. Data appended since belongs to the next backup.
-        let (mut content, mut left) = (Vec::new(), node.meta.size);
-        for part in self.cutter.chunks(found.take(left), left, &work.packer.pool) {
-            let part = part?;
-            left -= part.len() as u64;
-            self.counters.bytes.fetch_add(part.len() as u64, Ordering::Relaxed);
-            let sum = sha256(&part);
-            content.push(DataId::from(Id::new(sum)));
-            if self.store.add(Id::new(sum)) {
-                work.packer.add(sum, part)?;
+        let (mut content, mut remaining) = (Vec::new(), node.meta.size);
+        for chunk in self.chunker.chunks(file.take(remaining), remaining, &context.packer.pool) {
+            let chunk = chunk?;
+            remaining -= chunk.len() as u64;
+            self.counters.bytes.fetch_add(chunk.len() as u64, Ordering::Relaxed);
+            let checksum = sha256(&chunk);
+            content.push(DataId::from(Id::new(checksum)));
+            if self.store.insert_blob(Id::new(checksum)) {
+                context.packer.add(checksum, chunk)?;
             } else {
-                work.packer.pool.release(part);
+                context.packer.pool.release(chunk);
             }
-            work.check(&self.counters)?;
+            context.check(&self.counters)?;
         }
-        if left > 0 {
+        if remaining > 0 {
             return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the file was truncated while it was being read").into());
         }
         node.content = Some(content);

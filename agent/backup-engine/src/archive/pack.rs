@@ -23,7 +23,7 @@ use serde::Serialize;
 
 use super::buffer_pool::BufferPool;
 use super::chunker::SIZE_MAX;
-use super::seal::{LEVEL, SealedBlob, Sealer};
+use super::seal::{COMPRESSION_LEVEL, SealedBlob, Sealer};
 use crate::crypt::{Checksum, Cipher, OVERHEAD, id_of};
 use crate::storage::{Kind, Storage};
 
@@ -39,14 +39,14 @@ const BATCH_BYTES: usize = 1 << 20;
 const QUEUE_DEPTH: usize = 2;
 /// Queue depth while a workload is frozen for the reader. It buffers a few hundred MiB, which the changes seldom
 /// exceed.
-const QUEUE_DEPTH_URGENT: usize = 100;
+const QUEUE_DEPTH_FROZEN: usize = 100;
 /// Maximum number of blobs in a pack. A pack's header is read in one piece.
 const BLOBS_MAX: usize = 10_000;
 /// Maximum pack size, not counting its last blob. Several packs are in memory at once.
 const PACK_MAX: u64 = 128 << 20;
 /// Interval between index writes. A killed backup leaves at most this period's packs unindexed, and the next backup
 /// reuses the rest.
-const INDEX_EVERY: Duration = Duration::from_secs(300);
+const INDEX_INTERVAL: Duration = Duration::from_secs(300);
 /// Maximum number of blobs in an index file, not counting its last pack. Readers hold a whole file in memory. The value
 /// is restic's.
 const INDEX_MAX: usize = 50_000;
@@ -57,7 +57,7 @@ pub struct BlobLocation {
     pub pack: Id,
     pub offset: u32,
     pub length: u32,
-    pub unpacked: Option<NonZeroU32>,
+    pub uncompressed_length: Option<NonZeroU32>,
 }
 
 /// Target sizes of data packs and tree packs.
@@ -70,13 +70,13 @@ pub struct PackSizes {
 impl PackSizes {
     /// `stored` holds the bytes of data blobs and of tree blobs already in the repository.
     pub fn new(config: &ConfigFile, stored: [u64; 2]) -> Self {
-        let [parts, trees] = [(BlobType::Data, stored[0]), (BlobType::Tree, stored[1])].map(|(kind, stored)| {
+        let [data_size, trees] = [(BlobType::Data, stored[0]), (BlobType::Tree, stored[1])].map(|(kind, stored)| {
             // Same formula as rustic_core, which accepts packs of a third of this size.
-            let (least, growth, most) = config.packsize(kind);
-            let size = u64::from(least) + stored.isqrt() * u64::from(growth);
-            (size.min(u64::from(most)) / 2).min(PACK_MAX) as usize
+            let (min_size, growth, max_size) = config.packsize(kind);
+            let size = u64::from(min_size) + stored.isqrt() * u64::from(growth);
+            (size.min(u64::from(max_size)) / 2).min(PACK_MAX) as usize
         });
-        PackSizes { data: parts, trees }
+        PackSizes { data: data_size, trees }
     }
 }
 
@@ -134,7 +134,7 @@ impl Drop for PooledBuffer {
 struct Pack {
     kind: BlobType,
     size: usize,
-    memory: PooledBuffer,
+    buffer: PooledBuffer,
     hash: Context,
     /// The pack header, which lists the pack's blobs.
     header: Vec<u8>,
@@ -148,45 +148,51 @@ struct FinishedPack {
 }
 
 impl Pack {
-    fn new(kind: BlobType, size: usize, spare: &BufferPool) -> Self {
+    fn new(kind: BlobType, size: usize, buffer_pool: &BufferPool) -> Self {
         // The last blob may exceed the target size. Pages that are never written cost no memory.
-        let mut content = spare.take(size + SIZE_MAX + OVERHEAD);
+        let mut content = buffer_pool.take(size + SIZE_MAX + OVERHEAD);
         content.clear();
-        let memory = PooledBuffer { content, pool: spare.clone() };
-        Pack { kind, size, memory, hash: Context::new(&SHA256), header: vec![], entries: vec![] }
+        let pooled = PooledBuffer { content, pool: buffer_pool.clone() };
+        Pack { kind, size, buffer: pooled, hash: Context::new(&SHA256), header: vec![], entries: vec![] }
     }
 
-    fn add(&mut self, sum: &Checksum, blob: &SealedBlob) -> Result<(), BackupFailure> {
+    fn add(&mut self, checksum: &Checksum, blob: &SealedBlob) -> Result<(), BackupFailure> {
         let too_large = |_| BackupFailure::new(FailureKind::Refused, "a directory has too many files to back up");
-        let (offset, length) = (self.memory.content.len(), u32::try_from(blob.bytes.len()).map_err(too_large)?);
+        let (offset, length) = (self.buffer.content.len(), u32::try_from(blob.bytes.len()).map_err(too_large)?);
         let offset = u32::try_from(offset + blob.bytes.len()).map_err(too_large)? - length;
         let kind = match self.kind {
             BlobType::Data => 0,
             BlobType::Tree => 1,
         };
-        self.header.push(kind | if blob.unpacked.is_some() { 2 } else { 0 });
+        self.header.push(kind | if blob.uncompressed_length.is_some() { 2 } else { 0 });
         self.header.extend_from_slice(&length.to_le_bytes());
-        self.header.extend(blob.unpacked.iter().flat_map(|length| length.get().to_le_bytes()));
-        self.header.extend_from_slice(sum);
+        self.header.extend(blob.uncompressed_length.iter().flat_map(|length| length.get().to_le_bytes()));
+        self.header.extend_from_slice(checksum);
         self.hash.update(&blob.bytes);
-        self.memory.content.extend_from_slice(&blob.bytes);
-        self.entries.push(IndexedBlob { id: Id::new(*sum), kind: self.kind, offset, length, uncompressed_length: blob.unpacked });
+        self.buffer.content.extend_from_slice(&blob.bytes);
+        self.entries.push(IndexedBlob {
+            id: Id::new(*checksum),
+            kind: self.kind,
+            offset,
+            length,
+            uncompressed_length: blob.uncompressed_length,
+        });
         Ok(())
     }
 
     fn is_full(&self) -> bool {
-        self.memory.content.len() >= self.size || self.entries.len() >= BLOBS_MAX
+        self.buffer.content.len() >= self.size || self.entries.len() >= BLOBS_MAX
     }
 
     fn close(self, cipher: &Cipher) -> FinishedPack {
-        let Pack { mut memory, mut hash, header: head, entries, .. } = self;
-        let mut end = cipher.seal(&head);
-        let length = u32::try_from(end.len()).expect("a pack has a bounded number of blobs");
-        end.extend_from_slice(&length.to_le_bytes());
-        hash.update(&end);
-        memory.content.extend_from_slice(&end);
+        let Pack { buffer: mut pooled, mut hash, header: plain_header, entries, .. } = self;
+        let mut trailer = cipher.seal(&plain_header);
+        let length = u32::try_from(trailer.len()).expect("a pack has a bounded number of blobs");
+        trailer.extend_from_slice(&length.to_le_bytes());
+        hash.update(&trailer);
+        pooled.content.extend_from_slice(&trailer);
         let id = Id::new(hash.finish().as_ref().try_into().expect("SHA-256 has 32 bytes"));
-        FinishedPack { id, content: Bytes::from_owner(memory), entries }
+        FinishedPack { id, content: Bytes::from_owner(pooled), entries }
     }
 }
 
@@ -205,8 +211,8 @@ struct WriteState {
     since: Instant,
 }
 
-fn lock<T>(of: &Mutex<T>) -> MutexGuard<'_, T> {
-    of.lock().unwrap_or_else(PoisonError::into_inner)
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn thread_failure() -> BackupFailure {
@@ -219,13 +225,13 @@ fn storage_failed(error: io::Error) -> BackupFailure {
 
 /// Compresses, encrypts and writes a file other than a pack: an index or a snapshot.
 pub fn save(storage: &dyn Storage, cipher: &Cipher, kind: Kind, value: &impl Serialize) -> Result<Id, BackupFailure> {
-    let pack = || {
+    let compress = || {
         // A leading 2 marks the rest as compressed. Compress as a stream, because an index may be large.
-        let mut packed = BufWriter::new(zstd::Encoder::new(vec![2u8], LEVEL)?);
-        serde_json::to_writer(&mut packed, value)?;
-        packed.into_inner()?.finish()
+        let mut encoder = BufWriter::new(zstd::Encoder::new(vec![2u8], COMPRESSION_LEVEL)?);
+        serde_json::to_writer(&mut encoder, value)?;
+        encoder.into_inner()?.finish()
     };
-    let sealed = cipher.seal(&pack().map_err(storage_failed)?);
+    let sealed = cipher.seal(&compress().map_err(storage_failed)?);
     let id = id_of(&sealed);
     storage.write(kind, &id, vec![sealed.into()]).map_err(storage_failed)?;
     Ok(id)
@@ -258,20 +264,20 @@ impl Shared {
     fn write(&self, FinishedPack { id, content, entries }: FinishedPack) -> Result<(), BackupFailure> {
         self.storage.write(Kind::Pack, &id, vec![content]).map_err(storage_failed)?;
         let mut written = lock(&self.written);
-        for IndexedBlob { id: blob, kind, offset, length, uncompressed_length: unpacked } in &entries {
+        for IndexedBlob { id: blob, kind, offset, length, uncompressed_length: plain_length } in &entries {
             let AddedBlobs { trees, bytes, stored_bytes } = &mut written.added;
             if *kind == BlobType::Tree {
-                trees.push((*blob, BlobLocation { pack: id, offset: *offset, length: *length, unpacked: *unpacked }));
+                trees.push((*blob, BlobLocation { pack: id, offset: *offset, length: *length, uncompressed_length: *plain_length }));
             }
-            *bytes += unpacked.map_or(u64::from(*length) - OVERHEAD as u64, |length| u64::from(length.get()));
+            *bytes += plain_length.map_or(u64::from(*length) - OVERHEAD as u64, |length| u64::from(length.get()));
             *stored_bytes += u64::from(*length);
         }
         if written.packs.is_empty() {
             written.since = Instant::now();
         }
         written.packs.push(IndexedPack { id, blobs: entries });
-        let parts: usize = written.packs.iter().map(|pack| pack.blobs.len()).sum();
-        let due = parts >= INDEX_MAX || written.since.elapsed() >= INDEX_EVERY;
+        let blob_count: usize = written.packs.iter().map(|pack| pack.blobs.len()).sum();
+        let due = blob_count >= INDEX_MAX || written.since.elapsed() >= INDEX_INTERVAL;
         let packs = if due { std::mem::take(&mut written.packs) } else { vec![] };
         drop(written);
         self.write_index(packs)
@@ -279,8 +285,8 @@ impl Shared {
 }
 
 /// Receives from a channel shared by several threads. Returns `None` once it is closed and empty.
-fn recv_shared<T>(of: &Mutex<Receiver<T>>) -> Option<T> {
-    lock(of).recv().ok()
+fn recv_shared<T>(mutex: &Mutex<Receiver<T>>) -> Option<T> {
+    lock(mutex).recv().ok()
 }
 
 type Batch = Vec<(Checksum, Vec<u8>)>;
@@ -296,47 +302,49 @@ pub struct Packer {
     sealer: Sealer,
     trees: Pack,
     /// Finished tree packs that have not been sent to a writer yet.
-    full: Vec<FinishedPack>,
-    is_urgent: bool,
+    finished_tree_packs: Vec<FinishedPack>,
+    /// Whether a workload is frozen while the reader runs. If so, tree packs are held in memory until `finish`, so that
+    /// the reader does not wait for storage.
+    is_workload_frozen: bool,
     packs: Option<SyncSender<FinishedPack>>,
     threads: Vec<JoinHandle<()>>,
 }
 
 impl Packer {
-    /// Starts the threads. Nothing is written once `cancelled` is set. With `is_urgent`, input is buffered so that the
-    /// reader does not wait for storage.
+    /// Starts the threads. Nothing is written once `cancelled` is set. With `workload_frozen`, input is buffered so
+    /// that the reader does not wait for storage.
     pub fn start(
         storage: Arc<dyn Storage>,
         cipher: Arc<Cipher>,
         cancelled: Arc<AtomicBool>,
         sizes: PackSizes,
-        is_urgent: bool,
+        workload_frozen: bool,
     ) -> Result<Packer, BackupFailure> {
         let written = WriteState { added: AddedBlobs::default(), packs: vec![], since: Instant::now() };
         let shared = Arc::new(Shared { storage, cipher, cancelled, failed: Mutex::default(), written: Mutex::new(written) });
-        let (batches, waiting) = sync_channel::<Batch>(if is_urgent { QUEUE_DEPTH_URGENT } else { QUEUE_DEPTH });
-        let (give_sealed, sealed) = sync_channel::<Vec<(Checksum, SealedBlob)>>(QUEUE_DEPTH);
-        let (packs, full) = sync_channel::<FinishedPack>(0);
-        let (waiting, full) = (Arc::new(Mutex::new(waiting)), Arc::new(Mutex::new(full)));
-        let new_sealer = |spare: &BufferPool| Sealer::new(shared.cipher.clone(), spare.clone()).map_err(storage_failed);
-        let (spare, packed) = (BufferPool::new(POOLED_BUFFER_MAX), BufferPool::new(POOLED_BUFFER_MAX));
+        let (batches, batch_receiver) = sync_channel::<Batch>(if workload_frozen { QUEUE_DEPTH_FROZEN } else { QUEUE_DEPTH });
+        let (sealed_sender, sealed) = sync_channel::<Vec<(Checksum, SealedBlob)>>(QUEUE_DEPTH);
+        let (packs, pack_receiver) = sync_channel::<FinishedPack>(0);
+        let (batch_receiver, pack_receiver) = (Arc::new(Mutex::new(batch_receiver)), Arc::new(Mutex::new(pack_receiver)));
+        let new_sealer = |buffer_pool: &BufferPool| Sealer::new(shared.cipher.clone(), buffer_pool.clone()).map_err(storage_failed);
+        let (buffer_pool, sealed_pool) = (BufferPool::new(POOLED_BUFFER_MAX), BufferPool::new(POOLED_BUFFER_MAX));
         let mut threads = Vec::new();
         for _ in 0..available_parallelism().map_or(1, |cores| cores.get().min(SEALERS_MAX)) {
-            let (mut sealer, spare) = (new_sealer(&packed)?, spare.clone());
-            let (shared, waiting, give_sealed) = (shared.clone(), waiting.clone(), give_sealed.clone());
+            let (mut sealer, buffer_pool) = (new_sealer(&sealed_pool)?, buffer_pool.clone());
+            let (shared, batch_receiver, sealed_sender) = (shared.clone(), batch_receiver.clone(), sealed_sender.clone());
             threads.push(spawn(move || {
-                while let Some(batch) = recv_shared(&waiting) {
+                while let Some(batch) = recv_shared(&batch_receiver) {
                     if shared.is_aborted() {
                         continue;
                     }
-                    let sealed = batch.into_iter().map(|(sum, blob)| {
+                    let sealed = batch.into_iter().map(|(checksum, blob)| {
                         let sealed = sealer.seal(&blob, false)?;
-                        spare.release(blob);
-                        Ok((sum, sealed))
+                        buffer_pool.release(blob);
+                        Ok((checksum, sealed))
                     });
                     match sealed.collect::<io::Result<Vec<_>>>() {
                         // If the collector is gone, joining it reports the failure.
-                        Ok(sealed) => drop(give_sealed.send(sealed)),
+                        Ok(sealed) => drop(sealed_sender.send(sealed)),
                         Err(error) => shared.fail(BackupFailure::new(FailureKind::Storage, error.to_string())),
                     }
                 }
@@ -345,17 +353,17 @@ impl Packer {
         threads.push(spawn({
             let (shared, packs) = (shared.clone(), packs.clone());
             move || {
-                let spare = BufferPool::new(usize::MAX);
-                let new = || Pack::new(BlobType::Data, sizes.data, &spare);
-                let mut pack = new();
-                for (sum, blob) in sealed.into_iter().flatten() {
-                    if let Err(failure) = pack.add(&sum, &blob) {
+                let buffer_pool = BufferPool::new(usize::MAX);
+                let new_pack = || Pack::new(BlobType::Data, sizes.data, &buffer_pool);
+                let mut pack = new_pack();
+                for (checksum, blob) in sealed.into_iter().flatten() {
+                    if let Err(failure) = pack.add(&checksum, &blob) {
                         shared.fail(failure);
                     }
-                    packed.release(blob.bytes);
+                    sealed_pool.release(blob.bytes);
                     if pack.is_full() {
                         let _ = packs.send(pack.close(&shared.cipher)); // joining the writers reports a failure
-                        pack = new(); // only now: the writer that took the pack has released a buffer
+                        pack = new_pack(); // after the send, so that it can reuse the buffer that the receiving writer has released
                     }
                 }
                 if !pack.entries.is_empty() {
@@ -364,9 +372,9 @@ impl Packer {
             }
         }));
         for _ in 0..WRITERS {
-            let (shared, full) = (shared.clone(), full.clone());
+            let (shared, pack_receiver) = (shared.clone(), pack_receiver.clone());
             threads.push(spawn(move || {
-                while let Some(pack) = recv_shared(&full) {
+                while let Some(pack) = recv_shared(&pack_receiver) {
                     if !shared.is_aborted()
                         && let Err(failure) = shared.write(pack)
                     {
@@ -377,13 +385,25 @@ impl Packer {
         }
         let (sealer, trees) = (new_sealer(&BufferPool::new(0))?, Pack::new(BlobType::Tree, sizes.trees, &BufferPool::new(usize::MAX)));
         let (batches, packs) = (Some(batches), Some(packs));
-        Ok(Packer { pool: spare, shared, batch: vec![], batch_bytes: 0, batches, sealer, trees, full: vec![], is_urgent, packs, threads })
+        Ok(Packer {
+            pool: buffer_pool,
+            shared,
+            batch: vec![],
+            batch_bytes: 0,
+            batches,
+            sealer,
+            trees,
+            finished_tree_packs: vec![],
+            is_workload_frozen: workload_frozen,
+            packs,
+            threads,
+        })
     }
 
     /// Adds a data blob.
-    pub fn add(&mut self, sum: Checksum, blob: Vec<u8>) -> Result<(), BackupFailure> {
+    pub fn add(&mut self, checksum: Checksum, blob: Vec<u8>) -> Result<(), BackupFailure> {
         self.batch_bytes += blob.len();
-        self.batch.push((sum, blob));
+        self.batch.push((checksum, blob));
         if self.batch_bytes >= BATCH_BYTES { self.send_batch() } else { Ok(()) }
     }
 
@@ -395,25 +415,25 @@ impl Packer {
     }
 
     /// Adds a tree blob and returns it in sealed form.
-    pub fn add_tree(&mut self, sum: &Checksum, json: &[u8]) -> Result<SealedBlob, BackupFailure> {
+    pub fn add_tree(&mut self, checksum: &Checksum, json: &[u8]) -> Result<SealedBlob, BackupFailure> {
         let sealed = self.sealer.seal(json, true).map_err(|error| BackupFailure::new(FailureKind::Storage, error.to_string()))?;
-        self.trees.add(sum, &sealed)?;
+        self.trees.add(checksum, &sealed)?;
         if self.trees.is_full() {
             self.close_trees();
         }
-        if !self.is_urgent {
+        if !self.is_workload_frozen {
             self.send_trees()?;
         }
         Ok(sealed)
     }
 
     fn close_trees(&mut self) {
-        let next = Pack::new(BlobType::Tree, self.trees.size, &self.trees.memory.pool);
-        self.full.push(std::mem::replace(&mut self.trees, next).close(&self.shared.cipher));
+        let next = Pack::new(BlobType::Tree, self.trees.size, &self.trees.buffer.pool);
+        self.finished_tree_packs.push(std::mem::replace(&mut self.trees, next).close(&self.shared.cipher));
     }
 
     fn send_trees(&mut self) -> Result<(), BackupFailure> {
-        for pack in self.full.drain(..) {
+        for pack in self.finished_tree_packs.drain(..) {
             let sent = self.packs.as_ref().is_some_and(|packs| packs.send(pack).is_ok());
             self.shared.check().and(if sent { Ok(()) } else { Err(thread_failure()) })?;
         }
@@ -467,30 +487,30 @@ mod tests {
     use crate::testing::hooked_storage;
 
     #[test]
-    fn urgent_packer_does_not_block_on_storage() {
+    fn packer_does_not_block_on_storage_while_workload_is_frozen() {
         let dir = tempfile::tempdir().unwrap();
-        let (open, opened) = mpsc::channel::<()>();
-        let opened = Mutex::new(opened);
+        let (unblock, unblocked) = mpsc::channel::<()>();
+        let unblocked = Mutex::new(unblocked);
         let storage = hooked_storage(dir.path(), move |_| {
-            let _ = lock(&opened).recv(); // blocks until the sender is dropped
+            let _ = lock(&unblocked).recv(); // blocks until the sender is dropped
         });
         storage.create().unwrap();
         let sizes = PackSizes { data: 1, trees: 1 };
         let mut packer = Packer::start(storage, Arc::new(Cipher::new([7; 64])), Arc::default(), sizes, true).unwrap();
-        let (tell, told) = mpsc::channel();
+        let (done_sender, done_receiver) = mpsc::channel();
         let reader = spawn(move || {
             for n in 0..40u8 {
                 let (blob, json) = (vec![n; BATCH_BYTES], [n]);
                 packer.add(sha256(&blob), blob).unwrap();
                 packer.add_tree(&sha256(&json), &json).unwrap();
             }
-            tell.send(()).unwrap();
+            done_sender.send(()).unwrap();
             packer.finish().unwrap()
         });
-        let has_read = told.recv_timeout(Duration::from_secs(60));
-        drop(open);
+        let has_read = done_receiver.recv_timeout(Duration::from_secs(60));
+        drop(unblock);
         let added = reader.join().unwrap();
-        assert!(has_read.is_ok(), "it waited");
+        assert!(has_read.is_ok(), "the reader must not block on storage");
         assert_eq!((added.trees.len(), added.bytes), (40, 40 * (BATCH_BYTES as u64 + 1)));
     }
 
@@ -499,10 +519,10 @@ mod tests {
         let pool = BufferPool::new(usize::MAX);
         let new = || Pack::new(BlobType::Data, 1 << 20, &pool);
         let (first, second) = (new().close(&Cipher::new([7; 64])), new());
-        let memory = first.content.as_ptr();
-        assert_ne!(second.memory.content.as_ptr(), memory, "somebody needs it");
+        let address = first.content.as_ptr();
+        assert_ne!(second.buffer.content.as_ptr(), address, "a buffer that is still in use must not be reused");
         drop(first);
-        assert_eq!(new().memory.content.as_ptr(), memory);
+        assert_eq!(new().buffer.content.as_ptr(), address);
     }
 
     #[test]

@@ -21,25 +21,28 @@ use crate::storage_guard::StorageGuard;
 /// repository may be remote.
 const TREE_CACHE_MAX: usize = 32 << 20;
 
+/// Tracks which blobs a repository contains, so that a backup stores each blob only once. Also reads and writes trees.
 pub struct BlobStore {
     guard: Arc<StorageGuard>,
     storage: Arc<dyn Storage>,
     cipher: Arc<Cipher>,
     cancelled: Arc<AtomicBool>,
     config: ConfigFile,
-    /// Secret seed that determines chunk boundaries.
-    pub secret: u64,
+    /// The repository's chunker polynomial, which seeds the chunker and so determines chunk boundaries. It is secret,
+    /// so that chunk sizes do not identify files.
+    pub chunker_polynomial: u64,
     /// Sorted IDs of the data blobs in the index. `new_blobs` holds those added since.
-    blobs: Vec<Id>,
+    indexed_blobs: Vec<Id>,
     new_blobs: BTreeSet<Id>,
     /// Location of each tree blob. `None` while it is still being written.
     trees: BTreeMap<Id, Option<BlobLocation>>,
-    /// Stored bytes of data blobs and of tree blobs.
-    stored: [u64; 2],
+    /// Stored size in bytes of all data blobs (index 0) and all tree blobs (index 1). Determines the target pack sizes.
+    stored_bytes: [u64; 2],
     /// Total uncompressed size of all blobs.
     pub unique_bytes: u64,
     opener: BlobOpener,
-    plain: Vec<u8>,
+    /// Scratch buffer for the JSON of the tree being loaded.
+    decode_buffer: Vec<u8>,
     tree_cache: BTreeMap<Id, SealedBlob>,
     tree_cache_bytes: usize,
     /// Set once the storage has failed to respond, which takes minutes to detect. No more trees are requested from it.
@@ -48,7 +51,7 @@ pub struct BlobStore {
 
 impl BlobStore {
     pub fn new(
-        gate: Arc<StorageGuard>,
+        storage_guard: Arc<StorageGuard>,
         storage: Arc<dyn Storage>,
         cipher: Arc<Cipher>,
         cancelled: Arc<AtomicBool>,
@@ -59,57 +62,62 @@ impl BlobStore {
                 format!("the repository uses restic format version {}; upgrade it with `restic migrate upgrade_repo_v2`", config.version);
             return Err(BackupFailure::new(FailureKind::Refused, message));
         }
-        let secret = config.poly().map_err(|error| BackupFailure::new(FailureKind::Damaged, error.display_log()))?;
+        let polynomial = config.poly().map_err(|error| BackupFailure::new(FailureKind::Damaged, error.display_log()))?;
         let opener = BlobOpener::new(cipher.clone()).map_err(|error| BackupFailure::new(FailureKind::Storage, error.to_string()))?;
         Ok(BlobStore {
-            guard: gate,
+            guard: storage_guard,
             storage,
             cipher,
             cancelled,
             config: config.clone(),
-            secret,
-            blobs: vec![],
+            chunker_polynomial: polynomial,
+            indexed_blobs: vec![],
             new_blobs: BTreeSet::new(),
             trees: BTreeMap::new(),
-            stored: [0, 0],
+            stored_bytes: [0, 0],
             unique_bytes: 0,
             opener,
-            plain: vec![],
+            decode_buffer: vec![],
             tree_cache: BTreeMap::new(),
             tree_cache_bytes: 0,
             is_unreachable: false,
         })
     }
 
+    /// Loads the repository's index files to learn which blobs it contains.
     pub fn read_index(&mut self, repository: &Repository<OpenStatus>) -> RusticResult<()> {
         for index in repository.stream_files::<IndexFile>()? {
             for pack in index?.1.packs {
                 for blob in pack.blobs {
-                    let (at, length) = (blob.location, u64::from(blob.location.length));
-                    self.unique_bytes += u64::from(at.data_length());
+                    let (blob_location, length) = (blob.location, u64::from(blob.location.length));
+                    self.unique_bytes += u64::from(blob_location.data_length());
                     match blob.tpe {
                         BlobType::Data => {
-                            self.blobs.push(*blob.id);
-                            self.stored[0] += length;
+                            self.indexed_blobs.push(*blob.id);
+                            self.stored_bytes[0] += length;
                         }
                         BlobType::Tree => {
-                            let location =
-                                BlobLocation { pack: *pack.id, offset: at.offset, length: at.length, unpacked: at.uncompressed_length };
+                            let location = BlobLocation {
+                                pack: *pack.id,
+                                offset: blob_location.offset,
+                                length: blob_location.length,
+                                uncompressed_length: blob_location.uncompressed_length,
+                            };
                             self.trees.insert(*blob.id, Some(location));
-                            self.stored[1] += length;
+                            self.stored_bytes[1] += length;
                         }
                     }
                 }
             }
         }
-        self.blobs.sort_unstable();
+        self.indexed_blobs.sort_unstable();
         Ok(())
     }
 
-    /// Starts a packer for new blobs. With `is_urgent`, it does not wait for storage while its queue has space.
-    pub fn packer(&self, is_urgent: bool) -> Result<Packer, BackupFailure> {
-        let sizes = PackSizes::new(&self.config, self.stored);
-        Packer::start(self.storage.clone(), self.cipher.clone(), self.cancelled.clone(), sizes, is_urgent)
+    /// Starts a packer for new blobs. With `workload_frozen`, it does not wait for storage while its queue has space.
+    pub fn packer(&self, workload_frozen: bool) -> Result<Packer, BackupFailure> {
+        let sizes = PackSizes::new(&self.config, self.stored_bytes);
+        Packer::start(self.storage.clone(), self.cipher.clone(), self.cancelled.clone(), sizes, workload_frozen)
     }
 
     /// Waits until `packer` has written all of its blobs.
@@ -120,28 +128,29 @@ impl BlobStore {
         Ok(added)
     }
 
+    /// Compresses, encrypts and writes an index or snapshot file, and returns its ID.
     pub fn save(&self, kind: Kind, value: &impl Serialize) -> Result<Id, BackupFailure> {
         pack::save(&*self.storage, &self.cipher, kind, value)
     }
 
-    pub fn has(&self, part: &Id) -> bool {
-        self.blobs.binary_search(part).is_ok() || self.new_blobs.contains(part)
+    pub fn contains_blob(&self, blob_id: &Id) -> bool {
+        self.indexed_blobs.binary_search(blob_id).is_ok() || self.new_blobs.contains(blob_id)
     }
 
     /// Records a data blob as present. Returns true if it is new.
-    pub fn add(&mut self, part: Id) -> bool {
-        self.blobs.binary_search(&part).is_err() && self.new_blobs.insert(part)
+    pub fn insert_blob(&mut self, blob_id: Id) -> bool {
+        self.indexed_blobs.binary_search(&blob_id).is_err() && self.new_blobs.insert(blob_id)
     }
 
     /// Stores a tree unless the repository already has it.
     pub fn put_tree(&mut self, nodes: Vec<Node>, packer: &mut Packer) -> Result<TreeId, BackupFailure> {
         let mut json = serde_json::to_vec(&Tree { nodes }).map_err(|error| BackupFailure::new(FailureKind::Refused, error.to_string()))?;
         json.push(b'\n'); // restic does the same
-        let sum = sha256(&json);
-        let id = Id::new(sum);
-        if let Entry::Vacant(new) = self.trees.entry(id) {
-            let sealed = packer.add_tree(&sum, &json)?;
-            new.insert(None);
+        let checksum = sha256(&json);
+        let id = Id::new(checksum);
+        if let Entry::Vacant(vacant) = self.trees.entry(id) {
+            let sealed = packer.add_tree(&checksum, &json)?;
+            vacant.insert(None);
             self.cache_tree(id, sealed);
         }
         Ok(id.into())
@@ -155,7 +164,7 @@ impl BlobStore {
     }
 
     /// Loads the nodes of a tree, sorted by name bytes.
-    pub fn tree(&mut self, id: &TreeId) -> io::Result<Vec<Node>> {
+    pub fn load_tree(&mut self, id: &TreeId) -> io::Result<Vec<Node>> {
         let id = **id;
         let sealed = match self.tree_cache.remove(&id) {
             Some(sealed) => {
@@ -164,7 +173,7 @@ impl BlobStore {
             }
             None => {
                 let location = self.trees.get(&id).copied().flatten();
-                let Some(BlobLocation { pack, offset, length, unpacked }) = location else {
+                let Some(BlobLocation { pack, offset, length, uncompressed_length: plain_length }) = location else {
                     return Err(io::Error::new(io::ErrorKind::NotFound, "a directory is missing from the repository index"));
                 };
                 if self.is_unreachable {
@@ -173,15 +182,15 @@ impl BlobStore {
                 let bytes = self.guard.read_tree(&pack, offset, length).inspect_err(|error| {
                     self.is_unreachable = !matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::UnexpectedEof);
                 })?;
-                SealedBlob { bytes: bytes.into(), unpacked }
+                SealedBlob { bytes: bytes.into(), uncompressed_length: plain_length }
             }
         };
-        self.opener.open(&sealed.bytes, sealed.unpacked, &mut self.plain)?;
+        self.opener.open(&sealed.bytes, sealed.uncompressed_length, &mut self.decode_buffer)?;
         // The storage host cannot forge a tree, but could return a different tree of the same repository.
-        if id_of(&self.plain) != id {
+        if id_of(&self.decode_buffer) != id {
             return Err(io::Error::new(io::ErrorKind::InvalidData, "a directory in the repository does not match its hash"));
         }
-        let tree: Tree = serde_json::from_slice(&self.plain)?;
+        let tree: Tree = serde_json::from_slice(&self.decode_buffer)?;
         self.cache_tree(id, sealed);
         Ok(tree.nodes)
     }
@@ -209,10 +218,10 @@ mod tests {
         });
         store.finish(packer).unwrap();
         store.tree_cache.clear();
-        assert_eq!(*store.tree(&one).unwrap()[0].name(), *"one");
+        assert_eq!(*store.load_tree(&one).unwrap()[0].name(), *"one");
         store.tree_cache.clear();
         let location = store.trees[&*two];
         store.trees.insert(*one, location);
-        assert_eq!(store.tree(&one).unwrap_err().kind(), io::ErrorKind::InvalidData);
+        assert_eq!(store.load_tree(&one).unwrap_err().kind(), io::ErrorKind::InvalidData);
     }
 }

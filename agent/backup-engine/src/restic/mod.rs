@@ -63,39 +63,45 @@ fn one_line(error: &RusticError) -> String {
 }
 
 impl Restic {
-    /// Like [`Restic::open`], using the storage of the repository's site.
-    pub fn open_at(at: &At, create: bool, counters: Arc<Counters>) -> Result<Self, BackupFailure> {
-        Restic::open(at, storage::open_throttled(&at.site, at.share.rate).map_err(storage_failed)?, create, counters)
+    /// Like [`Restic::open`], using the storage of the configured destination.
+    pub fn open_at(repo_config: &At, create: bool, counters: Arc<Counters>) -> Result<Self, BackupFailure> {
+        Restic::open(
+            repo_config,
+            storage::open_throttled(&repo_config.site, repo_config.share.rate).map_err(storage_failed)?,
+            create,
+            counters,
+        )
     }
 
     /// Opens the repository. Creates it if it does not exist and `create` is set.
-    pub fn open(at: &At, storage: Arc<dyn Storage>, create: bool, counters: Arc<Counters>) -> Result<Self, BackupFailure> {
+    pub fn open(repo_config: &At, storage: Arc<dyn Storage>, create: bool, counters: Arc<Counters>) -> Result<Self, BackupFailure> {
         let found = storage.list(Kind::Config).map_err(storage_failed)?;
         let master = if !found.is_empty() {
-            open_by_password(at, &*storage)?
+            open_by_password(repo_config, &*storage)?
         } else if create {
-            init_repository(at, &storage, &counters)?
+            init_repository(repo_config, &storage, &counters)?
         } else {
             let message = format!("no repository found in {}; check that its disk is mounted", storage.location());
             return Err(BackupFailure::new(FailureKind::NoRepository, message));
         };
         let cipher =
             Cipher::from_master_key(&master).ok_or_else(|| BackupFailure::new(FailureKind::Damaged, "the repository key is corrupt"))?;
-        let lost = at.lost.iter().map(ToString::to_string).collect();
-        let opened = Restic { storage, master, cipher: Arc::new(cipher), counters, former_passwords: at.former.clone(), lost_labels: lost };
-        if let Some(access) = &at.recovery {
+        let lost = repo_config.lost.iter().map(ToString::to_string).collect();
+        let opened =
+            Restic { storage, master, cipher: Arc::new(cipher), counters, former_passwords: repo_config.former.clone(), lost_labels: lost };
+        if let Some(access) = &repo_config.recovery {
             opened.add_recovery_key(access)?;
         }
         Ok(opened)
     }
 
     /// Adds the key file for the recovery key, unless it exists.
-    fn add_recovery_key(&self, access: &optimus_common::backup::DerivedRecoveryKey) -> Result<(), BackupFailure> {
+    fn add_recovery_key(&self, recovery_key: &optimus_common::backup::DerivedRecoveryKey) -> Result<(), BackupFailure> {
         let damaged = |error: recovery::RecoveryKeyError| BackupFailure::new(FailureKind::Refused, error.to_string());
-        let ours = recovery::key_file(access, &self.master).map_err(damaged)?;
+        let ours = recovery::key_file(recovery_key, &self.master).map_err(damaged)?;
         for (id, _) in self.storage.list(Kind::Key).map_err(storage_failed)? {
             let content = self.storage.read(Kind::Key, &id).map_err(storage_failed)?;
-            if serde_json::from_slice::<KeyFile>(&content).is_ok_and(|known| known.salt == ours.salt) {
+            if serde_json::from_slice::<KeyFile>(&content).is_ok_and(|existing| existing.salt == ours.salt) {
                 return Ok(());
             }
         }
@@ -132,13 +138,13 @@ impl Restic {
         if self.counters.is_cancelled() { Err(BackupFailure::new(FailureKind::Cancelled, "cancelled")) } else { Ok(()) }
     }
 
-    /// Maps a library error to its root cause: cancellation, a storage error, or else `otherwise`.
-    fn classify_error<'a>(&'a self, guard: &'a StorageGuard, otherwise: FailureKind) -> impl Fn(Box<RusticError>) -> BackupFailure + 'a {
+    /// Maps a library error to its root cause: cancellation, a storage error, or else `fallback`.
+    fn classify_error<'a>(&'a self, guard: &'a StorageGuard, fallback: FailureKind) -> impl Fn(Box<RusticError>) -> BackupFailure + 'a {
         move |error| {
             if self.counters.is_cancelled() {
                 return BackupFailure::new(FailureKind::Cancelled, "cancelled");
             }
-            guard.first_error().map_or_else(|| failure(otherwise)(error), storage_failed)
+            guard.first_error().map_or_else(|| failure(fallback)(error), storage_failed)
         }
     }
 
@@ -163,7 +169,7 @@ impl Restic {
     }
 
     /// Loads the index, for writing to the repository.
-    fn store(&self, guard: &Arc<StorageGuard>) -> Result<BlobStore, BackupFailure> {
+    fn open_blob_store(&self, guard: &Arc<StorageGuard>) -> Result<BlobStore, BackupFailure> {
         let repository = self.open_repository(guard)?;
         let (storage, cipher, cancelled) = (self.storage.clone(), self.cipher.clone(), self.counters.cancelled.clone());
         let mut store = BlobStore::new(guard.clone(), storage, cipher, cancelled, repository.config())?;
@@ -222,14 +228,14 @@ impl Restic {
 const ORPHAN_PACK_ERROR: &str = "marked to delete: true: size computed by index: 36,";
 
 /// Returns the master key. If only a previous password opens the repository, adds a key file for the current one.
-fn open_by_password(at: &At, storage: &dyn Storage) -> Result<MasterKey, BackupFailure> {
+fn open_by_password(repo_config: &At, storage: &dyn Storage) -> Result<MasterKey, BackupFailure> {
     let config = storage.read(Kind::Config, &Id::default()).map_err(storage_failed)?;
-    if let Some((_, master)) = keys::find(storage, &at.password, Some(&config))? {
+    if let Some((_, master)) = keys::find(storage, &repo_config.password, Some(&config))? {
         return Ok(master);
     }
-    for password in &at.former {
+    for password in &repo_config.former {
         if let Some((_, master)) = keys::find(storage, password, Some(&config))? {
-            keys::add(storage, &at.password, &master).map_err(storage_failed)?;
+            keys::add(storage, &repo_config.password, &master).map_err(storage_failed)?;
             return Ok(master);
         }
     }
@@ -237,33 +243,33 @@ fn open_by_password(at: &At, storage: &dyn Storage) -> Result<MasterKey, BackupF
 }
 
 /// Initializes a repository. The `config` file is written last and marks it as complete.
-fn init_repository(at: &At, storage: &Arc<dyn Storage>, counters: &Counters) -> Result<MasterKey, BackupFailure> {
+fn init_repository(repo_config: &At, storage: &Arc<dyn Storage>, counters: &Counters) -> Result<MasterKey, BackupFailure> {
     storage.create().map_err(storage_failed)?;
     // Reuse the key of an interrupted init. A second key would break restic, which uses the first one that the password
     // opens.
-    let (ours, master) = match keys::find(&**storage, &at.password, None)? {
-        Some(left) => left,
+    let (ours, master) = match keys::find(&**storage, &repo_config.password, None)? {
+        Some(existing) => existing,
         None => {
             let master = MasterKey::new();
-            (keys::add(&**storage, &at.password, &master).map_err(storage_failed)?, master)
+            (keys::add(&**storage, &repo_config.password, &master).map_err(storage_failed)?, master)
         }
     };
     let guard = StorageGuard::new(storage.clone(), counters.cancelled.clone());
-    let made = repository(&guard)?.init(&Credentials::Masterkey(master.clone()), &KeyOptions::default(), &ConfigOptions::default());
-    let Err(error) = made else { return Ok(master) };
+    let initialized = repository(&guard)?.init(&Credentials::Masterkey(master.clone()), &KeyOptions::default(), &ConfigOptions::default());
+    let Err(error) = initialized else { return Ok(master) };
     if storage.list(Kind::Config).map_err(storage_failed)?.is_empty() {
         return Err(guard.first_error().map_or_else(|| failure(FailureKind::Storage)(error), storage_failed));
     }
     // Another host initialized the repository concurrently, usually with a different key.
     let config = storage.read(Kind::Config, &Id::default()).map_err(storage_failed)?;
-    match keys::find(&**storage, &at.password, Some(&config))? {
+    match keys::find(&**storage, &repo_config.password, Some(&config))? {
         Some((theirs, master)) => {
             if theirs != ours {
                 let _ = storage.remove(Kind::Key, &ours); // refused if the repository is on another node
             }
             Ok(master)
         }
-        None => open_by_password(at, &**storage),
+        None => open_by_password(repo_config, &**storage),
     }
 }
 
@@ -291,27 +297,28 @@ fn to_snapshot(file: &SnapshotFile) -> SnapshotInfo {
 
 impl Engine for Restic {
     fn backup(&self, request: &BackupParams) -> Result<CreatedSnapshot, BackupFailure> {
-        let began = Instant::now();
+        let started_at = Instant::now();
         let lock = self.lock(false)?;
         let guard = self.new_guard();
-        let known = self.snapshot_files(&guard)?;
-        if let Some(made) = known.iter().find(|s| !request.id.is_empty() && s.label == request.id) {
-            let SnapshotInfo { id, at, files, bytes, .. } = to_snapshot(made);
+        let existing_snapshots = self.snapshot_files(&guard)?;
+        if let Some(existing) = existing_snapshots.iter().find(|s| !request.id.is_empty() && s.label == request.id) {
+            let SnapshotInfo { id, at, files, bytes, .. } = to_snapshot(existing);
             return Ok(CreatedSnapshot { snapshot: id, at, files, bytes, ..CreatedSnapshot::default() });
         }
         if let Some(dir) = &request.wal {
             // Do this before reading, so that the WAL has every change made after this backup.
-            let key = self.wal_key(&known, true)?;
+            let key = self.wal_key(&existing_snapshots, true)?;
             wal::set_recipient(dir, &key.recipient()).map_err(|error| {
                 BackupFailure::new(FailureKind::Storage, format!("failed to set up the WAL archive in {}: {error}", dir.display()))
             })?;
         }
-        let before = known.iter().filter(|s| s.tags.contains(&request.workload)).max_by(|a, b| a.time.cmp(&b.time));
-        let store = self.store(&guard)?;
+        let parent_snapshot = existing_snapshots.iter().filter(|s| s.tags.contains(&request.workload)).max_by(|a, b| a.time.cmp(&b.time));
+        let store = self.open_blob_store(&guard)?;
         let mut summary = SnapshotSummary::default(); // records the start time
         let settled_before = passes::sync_sources(&request.sources)?;
         let mut archive = Archiver::new(store, request, self.counters.clone(), settled_before);
-        let SnapshotData { pass, at, bytes, stored_bytes, frozen } = passes::run_passes(request, &mut archive, before.map(|s| s.tree))?;
+        let SnapshotData { pass, at, bytes, stored_bytes, frozen } =
+            passes::run_passes(request, &mut archive, parent_snapshot.map(|s| s.tree))?;
         (summary.total_files_processed, summary.total_dirs_processed, summary.total_bytes_processed) = (pass.files, pass.dirs, pass.bytes);
         (summary.data_added, summary.data_added_packed, summary.backup_end) = (bytes, stored_bytes, Zoned::now());
         let (mut tags, mut paths) = (StringList::default(), StringList::default());
@@ -326,8 +333,8 @@ impl Engine for Restic {
             tags,
             paths,
             tree: pass.tree,
-            parent: before.map(|s| s.id),
-            parents: before.iter().map(|s| s.id).collect(),
+            parent: parent_snapshot.map(|s| s.id),
+            parents: parent_snapshot.iter().map(|s| s.id).collect(),
             summary: Some(summary),
             ..SnapshotFile::default()
         };
@@ -335,13 +342,14 @@ impl Engine for Restic {
         self.check_cancelled()?;
         let id = archive.store.save(Kind::Snapshot, &snapshot)?;
         // Remove lost snapshots only now: until the new one exists, one of them may be the latest snapshot.
-        let (lost, known): (Vec<_>, Vec<_>) = known.into_iter().partition(|s| self.lost_labels.contains(&s.label));
+        let (lost, existing_snapshots): (Vec<_>, Vec<_>) =
+            existing_snapshots.into_iter().partition(|s| self.lost_labels.contains(&s.label));
         for snapshot in lost {
             // If only the node that hosts the repository may remove files, it does so on its next prune.
             let _ = self.storage.remove(Kind::Snapshot, &snapshot.id);
         }
-        let snapshots = known.iter().filter(|s| !wal_key::is_key_snapshot(s)).chain([&snapshot]).map(|s| to_snapshot(s).bytes);
-        let (missed, usage) = (pass.left_out.missed, self.usage_of(snapshots, archive.store.unique_bytes));
+        let snapshots = existing_snapshots.iter().filter(|s| !wal_key::is_key_snapshot(s)).chain([&snapshot]).map(|s| to_snapshot(s).bytes);
+        let (missed, usage) = (pass.skipped.missed, self.usage_of(snapshots, archive.store.unique_bytes));
         Ok(CreatedSnapshot {
             snapshot: id.to_hex().to_string(),
             at: to_timestamp(&snapshot.time),
@@ -349,10 +357,10 @@ impl Engine for Restic {
             bytes: pass.bytes,
             added_bytes: bytes,
             stored_bytes,
-            took: began.elapsed().into(),
+            took: started_at.elapsed().into(),
             frozen,
             missed: missed.count,
-            note: missed.named.first().map(|first| format!("; {} could not be read: {}", first.path, first.error)).unwrap_or_default(),
+            note: missed.details.first().map(|first| format!("; {} could not be read: {}", first.path, first.error)).unwrap_or_default(),
             usage: usage.ok(), // the backup succeeded even if usage is unknown
         })
     }
@@ -395,11 +403,11 @@ impl Engine for Restic {
         Ok(restored)
     }
 
-    fn check(&self, part: Option<DataSubset>) -> Result<BackupTaskOutput, BackupFailure> {
+    fn check(&self, subset: Option<DataSubset>) -> Result<BackupTaskOutput, BackupFailure> {
         let _lock = self.lock(false)?;
         let guard = self.new_guard();
         let repository = self.open_repository(&guard)?;
-        self.check_integrity(&repository, &guard, part)?;
+        self.check_integrity(&repository, &guard, subset)?;
         let (mut files, mut bytes) = (0, 0);
         for kind in Kind::PERSISTENT {
             for (_, size) in self.storage.list(kind).map_err(storage_failed)? {
@@ -414,16 +422,16 @@ impl Engine for Restic {
         let lock = self.lock(true)?;
         let guard = self.new_guard();
         self.retire_passwords()?;
-        let known = self.snapshot_files(&guard)?;
+        let existing_snapshots = self.snapshot_files(&guard)?;
         let repository = self.open_repository(&guard)?;
         // Before removing anything, verify that the data to keep is intact and that every listing succeeds.
         self.check_integrity(&repository, &guard, None)?;
-        let is_gone = |s: &&SnapshotFile| self.lost_labels.contains(&s.label) || snapshots.iter().any(|id| **id == *s.id.to_hex());
-        let gone: Vec<SnapshotId> = known.iter().filter(is_gone).map(|s| s.id).collect();
+        let should_remove = |s: &&SnapshotFile| self.lost_labels.contains(&s.label) || snapshots.iter().any(|id| **id == *s.id.to_hex());
+        let removed_ids: Vec<SnapshotId> = existing_snapshots.iter().filter(should_remove).map(|s| s.id).collect();
         guard.allow_removals();
-        repository.delete_snapshots(&gone).map_err(self.classify_error(&guard, FailureKind::Storage))?;
-        let forgotten = gone.len() as u64;
-        if !last && known.iter().all(|s| gone.contains(&s.id) || wal_key::is_key_snapshot(s)) {
+        repository.delete_snapshots(&removed_ids).map_err(self.classify_error(&guard, FailureKind::Storage))?;
+        let forgotten = removed_ids.len() as u64;
+        if !last && existing_snapshots.iter().all(|s| removed_ids.contains(&s.id) || wal_key::is_key_snapshot(s)) {
             // Pruning with no snapshot left would remove all data, so it must be requested explicitly.
             return Ok(BackupTaskOutput::Forgotten { snapshots: forgotten, freed_bytes: 0, held_bytes: 0 });
         }
@@ -433,10 +441,10 @@ impl Engine for Restic {
         options.max_repack = LimitOption::Unlimited;
         let plan = repository.prune_plan(&options).map_err(self.classify_error(&guard, FailureKind::Damaged))?;
         let size = plan.stats.size_sum();
-        let (freed, held) = (plan.stats.size_to_delete.remove, plan.stats.size_to_delete.keep + size.remove + size.repackrm);
+        let (freed, retained) = (plan.stats.size_to_delete.remove, plan.stats.size_to_delete.keep + size.remove + size.repackrm);
         lock.check()?;
         repository.prune(&options, plan).map_err(self.classify_error(&guard, FailureKind::Storage))?;
-        Ok(BackupTaskOutput::Forgotten { snapshots: forgotten, freed_bytes: freed, held_bytes: held })
+        Ok(BackupTaskOutput::Forgotten { snapshots: forgotten, freed_bytes: freed, held_bytes: retained })
     }
 
     fn trim_log(&self, name: &str, oldest: Timestamp) -> Result<(), BackupFailure> {
@@ -454,17 +462,18 @@ impl Engine for Restic {
         let target = Restic::open_at(&request.to, request.may_create, self.counters.clone())?;
         let (_lock, target_lock) = (self.lock(false)?, target.lock(false)?);
         let (source_guard, target_guard) = (self.new_guard(), target.new_guard());
-        let known = target.snapshot_files(&target_guard)?;
-        let copy_of = |id: SnapshotId| known.iter().find(|copy| copy.original == Some(id)).map(|copy| copy.id.to_hex().to_string());
+        let target_snapshots = target.snapshot_files(&target_guard)?;
+        let copy_of =
+            |id: SnapshotId| target_snapshots.iter().find(|copy| copy.original == Some(id)).map(|copy| copy.id.to_hex().to_string());
         let (mut copied, mut missing) = (Vec::new(), Vec::new());
-        let here = self.snapshot_files(&source_guard)?;
-        let newest = here.iter().filter(|s| s.tags.contains(&request.workload)).map(|s| to_timestamp(&s.time)).max();
-        for snapshot in here {
-            let of = snapshot.id.to_hex().to_string();
+        let source_snapshots = self.snapshot_files(&source_guard)?;
+        let newest = source_snapshots.iter().filter(|s| s.tags.contains(&request.workload)).map(|s| to_timestamp(&s.time)).max();
+        for snapshot in source_snapshots {
+            let source_id = snapshot.id.to_hex().to_string();
             match copy_of(snapshot.id) {
                 // The WAL key is always copied, so that the copy can be restored on its own.
-                _ if !request.snapshots.contains(&of) && !wal_key::is_key_snapshot(&snapshot) => {}
-                Some(snapshot) => copied.push(CopiedSnapshot { of, snapshot }),
+                _ if !request.snapshots.contains(&source_id) && !wal_key::is_key_snapshot(&snapshot) => {}
+                Some(snapshot) => copied.push(CopiedSnapshot { of: source_id, snapshot }),
                 None => missing.push(snapshot),
             }
         }
@@ -475,7 +484,7 @@ impl Engine for Restic {
                 .open_repository(&target_guard)?
                 .to_indexed_ids()
                 .map_err(target.classify_error(&target_guard, FailureKind::Damaged))?;
-            // The guard holds back the snapshot files.
+            // The guard keeps the snapshot files in memory until their data is verified.
             let done = from.copy(&to, &missing);
             self.check_cancelled()?;
             if let Some(failed) = source_guard.first_error().or_else(|| target_guard.first_error()) {
@@ -489,12 +498,12 @@ impl Engine for Restic {
             target_lock.check()?;
             target_guard.allow_snapshots();
             for mut snapshot in missing {
-                let of = snapshot.id;
-                (snapshot.original, snapshot.parent, snapshot.parents) = (Some(of), None, vec![]);
+                let source_id = snapshot.id;
+                (snapshot.original, snapshot.parent, snapshot.parents) = (Some(source_id), None, vec![]);
                 repository.save_snapshots(vec![snapshot]).map_err(target.classify_error(&target_guard, FailureKind::Storage))?;
                 let id =
                     target_guard.last_snapshot().ok_or_else(|| BackupFailure::new(FailureKind::Storage, "the snapshot was not written"))?;
-                copied.push(CopiedSnapshot { of: of.to_hex().to_string(), snapshot: id.to_hex().to_string() });
+                copied.push(CopiedSnapshot { of: source_id.to_hex().to_string(), snapshot: id.to_hex().to_string() });
             }
         }
         if let Some(newest) = newest {
@@ -502,8 +511,8 @@ impl Engine for Restic {
             let name = request.workload.rsplit('/').next().unwrap_or_default();
             let done = storage::wal_files::copy(&*self.storage, &*target.storage, name, newest, &self.counters.cancelled);
             self.check_cancelled()?;
-            let why = |error| BackupFailure::new(FailureKind::Storage, format!("failed to copy the WAL archive: {error}"));
-            done.map_err(why)?;
+            let copy_error = |error| BackupFailure::new(FailureKind::Storage, format!("failed to copy the WAL archive: {error}"));
+            done.map_err(copy_error)?;
         }
         Ok(BackupTaskOutput::Copied { snapshots: copied, usage: target.usage()? })
     }

@@ -18,7 +18,7 @@ const PASSES_MAX: u32 = 3;
 /// workload is frozen.
 const LONG_PASS: Duration = Duration::from_secs(1);
 /// Granularity of file system timestamps.
-const TICK: Duration = Duration::from_millis(20);
+const MTIME_GRANULARITY: Duration = Duration::from_millis(20);
 
 /// Accumulated result of the passes for one snapshot.
 pub struct SnapshotData {
@@ -35,7 +35,7 @@ impl SnapshotData {
     fn add(&mut self, mut pass: PassResult, added: &AddedBlobs) -> Result<(), BackupFailure> {
         self.bytes += added.bytes;
         self.stored_bytes += added.stored_bytes;
-        if let Some(failure) = mem::take(&mut pass.left_out.problems).failure("could not be read") {
+        if let Some(failure) = mem::take(&mut pass.skipped.problems).failure("could not be read") {
             return Err(failure);
         }
         self.pass = pass;
@@ -79,38 +79,38 @@ fn freeze_failure(error: FreezeError) -> BackupFailure {
 /// allows that.
 pub fn run_passes(request: &BackupParams, archive: &mut Archiver, before: Option<TreeId>) -> Result<SnapshotData, BackupFailure> {
     let mut data = SnapshotData { pass: PassResult::default(), at: Zoned::now(), bytes: 0, stored_bytes: 0, frozen: None };
-    let mut began = Instant::now();
+    let mut pass_start = Instant::now();
     data.read(archive, before)?;
     let mut running = None;
     if let Some(freeze) = &request.freeze {
         for _ in 1..PASSES_MAX {
-            if began.elapsed() < LONG_PASS {
+            if pass_start.elapsed() < LONG_PASS {
                 break;
             }
-            began = Instant::now();
+            pass_start = Instant::now();
             archive.settled_before = sync_sources(&request.sources)?;
             let before = Some(data.pass.tree);
             data.read(archive, before)?;
         }
         // The set of running replicas may have changed since the backup began, or be empty.
-        let now = freeze::refresh_targets(freeze).map_err(|error| freeze_failure(error.into()))?;
-        running = Some(now).filter(|now| now.switches.iter().any(|switch| !switch.reached.is_empty()));
+        let current_targets = freeze::refresh_targets(freeze).map_err(|error| freeze_failure(error.into()))?;
+        running = Some(current_targets).filter(|current_targets| current_targets.switches.iter().any(|switch| !switch.reached.is_empty()));
     }
     if let Some(freeze) = running {
         let helper = ThawHelper::start(&freeze, thaw_helper()).map_err(|error| freeze_failure(error.into()))?;
         data.read_frozen(archive, || FreezeGuard::start(&freeze, helper))?;
     } else {
         // The replicas to freeze may have just exited, and written until then, so run at least one more pass.
-        let mut is_due = request.freeze.is_some();
+        let mut needs_extra_pass = request.freeze.is_some();
         for _ in 1..PASSES_MAX {
-            if data.pass.left_out.changed.count == 0 && !mem::take(&mut is_due) {
+            if data.pass.skipped.changed.count == 0 && !mem::take(&mut needs_extra_pass) {
                 break;
             }
             let before = Some(data.pass.tree);
             data.read(archive, before)?;
         }
     }
-    mem::take(&mut data.pass.left_out.changed).failure("changed during every read attempt").map_or(Ok(data), Err)
+    mem::take(&mut data.pass.skipped.changed).failure("changed during every read attempt").map_or(Ok(data), Err)
 }
 
 /// Flushes dirty pages, so that later changes update file timestamps. Returns the time of the flush, minus the
@@ -118,10 +118,10 @@ pub fn run_passes(request: &BackupParams, archive: &mut Archiver, before: Option
 pub fn sync_sources(sources: &[BackupSource]) -> Result<Timestamp, BackupFailure> {
     let now = Timestamp::now();
     for source in sources {
-        let written = SourceRoot::for_source(source).and_then(|top| Ok(rustix::fs::syncfs(&top.dir)?));
+        let written = SourceRoot::for_source(source).and_then(|root| Ok(rustix::fs::syncfs(&root.dir)?));
         written.map_err(|error| BackupFailure::new(FailureKind::Incomplete, format!("{}: {error}", source.path.display())))?;
     }
-    Ok(now - TICK)
+    Ok(now - MTIME_GRANULARITY)
 }
 
 #[cfg(test)]
@@ -167,7 +167,7 @@ mod tests {
             if kind != Kind::Pack {
                 return;
             }
-            assert!(!stopped.exists(), "the last pass found something new");
+            assert!(!stopped.exists(), "no pack may be written after the freeze begins");
             if is_first.swap(false, Ordering::Relaxed) {
                 fs::write(&changing, "after").unwrap();
                 std::thread::sleep(LONG_PASS); // simulate slow storage
@@ -175,14 +175,14 @@ mod tests {
         });
         let switch = FreezeSwitch { file, frozen: "stop".into(), thawed: "go".into(), state, reached: "stands".into() };
         let freeze = FreezeParams { switches: vec![switch], at_most: Span::secs(60), now: None };
-        let made = back_up(data, &repository, storage, Some(freeze)).unwrap();
-        assert!(made.frozen.is_some() && made.bytes == 5, "{made:?}");
+        let snapshot = back_up(data, &repository, storage, Some(freeze)).unwrap();
+        assert!(snapshot.frozen.is_some() && snapshot.bytes == 5, "{snapshot:?}");
     }
 
     #[test]
     fn replica_started_during_the_backup_is_frozen_too() {
         let dir = tempfile::tempdir().unwrap();
-        let [data, repository, before, started, limit, state, question] =
+        let [data, repository, before, started, limit, state, query_file] =
             ["data", "repository", "before", "started", "limit", "state", "question"].map(|name| dir.path().join(name));
         fs::create_dir(&data).unwrap();
         fs::write(data.join("file"), "content").unwrap();
@@ -191,19 +191,19 @@ mod tests {
             let (file, state) = (file.to_owned(), state.clone());
             FreezeSwitch { file, frozen: "stop".into(), thawed: "go".into(), state, reached: reached.into() }
         };
-        let (switches, now) = (vec![switch(&limit, ""), switch(&before, "stands")], Some(question.clone()));
-        let answer = serde_json::to_vec(&Ok::<_, String>(vec![switch(&started, "stands")])).unwrap();
+        let (switches, now) = (vec![switch(&limit, ""), switch(&before, "stands")], Some(query_file.clone()));
+        let reply = serde_json::to_vec(&Ok::<_, String>(vec![switch(&started, "stands")])).unwrap();
         let agent = std::thread::spawn(move || {
-            while !question.exists() {
+            while !query_file.exists() {
                 std::thread::sleep(Duration::from_millis(1));
             }
-            fs::write(question.with_extension("new"), answer).unwrap();
-            fs::rename(question.with_extension("new"), question).unwrap();
+            fs::write(query_file.with_extension("new"), reply).unwrap();
+            fs::rename(query_file.with_extension("new"), query_file).unwrap();
         });
         let freeze = FreezeParams { switches, at_most: Span::secs(60), now };
-        let made = back_up(data, &repository, hooked_storage(&repository, |_| ()), Some(freeze)).unwrap();
+        let snapshot = back_up(data, &repository, hooked_storage(&repository, |_| ()), Some(freeze)).unwrap();
         agent.join().unwrap();
-        assert!(made.frozen.is_some() && !before.exists(), "{made:?}");
+        assert!(snapshot.frozen.is_some() && !before.exists(), "{snapshot:?}");
         assert_eq!([started, limit].map(|file| fs::read_to_string(file).unwrap()), ["go", "go"]);
     }
 }

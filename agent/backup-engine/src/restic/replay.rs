@@ -37,12 +37,12 @@ impl Restic {
         };
         let key = self.wal_key(&self.snapshot_files(&self.new_guard())?, false)?;
         let remote = replay.far.clone().map(|name| (self.storage.clone(), name));
-        let log = WalArchive::read(&replay.wal, remote).map_err(failed)?;
+        let archive = WalArchive::read(&replay.wal, remote).map_err(failed)?;
         let reached = match (found, request.dry_run) {
-            (DatabaseKind::Postgres(system), true) => recovery::preview(&log, system, &key, backup_time, until),
-            (DatabaseKind::Postgres(_), false) => recovery::prepare(&request.target, &log, &key, backup_time, until),
-            (DatabaseKind::Sqlite, true) => sqlite::recovery::preview(&log, backup_time, until),
-            (DatabaseKind::Sqlite, false) => sqlite::recovery::prepare(&request.target, &log, &key, backup_time, until),
+            (DatabaseKind::Postgres(system), true) => recovery::preview(&archive, system, &key, backup_time, until),
+            (DatabaseKind::Postgres(_), false) => recovery::prepare(&request.target, &archive, &key, backup_time, until),
+            (DatabaseKind::Sqlite, true) => sqlite::recovery::preview(&archive, backup_time, until),
+            (DatabaseKind::Sqlite, false) => sqlite::recovery::prepare(&request.target, &archive, &key, backup_time, until),
         };
         let reached = reached.map_err(failed)?;
         if replay.goes_on && !request.dry_run {
@@ -52,10 +52,10 @@ impl Restic {
     }
 }
 
-fn detect_database<S: IndexedFull>(repository: &Repository<S>, top: TreeId) -> Result<Option<DatabaseKind>, BackupFailure> {
-    let (mut level, mut found) = (vec![top], None);
+fn detect_database<S: IndexedFull>(repository: &Repository<S>, root_tree: TreeId) -> Result<Option<DatabaseKind>, BackupFailure> {
+    let (mut level, mut found) = (vec![root_tree], None);
     for _ in 0..=DEPTH_MAX.max(sqlite::DEPTH_MAX + 1) {
-        let mut below = Vec::new();
+        let mut next_level = Vec::new();
         for tree in level {
             let nodes = restore::children(repository, &tree)?;
             if nodes.iter().any(|node| *node.name() == *VERSION)
@@ -69,9 +69,9 @@ fn detect_database<S: IndexedFull>(repository: &Repository<S>, top: TreeId) -> R
             if nodes.iter().any(is_database) {
                 found = Some(DatabaseKind::Sqlite);
             }
-            below.extend(nodes.iter().filter_map(|node| node.subtree));
+            next_level.extend(nodes.iter().filter_map(|node| node.subtree));
         }
-        level = below;
+        level = next_level;
     }
     Ok(found)
 }

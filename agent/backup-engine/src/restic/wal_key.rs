@@ -21,14 +21,14 @@ pub(super) fn is_key_snapshot(snapshot: &SnapshotFile) -> bool {
 }
 
 impl Restic {
-    /// Loads the WAL key, creating it if there is none and `make` is set. `known` lists all snapshots.
-    pub(super) fn wal_key(&self, known: &[SnapshotFile], make: bool) -> Result<WalKey, BackupFailure> {
+    /// Loads the WAL key, creating it if there is none and `create` is set. `snapshots` lists all snapshots.
+    pub(super) fn wal_key(&self, snapshots: &[SnapshotFile], create: bool) -> Result<WalKey, BackupFailure> {
         let damaged = || BackupFailure::new(FailureKind::Damaged, "the repository's WAL key is corrupt");
-        let mut keys: Vec<&SnapshotFile> = known.iter().filter(|snapshot| is_key_snapshot(snapshot)).collect();
+        let mut keys: Vec<&SnapshotFile> = snapshots.iter().filter(|snapshot| is_key_snapshot(snapshot)).collect();
         keys.sort_by(|a, b| a.time.cmp(&b.time));
         let guard = self.new_guard();
         if keys.is_empty() {
-            if make {
+            if create {
                 return self.make_wal_key();
             }
             return Err(BackupFailure::new(
@@ -41,17 +41,17 @@ impl Restic {
         for snapshot in keys {
             let node = restore::find_node(&repository, snapshot.tree, &format!("/{KEY_DIR}/{KEY_FILE}"))?;
             for id in node.content.iter().flatten() {
-                let part = repository
+                let blob = repository
                     .get_blob_cached(&BlobId::from(**id), BlobType::Data)
                     .map_err(self.classify_error(&guard, FailureKind::Damaged))?;
-                text.push_str(std::str::from_utf8(&part).map_err(|_| damaged())?);
+                text.push_str(std::str::from_utf8(&blob).map_err(|_| damaged())?);
             }
         }
         WalKey::parse(&text).ok_or_else(damaged)
     }
 
     fn make_wal_key(&self) -> Result<WalKey, BackupFailure> {
-        let (key, mut store) = (WalKey::generate(), self.store(&self.new_guard())?);
+        let (key, mut store) = (WalKey::generate(), self.open_blob_store(&self.new_guard())?);
         let mut packer = store.packer(false)?;
         let text = key.text().expose_secret().as_bytes().to_vec();
         // File modes use Go's encoding.

@@ -39,8 +39,8 @@ const MERGE_BYTES_MAX: usize = 1 << 20;
 /// Delay before archiving is retried.
 const RETRY_DELAY: Duration = Duration::from_secs(2);
 /// Interval between searches for new databases. In a large volume, searching is limited to 1% of the time.
-const SEARCH_EVERY: Duration = Duration::from_secs(10);
-const SEARCH_PAUSE: u32 = 100;
+const SEARCH_INTERVAL: Duration = Duration::from_secs(10);
+const SEARCH_PAUSE_FACTOR: u32 = 100;
 /// Limit on the bytes of pages waiting to be archived, across all databases. A worker has 1 GB.
 const BUFFERED_MAX: usize = 256 << 20;
 /// Maximum number of databases per workload.
@@ -51,13 +51,14 @@ const INCONSISTENT_MAX: Duration = Duration::from_secs(60);
 /// A file's modification time in nanoseconds since the Unix epoch.
 type MtimeNanos = i64;
 
-fn nanoseconds(seconds: i64, more: i64) -> MtimeNanos {
-    seconds.saturating_mul(1_000_000_000).saturating_add(more)
+fn nanoseconds(seconds: i64, subsec_nanos: i64) -> MtimeNanos {
+    seconds.saturating_mul(1_000_000_000).saturating_add(subsec_nanos)
 }
 
 /// A position in a database's stream of changes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct Cursor {
+    /// Read position in the WAL.
     place: WalPosition,
     /// Number of transactions up to this position, as SQLite counts them.
     transactions: u32,
@@ -75,8 +76,8 @@ enum SavedProgress {
 /// A database that is in use.
 struct OpenDatabase {
     index: File,
-    log: File,
-    at: Cursor,
+    wal: File,
+    cursor: Cursor,
     /// Since when the WAL has been inconsistent with its index.
     inconsistent_since: Option<Instant>,
 }
@@ -101,35 +102,35 @@ enum PollOutcome {
 
 impl OpenDatabase {
     /// Starts following at the current end of the WAL. Returns `None` if a write is in progress.
-    fn at_end(index: File, log: File) -> io::Result<Option<Self>> {
-        let Some(seen) = WalIndex::read(&index)? else { return Ok(None) };
-        let place = WalPosition::end(&log, &seen)?;
-        Ok(place.map(|place| OpenDatabase {
+    fn at_end(index: File, wal_file: File) -> io::Result<Option<Self>> {
+        let Some(wal_index) = WalIndex::read(&index)? else { return Ok(None) };
+        let position = WalPosition::end(&wal_file, &wal_index)?;
+        Ok(position.map(|position| OpenDatabase {
             index,
-            log,
-            at: Cursor { place, transactions: seen.transactions, began: false },
+            wal: wal_file,
+            cursor: Cursor { place: position, transactions: wal_index.transactions, began: false },
             inconsistent_since: None,
         }))
     }
 
     fn poll(&mut self, pages: &mut ChangedPages) -> io::Result<PollOutcome> {
         let Some(index) = WalIndex::read(&self.index)? else { return Ok(self.note_inconsistency()) };
-        let Cursor { place, transactions, began } = &mut self.at;
-        if place.salts != index.salts {
-            *transactions = transactions.wrapping_add(place.read_transactions(&self.log, u32::MAX, pages)?);
+        let Cursor { place: position, transactions, began } = &mut self.cursor;
+        if position.salts != index.salts {
+            *transactions = transactions.wrapping_add(position.read_transactions(&self.wal, u32::MAX, pages)?);
             if pages.is_full() {
                 return Ok(PollOutcome::Partial);
             }
-            if !place.is_before(&index.salts) {
+            if !position.is_before(&index.salts) {
                 return Ok(PollOutcome::Lost);
             }
-            (*place, *began) = (WalPosition::beginning(index.salts), true);
+            (*position, *began) = (WalPosition::beginning(index.salts), true);
         }
-        if place.frames > index.frames {
+        if position.frames > index.frames {
             return Ok(PollOutcome::Lost);
         }
-        *transactions = transactions.wrapping_add(place.read_transactions(&self.log, index.frames, pages)?);
-        if place.frames < index.frames {
+        *transactions = transactions.wrapping_add(position.read_transactions(&self.wal, index.frames, pages)?);
+        if position.frames < index.frames {
             return Ok(if pages.is_full() { PollOutcome::Partial } else { self.note_inconsistency() });
         }
         if *began && *transactions != index.transactions {
@@ -152,7 +153,7 @@ impl OpenDatabase {
 struct Database {
     /// Path including the volume name, such as `data/shop.db`.
     name: String,
-    top: Arc<SourceRoot>,
+    root: Arc<SourceRoot>,
     path: PathBuf,
     state: State,
     /// Pages changed since `since`, which may be earlier than `archived_until`.
@@ -160,7 +161,7 @@ struct Database {
     since: Timestamp,
     archived_until: Timestamp,
     /// Changes before `archived_until` are unknown, and the marker for that has not been archived yet.
-    is_new: bool,
+    needs_chain_marker: bool,
     /// Progress at the last moment when everything read had been archived.
     saved: Option<(Timestamp, SavedProgress)>,
     /// Whether the last poll found changes.
@@ -174,80 +175,84 @@ fn mtime_nanos(root: &SourceRoot, path: &Path) -> io::Result<MtimeNanos> {
 }
 
 impl Database {
-    /// `left` is the previous follower's progress and the time up to which it had archived. `newest` is the end of the
-    /// archive.
+    /// `saved_progress` is the previous follower's progress and the time up to which it had archived. `newest` is the
+    /// end of the archive.
     fn new(
         name: String,
         root: Arc<SourceRoot>,
         path: PathBuf,
-        left: Option<(Timestamp, SavedProgress)>,
+        saved_progress: Option<(Timestamp, SavedProgress)>,
         newest: Timestamp,
     ) -> io::Result<Self> {
-        let file = |ending| open(&root, &with_suffix(&path, ending), OFlags::RDONLY);
-        let (kept, state) = match left.clone() {
-            Some((kept, SavedProgress::Closed(written))) => (kept, State::Closed(written)),
+        let file = |suffix| open(&root, &with_suffix(&path, suffix), OFlags::RDONLY);
+        let (archived_up_to, state) = match saved_progress.clone() {
+            Some((archived_up_to, SavedProgress::Closed(written))) => (archived_up_to, State::Closed(written)),
             // The very first WAL has no salts, so it cannot be distinguished from the first WAL of another session.
-            Some((kept, SavedProgress::Open(at))) if at.place.salts != Salts::default() => match (file(SHM_SUFFIX)?, file(WAL_SUFFIX)?) {
-                (Some(index), Some(log)) => (kept, State::Open(OpenDatabase { index, log, at, inconsistent_since: None })),
-                _ => (newest, State::New),
-            },
+            Some((archived_up_to, SavedProgress::Open(saved_cursor))) if saved_cursor.place.salts != Salts::default() => {
+                match (file(SHM_SUFFIX)?, file(WAL_SUFFIX)?) {
+                    (Some(index), Some(log)) => {
+                        (archived_up_to, State::Open(OpenDatabase { index, wal: log, cursor: saved_cursor, inconsistent_since: None }))
+                    }
+                    _ => (newest, State::New),
+                }
+            }
             _ => (newest, State::New),
         };
         // A killed follower may have archived more than it recorded. New changes must be dated later, whatever the
         // clock says.
-        let (since, kept, pages) = (kept, kept.max(newest), ChangedPages::default());
+        let (since, archived_up_to, pages) = (archived_up_to, archived_up_to.max(newest), ChangedPages::default());
         Ok(Database {
             name,
-            top: root,
+            root: root,
             path,
             state,
             pages,
             since,
-            archived_until: kept,
-            is_new: false,
-            saved: left,
+            archived_until: archived_up_to,
+            needs_chain_marker: false,
+            saved: saved_progress,
             is_busy: false,
             problem: None,
         })
     }
 
-    fn file(&self, ending: &str) -> io::Result<Option<File>> {
-        open(&self.top, &with_suffix(&self.path, ending), OFlags::RDONLY)
+    fn file(&self, suffix: &str) -> io::Result<Option<File>> {
+        open(&self.root, &with_suffix(&self.path, suffix), OFlags::RDONLY)
     }
 
     fn poll(&mut self) -> io::Result<()> {
         self.is_busy = false;
         if let State::Closed(before) = self.state {
-            let is_same = mtime_nanos(&self.top, &self.path)? == before;
+            let is_unmodified = mtime_nanos(&self.root, &self.path)? == before;
             match (self.file(SHM_SUFFIX)?, self.file(WAL_SUFFIX)?) {
-                (Some(index), Some(log)) if is_same => {
+                (Some(index), Some(log)) if is_unmodified => {
                     // Both files were created when the database was opened, so all their contents are new.
-                    let at = Cursor { place: WalPosition::beginning(Salts::default()), transactions: 0, began: true };
-                    self.state = State::Open(OpenDatabase { index, log, at, inconsistent_since: None });
+                    let initial_cursor = Cursor { place: WalPosition::beginning(Salts::default()), transactions: 0, began: true };
+                    self.state = State::Open(OpenDatabase { index, wal: log, cursor: initial_cursor, inconsistent_since: None });
                 }
                 (None, Some(log)) if log.metadata()?.len() > 0 => {
                     return Err(io::Error::other("a connection holds an exclusive lock (locking_mode), so the WAL cannot be archived"));
                 }
-                _ if is_same => return Ok(()),
+                _ if is_unmodified => return Ok(()),
                 _ => self.state = State::New,
             }
         }
         if let State::Open(open) = &mut self.state {
             // Check before reading: files that were already removed get no more writes.
-            let index = self.top.open(&with_suffix(&self.path, SHM_SUFFIX), OFlags::PATH).and_then(|file| file.metadata());
-            let (meta, is_left) = (open.index.metadata()?, index.as_ref().is_err_and(is_missing));
-            let is_left = is_left || index?.ino() != meta.ino();
-            let (before, seen) = (open.at.transactions, open.poll(&mut self.pages));
-            self.is_busy = open.at.transactions != before;
-            match seen {
+            let index = self.root.open(&with_suffix(&self.path, SHM_SUFFIX), OFlags::PATH).and_then(|file| file.metadata());
+            let (meta, is_detached) = (open.index.metadata()?, index.as_ref().is_err_and(is_missing));
+            let is_detached = is_detached || index?.ino() != meta.ino();
+            let (before, outcome) = (open.cursor.transactions, open.poll(&mut self.pages));
+            self.is_busy = open.cursor.transactions != before;
+            match outcome {
                 // The last connection to close checkpoints the WAL and then removes it.
-                Ok(PollOutcome::CaughtUp) if is_left => {
-                    let (removed, written) = (open.log.metadata()?, mtime_nanos(&self.top, &self.path)?);
+                Ok(PollOutcome::CaughtUp) if is_detached => {
+                    let (removed, written) = (open.wal.metadata()?, mtime_nanos(&self.root, &self.path)?);
                     let removed = nanoseconds(removed.ctime(), removed.ctime_nsec());
                     self.state = if written <= removed { State::Closed(written) } else { State::New };
                 }
                 Ok(PollOutcome::Lost) => self.state = State::New,
-                Ok(PollOutcome::Inconsistent) if is_left => self.state = State::New,
+                Ok(PollOutcome::Inconsistent) if is_detached => self.state = State::New,
                 Ok(_) => {}
                 Err(error) => {
                     self.state = State::New;
@@ -263,7 +268,7 @@ impl Database {
         let state = match (self.file(SHM_SUFFIX)?, self.file(WAL_SUFFIX)?) {
             (Some(index), Some(log)) => OpenDatabase::at_end(index, log)?.map(State::Open),
             (Some(_), None) => None,
-            (None, _) => Some(State::Closed(mtime_nanos(&self.top, &self.path)?)),
+            (None, _) => Some(State::Closed(mtime_nanos(&self.root, &self.path)?)),
         };
         if let Some(state) = state {
             self.state = state;
@@ -274,14 +279,14 @@ impl Database {
 
     /// Starts a new chain at `at`, discarding earlier changes.
     fn restart_chain(&mut self, at: Timestamp) {
-        (self.pages, self.saved, self.is_new) = (ChangedPages::default(), None, true);
+        (self.pages, self.saved, self.needs_chain_marker) = (ChangedPages::default(), None, true);
         // Do not start where an earlier file ends, or the new chain would appear to continue it.
         self.archived_until = at.max(self.archived_until + Span(1));
         self.since = self.archived_until;
     }
 
     /// Archives the changes up to `at`. Without a recipient there is no backup to continue, so they are discarded.
-    fn archive(&mut self, log: &Path, recipient: Option<&str>, at: Timestamp) -> io::Result<()> {
+    fn archive(&mut self, archive_dir: &Path, recipient: Option<&str>, at: Timestamp) -> io::Result<()> {
         if matches!(self.state, State::New) {
             return Ok(());
         }
@@ -289,15 +294,15 @@ impl Database {
             self.restart_chain(at);
             return Ok(());
         };
-        let write = |stretch: SqliteSegment, mut content: &[u8]| {
+        let write = |segment: SqliteSegment, mut content: &[u8]| {
             let mut sealed = Vec::new();
             seal(recipient, &mut content, &mut sealed)?;
-            let path = format!("{}/{stretch}{ENCRYPTED_SUFFIX}", database_id(&self.name));
-            wal_files::put(log, &WalFile { at: stretch.until, path, size: 0 }, &sealed)
+            let path = format!("{}/{segment}{ENCRYPTED_SUFFIX}", database_id(&self.name));
+            wal_files::put(archive_dir, &WalFile { at: segment.until, path, size: 0 }, &sealed)
         };
-        if self.is_new {
+        if self.needs_chain_marker {
             write(SqliteSegment::mark(self.archived_until), format!("{}\n", self.name).as_bytes())?;
-            self.is_new = false;
+            self.needs_chain_marker = false;
         }
         if self.pages.is_dirty {
             let until = at.max(self.archived_until + Span(1));
@@ -310,21 +315,21 @@ impl Database {
         self.saved = match &self.state {
             State::New => None,
             State::Closed(written) => Some((self.archived_until, SavedProgress::Closed(*written))),
-            State::Open(open) => Some((self.archived_until, SavedProgress::Open(open.at.clone()))),
+            State::Open(open) => Some((self.archived_until, SavedProgress::Open(open.cursor.clone()))),
         };
         Ok(())
     }
 }
 
 /// Returns the end time of a database's archived changes.
-fn newest(log: &Path, name: &str) -> Timestamp {
-    let files = fs::read_dir(log.join(database_id(name).to_string())).into_iter().flatten().flatten();
+fn archive_end(archive_dir: &Path, name: &str) -> Timestamp {
+    let files = fs::read_dir(archive_dir.join(database_id(name).to_string())).into_iter().flatten().flatten();
     let until = |file: fs::DirEntry| Some(SqliteSegment::parse(file.file_name().to_str()?.strip_suffix(ENCRYPTED_SUFFIX)?)?.until);
     files.filter_map(until).max().unwrap_or_default()
 }
 
 struct Follower<'a> {
-    order: &'a WalWatchParams,
+    request: &'a WalWatchParams,
     databases: BTreeMap<String, Database>,
     /// Databases that are not in WAL mode: their first known modification time, and when a change was first noticed.
     unlogged: BTreeMap<String, (MtimeNanos, Option<Timestamp>)>,
@@ -341,34 +346,34 @@ struct Follower<'a> {
 impl Follower<'_> {
     fn search(&mut self) -> io::Result<()> {
         let unlogged = std::mem::take(&mut self.unlogged); // some may be gone
-        let (request, mut looked) = (self.order, Instant::now());
+        let (request, mut last_poll) = (self.request, Instant::now());
         for volume in &request.volumes {
             let root = Arc::new(SourceRoot::new(&volume.path)?);
             // Keep polling during the search, or the WALs would be overwritten.
-            let mut look = || {
-                if looked.elapsed() >= POLL_INTERVAL {
+            let mut poll_if_due = || {
+                if last_poll.elapsed() >= POLL_INTERVAL {
                     self.poll();
-                    looked = Instant::now();
+                    last_poll = Instant::now();
                 }
             };
-            let found = find_databases(&root, &mut look)?;
+            let found = find_databases(&root, &mut poll_if_due)?;
             for path in found {
                 let name = format!("{}/{}", volume.name, path.display());
                 match is_wal_mode(&root, &path)? {
                     None => {}
                     Some(false) => {
                         self.databases.remove(&name);
-                        let now_written = mtime_nanos(&root, &path)?;
-                        let (before, changed) = unlogged.get(&name).copied().unwrap_or((now_written, None));
-                        self.unlogged.insert(name, (before, changed.or_else(|| (before != now_written).then(now))));
+                        let mtime = mtime_nanos(&root, &path)?;
+                        let (first_mtime, changed) = unlogged.get(&name).copied().unwrap_or((mtime, None));
+                        self.unlogged.insert(name, (first_mtime, changed.or_else(|| (first_mtime != mtime).then(now))));
                     }
                     Some(true) if self.databases.contains_key(&name) => {}
                     Some(true) if self.databases.len() >= DATABASES_MAX => {
                         return Err(io::Error::other(format!("found more than {DATABASES_MAX} databases")));
                     }
                     Some(true) => {
-                        let (left, newest) = (self.saved.remove(&name), newest(&self.order.log, &name));
-                        self.databases.insert(name.clone(), Database::new(name, root.clone(), path, left, newest)?);
+                        let (saved_progress, newest) = (self.saved.remove(&name), archive_end(&self.request.log, &name));
+                        self.databases.insert(name.clone(), Database::new(name, root.clone(), path, saved_progress, newest)?);
                     }
                 }
             }
@@ -387,9 +392,9 @@ impl Follower<'_> {
                 return true; // wait until the buffered pages are archived
             }
             buffered -= database.pages.bytes();
-            let looked = database.poll();
+            let polled = database.poll();
             buffered += database.pages.bytes();
-            match looked {
+            match polled {
                 Err(error) if is_missing(&error) => false, // deleted; a later search finds a new one
                 Err(error) => {
                     database.problem = Some(error.to_string());
@@ -404,23 +409,24 @@ impl Follower<'_> {
     fn archive(&mut self) -> bool {
         // Everything read so far is older than this time.
         let at = now();
-        let recipient = recipient(&self.order.log);
+        let recipient = recipient(&self.request.log);
         for database in self.databases.values_mut() {
-            let kept = match &recipient {
-                Ok(recipient) => database.archive(&self.order.log, recipient.as_deref(), at).map_err(|error| error.to_string()),
+            let archived = match &recipient {
+                Ok(recipient) => database.archive(&self.request.log, recipient.as_deref(), at).map_err(|error| error.to_string()),
                 Err(error) => Err(error.to_string()),
             };
-            database.problem = kept.err().map(|why| format!("cannot write to {}: {why}", self.order.log.display()));
+            database.problem = archived.err().map(|why| format!("cannot write to {}: {why}", self.request.log.display()));
         }
-        let left: BTreeMap<&String, _> = self.databases.iter().filter_map(|(name, known)| Some((name, known.saved.as_ref()?))).collect();
+        let progress: BTreeMap<&String, _> =
+            self.databases.iter().filter_map(|(name, database_state)| Some((name, database_state.saved.as_ref()?))).collect();
         // Without the progress file, the next follower would start a new chain. It is rewritten only if it differs, so
         // that the shipper does not look for new files.
-        if let Ok(text) = serde_json::to_vec(&(&self.boot, &left))
-            && !left.is_empty()
+        if let Ok(text) = serde_json::to_vec(&(&self.boot, &progress))
+            && !progress.is_empty()
             && text != self.progress_json
         {
-            let (path, new) = (self.order.log.join(POSITION_FILE), self.order.log.join(format!("{POSITION_FILE}.new")));
-            if fs::write(&new, &text).and_then(|()| fs::rename(new, path)).is_ok() {
+            let (path, temp_path) = (self.request.log.join(POSITION_FILE), self.request.log.join(format!("{POSITION_FILE}.new")));
+            if fs::write(&temp_path, &text).and_then(|()| fs::rename(temp_path, path)).is_ok() {
                 self.progress_json = text;
             }
         }
@@ -437,8 +443,8 @@ impl Follower<'_> {
             let why = format!("{name} is not in WAL mode; enable it with `pragma journal_mode = wal`");
             Some(UnarchivedChanges { since: (*changed)?, why })
         });
-        let unfound = self.problem.iter().map(|why| UnarchivedChanges { since: now(), why: why.clone() });
-        failed.chain(unlogged).chain(unfound).min_by_key(|unsaved| unsaved.since)
+        let search_errors = self.problem.iter().map(|why| UnarchivedChanges { since: now(), why: why.clone() });
+        failed.chain(unlogged).chain(search_errors).min_by_key(|unsaved| unsaved.since)
     }
 }
 
@@ -446,34 +452,34 @@ impl Follower<'_> {
 /// ends.
 pub fn follow(request: &WalWatchParams, stop: &AtomicBool, clock: &dyn Clock, report: &mut dyn FnMut(Option<&UnarchivedChanges>)) {
     let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
-    let left = fs::read(request.log.join(POSITION_FILE)).ok().and_then(|text| serde_json::from_slice(&text).ok());
-    let (before, mut left): (String, BTreeMap<String, (Timestamp, SavedProgress)>) = left.unwrap_or_default();
+    let progress = fs::read(request.log.join(POSITION_FILE)).ok().and_then(|text| serde_json::from_slice(&text).ok());
+    let (previous_boot, mut progress): (String, BTreeMap<String, (Timestamp, SavedProgress)>) = progress.unwrap_or_default();
     // A power failure can remove already archived changes from a database. After a reboot, the chain of an open
     // database must therefore not continue.
-    left.retain(|_, (_, left)| before == boot || matches!(left, SavedProgress::Closed(_)));
+    progress.retain(|_, (_, progress)| previous_boot == boot || matches!(progress, SavedProgress::Closed(_)));
     let mut follower = Follower {
-        order: request,
+        request: request,
         databases: BTreeMap::new(),
         unlogged: BTreeMap::new(),
-        saved: left,
+        saved: progress,
         progress_json: vec![],
         boot,
         problem: None,
     };
-    let (mut search_at, mut keep_at, mut reported) = (clock.now(), clock.now(), false);
+    let (mut next_search, mut next_archive, mut reported) = (clock.now(), clock.now(), false);
     loop {
         let is_stopping = stop.load(Ordering::Relaxed);
         let began = clock.now();
-        if began >= search_at {
+        if began >= next_search {
             follower.problem = follower.search().err().map(|error| format!("failed to find all databases: {error}"));
             let ended = clock.now();
-            search_at = ended + SEARCH_EVERY.max(ended.saturating_sub(began) * SEARCH_PAUSE);
+            next_search = ended + SEARCH_INTERVAL.max(ended.saturating_sub(began) * SEARCH_PAUSE_FACTOR);
         }
         follower.poll();
-        let is_much = follower.buffered_bytes() >= BUFFERED_MAX;
-        let are_many = follower.databases.values().any(|known| (is_much || known.pages.is_full()) && known.problem.is_none());
-        if is_stopping || are_many || clock.now() >= keep_at {
-            keep_at = clock.now() + if follower.archive() { ARCHIVE_INTERVAL } else { RETRY_DELAY };
+        let is_buffer_full = follower.buffered_bytes() >= BUFFERED_MAX;
+        let must_flush = follower.databases.values().any(|entry| (is_buffer_full || entry.pages.is_full()) && entry.problem.is_none());
+        if is_stopping || must_flush || clock.now() >= next_archive {
+            next_archive = clock.now() + if follower.archive() { ARCHIVE_INTERVAL } else { RETRY_DELAY };
         }
         let unsaved = follower.unsaved();
         if unsaved.is_some() != reported {
@@ -555,9 +561,9 @@ mod tests {
         }
     }
 
-    fn follow(dir: &Path, left: Option<(Timestamp, SavedProgress)>) -> Database {
+    fn follow(dir: &Path, saved_progress: Option<(Timestamp, SavedProgress)>) -> Database {
         let root = Arc::new(SourceRoot::new(&dir.join("data")).unwrap());
-        Database::new(NAME.into(), root, "shop.db".into(), left, newest(&dir.join("log"), NAME)).unwrap()
+        Database::new(NAME.into(), root, "shop.db".into(), saved_progress, archive_end(&dir.join("log"), NAME)).unwrap()
     }
 
     impl Fixture {
@@ -596,9 +602,9 @@ mod tests {
             let target = tempfile::tempdir().unwrap();
             copy(&base.dir.join("data"), &target.path().join("data"));
             let log = WalArchive::read(&self.log, None).unwrap();
-            let would = recovery::preview(&log, base.at, until).unwrap();
+            let previewed = recovery::preview(&log, base.at, until).unwrap();
             let reached = recovery::prepare(target.path(), &log, &self.key, base.at, until).unwrap();
-            assert_eq!(WalReplayEnd { files: 0, ..reached.clone() }, would);
+            assert_eq!(WalReplayEnd { files: 0, ..reached.clone() }, previewed);
             (reached, sqlite(&target.path().join(NAME), ".dump"))
         }
 
@@ -619,29 +625,29 @@ mod tests {
     fn database_is_restored_to_any_recovery_point() {
         let (mut fixture, mut connection) = Fixture::new();
         let base = fixture.back_up("base");
-        let mut seen = vec![(base.at, fixture.content())];
-        let mut see = |fixture: &mut Fixture| seen.push((fixture.step(), fixture.content()));
+        let mut states = vec![(base.at, fixture.content())];
+        let mut record_state = |fixture: &mut Fixture| states.push((fixture.step(), fixture.content()));
         // Checkpointed and partly overwritten before the follower reads it.
         connection.run(&rows(300));
         connection.run("pragma wal_checkpoint(passive); insert into t (b) values ('anew')");
-        see(&mut fixture);
+        record_state(&mut fixture);
         connection.run("delete from t where n % 3 = 0; vacuum");
-        see(&mut fixture);
+        record_state(&mut fixture);
         connection.run("pragma wal_checkpoint(truncate)");
         connection.run("insert into t (b) values ('after that')");
-        see(&mut fixture);
+        record_state(&mut fixture);
         connection.close();
-        see(&mut fixture);
+        record_state(&mut fixture);
         // A new connection and a new follower.
         let mut connection = connect(fixture.dir.path());
         fixture.followed = follow(fixture.dir.path(), fixture.followed.saved.take());
         connection.run("update t set b = 'other' where n = 1");
-        see(&mut fixture);
+        record_state(&mut fixture);
         fixture.followed = follow(fixture.dir.path(), fixture.followed.saved.take());
         connection.run("begin; delete from t; rollback; insert into t (b) values ('last')");
-        see(&mut fixture);
-        assert_eq!(fixture.marks(), 1, "nothing was lost");
-        for (until, content) in &seen {
+        record_state(&mut fixture);
+        assert_eq!(fixture.marks(), 1, "the chain must be unbroken");
+        for (until, content) in &states {
             let (reached, restored) = fixture.restored(&base, *until);
             assert!(restored == *content, "{until}: {reached:?}");
             assert_eq!(reached.missing, None);
@@ -675,19 +681,19 @@ mod tests {
             inbox: None,
         };
         let count = || WalArchive::read(&log, None).unwrap().files(database_id(NAME)).len();
-        let (stop, mut changed, mut kept) = (AtomicBool::new(false), None::<(Duration, usize)>, Vec::<Duration>::new());
+        let (stop, mut changed, mut latencies) = (AtomicBool::new(false), None::<(Duration, usize)>, Vec::<Duration>::new());
         let clock = FakeClock::new(|now| match changed {
             // Just after archiving, the wait until the next time is longest.
             Some((at, before)) if count() > before => {
-                kept.push(now - at);
+                latencies.push(now - at);
                 changed = None;
             }
-            Some((at, _)) => assert!(now - at < Duration::from_secs(60), "it is not kept"),
-            None if kept.len() == 3 => stop.store(true, Ordering::Relaxed),
+            Some((at, _)) => assert!(now - at < Duration::from_secs(60), "the change was not archived in time"),
+            None if latencies.len() == 3 => stop.store(true, Ordering::Relaxed),
             None if now >= Duration::from_secs(30) => {
                 let before = count();
-                assert_eq!(before, 1 + kept.len(), "what was there at first, and each change");
-                assert!(!kept.is_empty() || !log.join(POSITION_FILE).exists(), "how far it came is written again");
+                assert_eq!(before, 1 + latencies.len(), "expected the initial marker and one file per change");
+                assert!(!latencies.is_empty() || !log.join(POSITION_FILE).exists(), "the progress file must not be rewritten while idle");
                 connection.run("insert into t (b) values (1)");
                 changed = Some((now, before));
             }
@@ -696,20 +702,20 @@ mod tests {
         });
         super::follow(&request, &stop, &clock, &mut |unsaved| panic!("{unsaved:?}"));
         assert!(log.join(POSITION_FILE).exists());
-        assert!(kept.iter().all(|took| *took <= ARCHIVE_INTERVAL + POLL_INTERVAL), "{kept:?}");
+        assert!(latencies.iter().all(|took| *took <= ARCHIVE_INTERVAL + POLL_INTERVAL), "{latencies:?}");
         connection.close();
     }
 
     #[test]
     fn clock_set_back_between_followers_hides_no_change() {
         let (mut fixture, mut connection) = Fixture::new();
-        let (base, noted) = (fixture.back_up("base"), fixture.followed.saved.clone());
+        let (base, saved_progress) = (fixture.back_up("base"), fixture.followed.saved.clone());
         connection.run("insert into t (b) values ('first')");
         fixture.followed.poll().unwrap();
         let ahead = now() + Span::secs(3600);
         fixture.followed.archive(&fixture.log, Some(&fixture.key.recipient()), ahead).unwrap();
         // The follower was killed before it saved its progress.
-        fixture.followed = follow(fixture.dir.path(), noted);
+        fixture.followed = follow(fixture.dir.path(), saved_progress);
         connection.run("update t set b = 'second' where b = 'first'");
         fixture.step();
         let (reached, restored) = fixture.restored(&base, ahead + Span::secs(60));

@@ -33,25 +33,25 @@ pub trait ReadAt {
 }
 
 impl ReadAt for File {
-    fn read_at(&self, into: &mut [u8], at: u64) -> io::Result<usize> {
-        std::os::unix::fs::FileExt::read_at(self, into, at)
+    fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
+        std::os::unix::fs::FileExt::read_at(self, buffer, offset)
     }
 }
 
 impl ReadAt for Vec<u8> {
-    fn read_at(&self, into: &mut [u8], at: u64) -> io::Result<usize> {
-        let rest = usize::try_from(at).ok().and_then(|at| self.get(at..)).unwrap_or_default();
-        let length = rest.len().min(into.len());
-        into[..length].copy_from_slice(&rest[..length]);
+    fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
+        let rest = usize::try_from(offset).ok().and_then(|offset| self.get(offset..)).unwrap_or_default();
+        let length = rest.len().min(buffer.len());
+        buffer[..length].copy_from_slice(&rest[..length]);
         Ok(length)
     }
 }
 
-/// Reads until `into` is full or the input ends.
-fn fill(from: &dyn ReadAt, into: &mut [u8], at: u64) -> io::Result<usize> {
+/// Reads until `buffer` is full or the input ends.
+fn fill(from: &dyn ReadAt, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
     let mut length = 0;
-    while length < into.len() {
-        match from.read_at(&mut into[length..], at + length as u64) {
+    while length < buffer.len() {
+        match from.read_at(&mut buffer[length..], offset + length as u64) {
             Ok(0) => break,
             Ok(read) => length += read,
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
@@ -61,8 +61,8 @@ fn fill(from: &dyn ReadAt, into: &mut [u8], at: u64) -> io::Result<usize> {
     Ok(length)
 }
 
-fn read_u32(bytes: &[u8], at: usize) -> u32 {
-    u32::from_be_bytes([bytes[at], bytes[at + 1], bytes[at + 2], bytes[at + 3]])
+fn read_u32(bytes: &[u8], offset: usize) -> u32 {
+    u32::from_be_bytes([bytes[offset], bytes[offset + 1], bytes[offset + 2], bytes[offset + 3]])
 }
 
 /// The cumulative checksum of a WAL.
@@ -70,8 +70,8 @@ fn read_u32(bytes: &[u8], at: usize) -> u32 {
 struct WalChecksum(u32, u32);
 
 impl WalChecksum {
-    fn read(bytes: &[u8], at: usize) -> WalChecksum {
-        WalChecksum(read_u32(bytes, at), read_u32(bytes, at + 4))
+    fn read(bytes: &[u8], offset: usize) -> WalChecksum {
+        WalChecksum(read_u32(bytes, offset), read_u32(bytes, offset + 4))
     }
 
     /// Extends the checksum over `bytes`, whose length must be a multiple of 8.
@@ -93,30 +93,30 @@ impl WalChecksum {
 
 struct WalHeader {
     salts: Salts,
-    page: u32,
+    page_size: u32,
     big_endian: bool,
     sum: WalChecksum,
 }
 
 impl WalHeader {
     /// Returns `None` if the header is missing, incomplete or invalid.
-    fn read(log: &dyn ReadAt) -> io::Result<Option<WalHeader>> {
+    fn read(wal: &dyn ReadAt) -> io::Result<Option<WalHeader>> {
         let mut head = [0; WAL_HEADER_LEN];
-        if fill(log, &mut head, 0)? < WAL_HEADER_LEN {
+        if fill(wal, &mut head, 0)? < WAL_HEADER_LEN {
             return Ok(None);
         }
         let (magic, page) = (read_u32(&head, 0), read_u32(&head, 8));
         let big_endian = magic & 1 == 1;
         let sum = WalChecksum::default().update(&head[..24], big_endian);
-        let is_good = magic & !1 == MAGIC && read_u32(&head, 4) == VERSION && page.is_power_of_two() && (512..=65536).contains(&page);
+        let is_valid = magic & !1 == MAGIC && read_u32(&head, 4) == VERSION && page.is_power_of_two() && (512..=65536).contains(&page);
         let salts = salts(&head, 16);
-        Ok((is_good && sum == WalChecksum::read(&head, 24)).then_some(WalHeader { salts, page, big_endian, sum }))
+        Ok((is_valid && sum == WalChecksum::read(&head, 24)).then_some(WalHeader { salts, page_size: page, big_endian, sum }))
     }
 }
 
-fn salts(bytes: &[u8], at: usize) -> Salts {
+fn salts(bytes: &[u8], offset: usize) -> Salts {
     let mut salts = Salts::default();
-    salts.copy_from_slice(&bytes[at..at + 8]);
+    salts.copy_from_slice(&bytes[offset..offset + 8]);
     salts
 }
 
@@ -133,16 +133,16 @@ pub struct WalIndex {
 impl WalIndex {
     /// Returns `None` if the index is being written.
     pub fn read(shared: &dyn ReadAt) -> io::Result<Option<WalIndex>> {
-        let mut twice = [0; 96];
-        if fill(shared, &mut twice, 0)? < twice.len() {
+        let mut both_headers = [0; 96];
+        if fill(shared, &mut both_headers, 0)? < both_headers.len() {
             return Ok(None);
         }
-        let (index, again) = twice.split_at(48);
+        let (index, second_copy) = both_headers.split_at(48);
         // The index uses native byte order.
-        let word = |at: usize| u32::from_ne_bytes([index[at], index[at + 1], index[at + 2], index[at + 3]]);
-        let is_good = index == again && word(0) == VERSION && index[12] == 1;
+        let word = |offset: usize| u32::from_ne_bytes([index[offset], index[offset + 1], index[offset + 2], index[offset + 3]]);
+        let is_valid = index == second_copy && word(0) == VERSION && index[12] == 1;
         let (transactions, frames, sum, salts) = (word(8), word(16), WalChecksum(word(24), word(28)), salts(index, 32));
-        Ok(is_good.then_some(WalIndex { transactions, frames, salts, sum }))
+        Ok(is_valid.then_some(WalIndex { transactions, frames, salts, sum }))
     }
 }
 
@@ -162,13 +162,13 @@ impl WalPosition {
     }
 
     /// Returns the end of the WAL according to its index, or `None` if the two are currently inconsistent.
-    pub fn end(log: &dyn ReadAt, index: &WalIndex) -> io::Result<Option<Self>> {
+    pub fn end(wal: &dyn ReadAt, index: &WalIndex) -> io::Result<Option<Self>> {
         let WalIndex { frames, salts, sum, .. } = *index;
         if frames == 0 {
             return Ok(Some(WalPosition::beginning(salts)));
         }
-        let head = WalHeader::read(log)?.filter(|head| head.salts == salts);
-        Ok(head.map(|WalHeader { page, big_endian, .. }| WalPosition { salts, frames, sum, page, big_endian }))
+        let head = WalHeader::read(wal)?.filter(|head| head.salts == salts);
+        Ok(head.map(|WalHeader { page_size: page, big_endian, .. }| WalPosition { salts, frames, sum, page, big_endian }))
     }
 
     /// Whether a WAL with `salts` can be a successor of this one. The very first WAL's salts are arbitrary.
@@ -180,20 +180,20 @@ impl WalPosition {
     ///
     /// # Errors
     /// Fails if the WAL cannot be read or a transaction exceeds the memory limit.
-    pub fn read_transactions(&mut self, log: &dyn ReadAt, until: u32, pages: &mut ChangedPages) -> io::Result<u32> {
+    pub fn read_transactions(&mut self, wal: &dyn ReadAt, until: u32, pages: &mut ChangedPages) -> io::Result<u32> {
         if until <= self.frames {
             return Ok(0);
         }
         if self.frames == 0 {
-            let Some(head) = WalHeader::read(log)?.filter(|head| head.salts == self.salts) else { return Ok(0) };
-            (self.page, self.big_endian, self.sum) = (head.page, head.big_endian, head.sum);
+            let Some(head) = WalHeader::read(wal)?.filter(|head| head.salts == self.salts) else { return Ok(0) };
+            (self.page, self.big_endian, self.sum) = (head.page_size, head.big_endian, head.sum);
         }
         let size = FRAME_HEADER_LEN + self.page as usize;
         let mut block = vec![0; size * (READ_SIZE / size).max(1)];
         let (mut frames, mut sum, mut transaction, mut count) = (self.frames, self.sum, BTreeMap::new(), 0);
         while frames < until && !pages.is_full() {
             let wanted = size.saturating_mul((until - frames) as usize).min(block.len());
-            let read = fill(log, &mut block[..wanted], WAL_HEADER_LEN as u64 + u64::from(frames) * size as u64)?;
+            let read = fill(wal, &mut block[..wanted], WAL_HEADER_LEN as u64 + u64::from(frames) * size as u64)?;
             if read < size {
                 break;
             }
@@ -235,10 +235,10 @@ pub struct ChangedPages {
 }
 
 impl ChangedPages {
-    fn add(&mut self, page: u32, database: u32, mut changed: BTreeMap<u32, Vec<u8>>) {
-        (self.page_size, self.database_pages, self.is_dirty) = (page, database, true);
+    fn add(&mut self, new_page_size: u32, page_count: u32, mut changed: BTreeMap<u32, Vec<u8>>) {
+        (self.page_size, self.database_pages, self.is_dirty) = (new_page_size, page_count, true);
         self.content.append(&mut changed);
-        drop(self.content.split_off(&database.saturating_add(1)));
+        drop(self.content.split_off(&page_count.saturating_add(1)));
     }
 
     pub fn bytes(&self) -> usize {
@@ -252,23 +252,23 @@ impl ChangedPages {
     /// Encodes the pages as a valid SQLite WAL with one transaction.
     pub fn to_wal(&self) -> Vec<u8> {
         let salts = Salts::default();
-        let mut log = Vec::with_capacity(WAL_HEADER_LEN + self.content.len() * (FRAME_HEADER_LEN + self.page_size as usize));
+        let mut wal = Vec::with_capacity(WAL_HEADER_LEN + self.content.len() * (FRAME_HEADER_LEN + self.page_size as usize));
         for number in [MAGIC, VERSION, self.page_size, 0] {
-            log.extend(number.to_be_bytes());
+            wal.extend(number.to_be_bytes());
         }
-        log.extend(salts);
-        let mut sum = WalChecksum::default().update(&log, false);
-        log.extend(sum.bytes());
+        wal.extend(salts);
+        let mut sum = WalChecksum::default().update(&wal, false);
+        wal.extend(sum.bytes());
         let last = self.content.keys().next_back();
         for (number, content) in &self.content {
             let database = if Some(number) == last { self.database_pages } else { 0 };
             let head = [number.to_be_bytes(), database.to_be_bytes()].concat();
             sum = sum.update(&head, false).update(content, false);
             for part in [&head[..], &salts, &sum.bytes(), content] {
-                log.extend(part);
+                wal.extend(part);
             }
         }
-        log
+        wal
     }
 }
 
@@ -276,17 +276,17 @@ impl ChangedPages {
 ///
 /// # Errors
 /// Fails if the WAL cannot be read or the database cannot be written.
-pub fn apply_wal(database: &File, log: &dyn ReadAt) -> io::Result<u32> {
-    let Some(WalHeader { salts: own, page, big_endian, mut sum }) = WalHeader::read(log)? else { return Ok(0) };
+pub fn apply_wal(database: &File, wal: &dyn ReadAt) -> io::Result<u32> {
+    let Some(WalHeader { salts: header_salts, page_size: page, big_endian, mut sum }) = WalHeader::read(wal)? else { return Ok(0) };
     let size = u64::from(page);
     let position = |frame: u32| WAL_HEADER_LEN as u64 + u64::from(frame) * (FRAME_HEADER_LEN as u64 + size);
     let mut frame = vec![0; FRAME_HEADER_LEN + page as usize];
     // First find the end of the last transaction. Later frames must not reach the database.
     let (mut frames, mut end, mut pages, mut count) = (0, 0, 0, 0);
-    while fill(log, &mut frame, position(frames))? == frame.len() {
+    while fill(wal, &mut frame, position(frames))? == frame.len() {
         let (head, content) = frame.split_at(FRAME_HEADER_LEN);
         sum = sum.update(&head[..8], big_endian).update(content, big_endian);
-        if read_u32(head, 0) == 0 || salts(head, 8) != own || sum != WalChecksum::read(head, 16) {
+        if read_u32(head, 0) == 0 || salts(head, 8) != header_salts || sum != WalChecksum::read(head, 16) {
             break;
         }
         frames += 1;
@@ -295,7 +295,7 @@ pub fn apply_wal(database: &File, log: &dyn ReadAt) -> io::Result<u32> {
         }
     }
     for n in 0..end {
-        fill(log, &mut frame, position(n))?;
+        fill(wal, &mut frame, position(n))?;
         let (head, content) = frame.split_at(FRAME_HEADER_LEN);
         database.write_all_at(content, u64::from(read_u32(head, 0) - 1) * size)?; // page numbers start at 1
     }
@@ -319,23 +319,23 @@ mod tests {
     #[test]
     fn wal_is_read_up_to_the_first_invalid_frame() {
         let written = pages(&[1, 3, 9], 7);
-        let log = written.to_wal();
-        let read = |log: &Vec<u8>| {
+        let wal = written.to_wal();
+        let read = |wal: &Vec<u8>| {
             let (mut position, mut pages) = (WalPosition::beginning(Salts::default()), ChangedPages::default());
-            let count = position.read_transactions(log, u32::MAX, &mut pages).unwrap();
-            assert_eq!(position.read_transactions(log, u32::MAX, &mut pages).unwrap(), 0);
+            let count = position.read_transactions(wal, u32::MAX, &mut pages).unwrap();
+            assert_eq!(position.read_transactions(wal, u32::MAX, &mut pages).unwrap(), 0);
             (count, position.frames, pages.content)
         };
-        assert_eq!(read(&log), (1, 3, written.content.clone()));
+        assert_eq!(read(&wal), (1, 3, written.content.clone()));
         // An incomplete or damaged transaction is ignored entirely.
-        for wrong in [WAL_HEADER_LEN + 8, WAL_HEADER_LEN + 100, log.len() - 1] {
-            let mut damaged = log.clone();
+        for wrong in [WAL_HEADER_LEN + 8, WAL_HEADER_LEN + 100, wal.len() - 1] {
+            let mut damaged = wal.clone();
             damaged[wrong] ^= 1;
             assert_eq!(read(&damaged), (0, 0, BTreeMap::new()), "{wrong}");
             damaged.truncate(wrong);
             assert_eq!(read(&damaged).0, 0);
         }
-        assert_eq!(read(&log[..WAL_HEADER_LEN - 1].to_vec()).0, 0);
+        assert_eq!(read(&wal[..WAL_HEADER_LEN - 1].to_vec()).0, 0);
     }
 
     #[test]
@@ -343,9 +343,9 @@ mod tests {
         let (size, count) = (1 << 16, (TRANSACTION_MAX >> 16) as u32 + 1);
         let mut pages = ChangedPages::default();
         pages.add(size, count, (1..=count).map(|number| (number, vec![7; size as usize])).collect());
-        let (log, file) = (pages.to_wal(), tempfile::tempfile().unwrap());
-        assert!(WalPosition::beginning(Salts::default()).read_transactions(&log, u32::MAX, &mut ChangedPages::default()).is_err());
-        assert_eq!(apply_wal(&file, &log).unwrap(), 1);
+        let (wal, file) = (pages.to_wal(), tempfile::tempfile().unwrap());
+        assert!(WalPosition::beginning(Salts::default()).read_transactions(&wal, u32::MAX, &mut ChangedPages::default()).is_err());
+        assert_eq!(apply_wal(&file, &wal).unwrap(), 1);
         assert_eq!(file.metadata().unwrap().len(), u64::from(count) * u64::from(size));
     }
 

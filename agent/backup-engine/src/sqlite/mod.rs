@@ -51,12 +51,12 @@ fn with_suffix(database: &Path, suffix: &str) -> PathBuf {
     path.into()
 }
 
-/// Finds candidate database paths in a volume. This is slow in a large volume, so `between` is called for each
+/// Finds candidate database paths in a volume. This is slow in a large volume, so `on_directory` is called for each
 /// directory.
-fn find_databases(root: &SourceRoot, between: &mut dyn FnMut()) -> io::Result<BTreeSet<PathBuf>> {
+fn find_databases(root: &SourceRoot, on_directory: &mut dyn FnMut()) -> io::Result<BTreeSet<PathBuf>> {
     let (mut found, mut dirs) = (BTreeSet::new(), vec![(PathBuf::new(), 0)]);
     while let Some((dir, depth)) = dirs.pop() {
-        between();
+        on_directory();
         let listed = match depth {
             0 => fs::read_dir(fd_path(&root.dir)),
             _ => root.open(&dir, OFlags::RDONLY | OFlags::DIRECTORY).and_then(|dir| fs::read_dir(fd_path(&dir))),

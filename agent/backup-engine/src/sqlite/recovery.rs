@@ -23,26 +23,26 @@ struct Chain<'a> {
 
 /// Selects the archived files of one database that lead from `from` towards `until`.
 fn chain(files: &[ArchivedFile], from: Timestamp, until: Timestamp) -> Chain<'_> {
-    let mut known: Vec<(SqliteSegment, &ArchivedFile)> =
+    let mut segments: Vec<(SqliteSegment, &ArchivedFile)> =
         files.iter().filter_map(|file| Some((SqliteSegment::parse(&file.name)?, file))).collect();
-    known.retain(|(stretch, _)| stretch.until > from);
-    known.sort_by_key(|(stretch, _)| (stretch.until, stretch.from));
+    segments.retain(|(segment, _)| segment.until > from);
+    segments.sort_by_key(|(segment, _)| (segment.until, segment.from));
     let (mut chain, mut end) = (Chain::default(), from);
-    for (stretch, file) in known {
-        if stretch.from > end && end < until {
-            chain.reached.missing = Some(format!("the period from {end} to {}", stretch.from));
+    for (segment, file) in segments {
+        if segment.from > end && end < until {
+            chain.reached.missing = Some(format!("the period from {end} to {}", segment.from));
             break;
         }
-        if stretch.until > until {
-            chain.reached.next = Some(stretch.until);
+        if segment.until > until {
+            chain.reached.next = Some(segment.until);
             break;
         }
-        end = stretch.until;
-        if !stretch.is_mark() {
+        end = segment.until;
+        if !segment.is_mark() {
             // Skip earlier files that this one supersedes, because they may be removed at any moment.
-            let is_within =
-                |before: &mut &ArchivedFile| SqliteSegment::parse(&before.name).is_some_and(|before| before.from >= stretch.from);
-            while chain.files.pop_if(is_within).is_some() {}
+            let is_superseded =
+                |earlier: &mut &ArchivedFile| SqliteSegment::parse(&earlier.name).is_some_and(|earlier| earlier.from >= segment.from);
+            while chain.files.pop_if(is_superseded).is_some() {}
             chain.reached.last = Some(end);
             chain.files.push(file);
         }
@@ -52,18 +52,18 @@ fn chain(files: &[ArchivedFile], from: Timestamp, until: Timestamp) -> Chain<'_>
 }
 
 /// Merges one database's result into the total: the latest change applied, and the earliest one not applied.
-fn merge_reached(all: &mut WalReplayEnd, one: WalReplayEnd) {
+fn merge_reached(total: &mut WalReplayEnd, one: WalReplayEnd) {
     let WalReplayEnd { last, next, files, missing, pending: _ } = one;
-    all.last = all.last.max(last);
-    all.next = [all.next, next].into_iter().flatten().min();
-    all.files += files;
-    all.missing = all.missing.take().or(missing);
+    total.last = total.last.max(last);
+    total.next = [total.next, next].into_iter().flatten().min();
+    total.files += files;
+    total.missing = total.missing.take().or(missing);
 }
 
 /// Fails if an earlier state was restored within the range. The archive does not record that change, so only a later
 /// backup can lead past it.
-fn check_no_restore_between(log: &WalArchive, from: Timestamp, until: Timestamp) -> io::Result<()> {
-    match log.restores().into_iter().filter(|at| (from..=until).contains(at)).max() {
+fn check_no_restore_between(archive: &WalArchive, from: Timestamp, until: Timestamp) -> io::Result<()> {
+    match archive.restores().into_iter().filter(|at| (from..=until).contains(at)).max() {
         None => Ok(()),
         Some(at) => Err(io::Error::other(format!(
             "an earlier state was restored at {at}, and there is no backup since then; choose a time before that restore, or create \
@@ -76,11 +76,11 @@ fn check_no_restore_between(log: &WalArchive, from: Timestamp, until: Timestamp)
 ///
 /// # Errors
 /// Fails if the archive does not lead to `until`.
-pub fn preview(log: &WalArchive, from: Timestamp, until: Timestamp) -> io::Result<WalReplayEnd> {
-    check_no_restore_between(log, from, until)?;
+pub fn preview(archive: &WalArchive, from: Timestamp, until: Timestamp) -> io::Result<WalReplayEnd> {
+    check_no_restore_between(archive, from, until)?;
     let mut reached = WalReplayEnd::default();
-    for system in log.systems() {
-        merge_reached(&mut reached, chain(&log.files(system), from, until).reached);
+    for system in archive.systems() {
+        merge_reached(&mut reached, chain(&archive.files(system), from, until).reached);
     }
     reached.files = 0;
     Ok(reached)
@@ -90,8 +90,8 @@ pub fn preview(log: &WalArchive, from: Timestamp, until: Timestamp) -> io::Resul
 ///
 /// # Errors
 /// Fails if the archive does not lead to `until` or cannot be read.
-pub fn prepare(target: &Path, log: &WalArchive, key: &WalKey, from: Timestamp, until: Timestamp) -> io::Result<WalReplayEnd> {
-    check_no_restore_between(log, from, until)?;
+pub fn prepare(target: &Path, archive: &WalArchive, key: &WalKey, from: Timestamp, until: Timestamp) -> io::Result<WalReplayEnd> {
+    check_no_restore_between(archive, from, until)?;
     let mut reached = WalReplayEnd::default();
     for volume in fs::read_dir(target)? {
         let volume = volume?;
@@ -100,10 +100,10 @@ pub fn prepare(target: &Path, log: &WalArchive, key: &WalKey, from: Timestamp, u
         }
         let root = SourceRoot::new(&volume.path())?;
         for path in find_databases(&root, &mut || ())? {
-            let files = log.files(database_id(&format!("{}/{}", volume.file_name().to_string_lossy(), path.display())));
+            let files = archive.files(database_id(&format!("{}/{}", volume.file_name().to_string_lossy(), path.display())));
             let chain = chain(&files, from, until);
             if !chain.files.is_empty() {
-                roll_forward(&root, &path, log, key, &chain.files)?;
+                roll_forward(&root, &path, archive, key, &chain.files)?;
             }
             merge_reached(&mut reached, chain.reached);
         }
@@ -111,15 +111,15 @@ pub fn prepare(target: &Path, log: &WalArchive, key: &WalKey, from: Timestamp, u
     Ok(reached)
 }
 
-fn roll_forward(root: &SourceRoot, path: &Path, log: &WalArchive, key: &WalKey, files: &[&ArchivedFile]) -> io::Result<()> {
+fn roll_forward(root: &SourceRoot, path: &Path, archive: &WalArchive, key: &WalKey, files: &[&ArchivedFile]) -> io::Result<()> {
     let Some(database) = open(root, path, OFlags::RDWR)? else { return Ok(()) }; // only its WAL was left
     // First apply the WAL that had not been checkpointed at backup time.
-    if let Some(own) = open(root, &with_suffix(path, WAL_SUFFIX), OFlags::RDONLY)? {
-        apply_wal(&database, &own)?;
+    if let Some(backup_wal) = open(root, &with_suffix(path, WAL_SUFFIX), OFlags::RDONLY)? {
+        apply_wal(&database, &backup_wal)?;
     }
     for file in files {
         let mut content = Vec::new();
-        log.open(key, file)?.take(FILE_MAX).read_to_end(&mut content)?;
+        archive.open(key, file)?.take(FILE_MAX).read_to_end(&mut content)?;
         if apply_wal(&database, &content)? == 0 {
             return Err(io::Error::other(format!("{} is corrupt", file.name)));
         }
@@ -127,8 +127,8 @@ fn roll_forward(root: &SourceRoot, path: &Path, log: &WalArchive, key: &WalKey, 
     database.sync_all()?;
     // Remove the stale WAL and index. Using the descriptor's path is safe: a path with symlinks would not have been
     // found.
-    for ending in [WAL_SUFFIX, SHM_SUFFIX] {
-        match fs::remove_file(fd_path(&root.dir).join(with_suffix(path, ending))) {
+    for suffix in [WAL_SUFFIX, SHM_SUFFIX] {
+        match fs::remove_file(fd_path(&root.dir).join(with_suffix(path, suffix))) {
             Err(error) if !is_missing(&error) => return Err(error),
             _ => {}
         }

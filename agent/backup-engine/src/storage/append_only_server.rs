@@ -94,11 +94,11 @@ fn handle_request(storage: &LocalStorage, directory: &Path, request: StorageRequ
     Ok(Bytes::new())
 }
 
-fn check_free_space(directory: &Path, more: u64) -> io::Result<()> {
+fn check_free_space(directory: &Path, needed: u64) -> io::Result<()> {
     let disk = rustix::fs::statvfs(directory)?;
-    let (free, all) = (disk.f_bavail * disk.f_frsize, disk.f_blocks * disk.f_frsize);
-    let reserved = RESERVED_MAX.min(all / 50);
-    if free < more + reserved {
+    let (free, total) = (disk.f_bavail * disk.f_frsize, disk.f_blocks * disk.f_frsize);
+    let reserved = RESERVED_MAX.min(total / 50);
+    if free < needed + reserved {
         let message = format!("the disk is full: {} MiB free, {} MiB reserved for pruning old backups", free >> 20, reserved >> 20);
         return Err(io::Error::new(io::ErrorKind::StorageFull, message));
     }

@@ -78,8 +78,8 @@ impl LocalStorage {
         let temp = dir.join(format!("{name}{TEMP_MARKER}{}-{number}", std::process::id()));
         let write = || {
             let mut file = self.create_in(dir, kind, &temp)?;
-            for part in content {
-                file.write_all(&part)?;
+            for chunk in content {
+                file.write_all(&chunk)?;
             }
             file.sync_all()?;
             link_into_place(&temp, path)
@@ -235,8 +235,8 @@ impl Storage for LocalStorage {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(with_path(&trash)(error)),
             _ => {}
         }
-        for log in fs::read_dir(self.root.join("wal")).into_iter().flatten().flatten() {
-            let _ = wal_files::sweep(&log.path(), Timestamp(now.0)); // a failure must not stop the prune
+        for archive_dir in fs::read_dir(self.root.join("wal")).into_iter().flatten().flatten() {
+            let _ = wal_files::sweep(&archive_dir.path(), Timestamp(now.0)); // a failure must not stop the prune
         }
         let data = self.root.join("data");
         let mut dirs = vec![self.root.clone(), self.root.join("index"), self.root.join("snapshots"), self.root.join("keys")];

@@ -28,7 +28,7 @@ use serde::{Deserialize, Serialize};
 use self::throttle::Throttle;
 
 /// Attempts per network request, spanning about 90 seconds.
-const TRIES: u32 = 10;
+const MAX_ATTEMPTS: u32 = 10;
 const BACKOFF_MIN: Duration = Duration::from_millis(200);
 const BACKOFF_MAX: Duration = Duration::from_secs(15);
 
@@ -110,25 +110,25 @@ pub trait Storage: Debug + Send + Sync + 'static {
     fn remove_wal(&self, name: &str, file: &WalFile) -> io::Result<()>;
 }
 
-/// Opens the storage of a site.
-pub fn open(site: &RepositoryStorage) -> io::Result<Arc<dyn Storage>> {
-    open_throttled(site, None)
+/// Opens the storage of a backup destination.
+pub fn open(destination: &RepositoryStorage) -> io::Result<Arc<dyn Storage>> {
+    open_throttled(destination, None)
 }
 
 /// Like [`open`], but limits uploads to remote storage to `rate` bytes per second.
-pub fn open_throttled(site: &RepositoryStorage, rate: Option<u64>) -> io::Result<Arc<dyn Storage>> {
+pub fn open_throttled(destination: &RepositoryStorage, rate: Option<u64>) -> io::Result<Arc<dyn Storage>> {
     let throttle = Throttle::new(rate);
-    Ok(match site {
+    Ok(match destination {
         RepositoryStorage::Directory(path) => Arc::new(local::LocalStorage::new(path)),
         RepositoryStorage::Kept(path) => Arc::new(local::LocalStorage::with_trash(path)),
-        RepositoryStorage::S3(site) => Arc::new(s3::S3Storage::new(site, throttle)?),
+        RepositoryStorage::S3(destination) => Arc::new(s3::S3Storage::new(destination, throttle)?),
         RepositoryStorage::Node { name, socket } => Arc::new(node::NodeStorage::new(name, socket, throttle)),
     })
 }
 
 /// Retry delays: exponential backoff with jitter.
 fn retry_delays() -> impl Iterator<Item = Duration> {
-    (0..TRIES - 1).map(|n| (BACKOFF_MIN * 2u32.pow(n)).min(BACKOFF_MAX).mul_f64(rand::rng().random_range(0.7..1.3)))
+    (0..MAX_ATTEMPTS - 1).map(|n| (BACKOFF_MIN * 2u32.pow(n)).min(BACKOFF_MAX).mul_f64(rand::rng().random_range(0.7..1.3)))
 }
 
 /// Converts a storage error to the failure that is reported to the requester.

@@ -18,7 +18,7 @@ use bytes::Bytes;
 use optimus_common::codec;
 use rustic_core::Id;
 
-use super::throttle::{Throttle, pieces};
+use super::throttle::{Throttle, split_into_chunks};
 use super::wire::{self, StorageRequest, StorageResponse};
 use super::{Kind, Storage, WalFile, retry_delays};
 
@@ -45,12 +45,12 @@ pub struct NodeStorage {
 
 impl NodeStorage {
     /// Creates a client for the node `name`. `socket` is the path of the agent's relay socket.
-    pub fn new(name: &str, socket: &Path, pace: Throttle) -> Self {
+    pub fn new(name: &str, socket: &Path, upload_throttle: Throttle) -> Self {
         NodeStorage {
             name: name.to_owned(),
             socket: socket.to_owned(),
             connections: Default::default(),
-            throttle: pace,
+            throttle: upload_throttle,
             is_unreachable: AtomicBool::new(false),
         }
     }
@@ -84,9 +84,9 @@ impl NodeStorage {
             None => connection.insert(self.connect()?),
         };
         wire::send(stream, request, &[])?;
-        for piece in pieces(content) {
-            std::thread::sleep(self.throttle.reserve(piece.len()));
-            stream.write_all(&piece)?;
+        for chunk in split_into_chunks(content) {
+            std::thread::sleep(self.throttle.reserve(chunk.len()));
+            stream.write_all(&chunk)?;
         }
         match wire::read_header::<StorageResponse>(stream)?.ok_or(io::ErrorKind::UnexpectedEof)? {
             StorageResponse::Done { length } => wire::read_content(stream, length).map(Ok),
@@ -94,7 +94,7 @@ impl NodeStorage {
         }
     }
 
-    fn request(&self, ask: &StorageRequest, content: &[Bytes]) -> io::Result<Bytes> {
+    fn request(&self, storage_request: &StorageRequest, content: &[Bytes]) -> io::Result<Bytes> {
         let mut connection = match self.connections.iter().find_map(|connection| connection.try_lock().ok()) {
             Some(connection) => connection,
             None => self.connections[0].lock().unwrap_or_else(PoisonError::into_inner),
@@ -102,21 +102,22 @@ impl NodeStorage {
         let mut delays = retry_delays();
         loop {
             let is_new = connection.is_none();
-            let broke = match self.try_request(&mut connection, ask, content) {
-                Ok(answer) => {
+            let connection_error = match self.try_request(&mut connection, storage_request, content) {
+                Ok(response) => {
                     self.is_unreachable.store(false, Ordering::Relaxed);
-                    return answer.map_err(|error| self.with_location(&error));
+                    return response.map_err(|error| self.with_location(&error));
                 }
-                Err(broke) => broke,
+                Err(connection_error) => connection_error,
             };
             *connection = None;
             // A reused connection may have broken long ago, so its failure is always retried.
-            let is_final = broke.kind() == io::ErrorKind::PermissionDenied || (is_new && self.is_unreachable.load(Ordering::Relaxed));
+            let is_final =
+                connection_error.kind() == io::ErrorKind::PermissionDenied || (is_new && self.is_unreachable.load(Ordering::Relaxed));
             match delays.next().filter(|_| !is_final) {
-                Some(pause) => std::thread::sleep(pause),
+                Some(delay) => std::thread::sleep(delay),
                 None => {
                     self.is_unreachable.store(true, Ordering::Relaxed);
-                    return Err(self.with_location(&broke));
+                    return Err(self.with_location(&connection_error));
                 }
             }
         }

@@ -20,7 +20,7 @@ use rusty_s3::actions::{ListObjectsV2, S3Action};
 use rusty_s3::{Bucket, Credentials, UrlStyle};
 use tokio::runtime::Runtime;
 
-use super::throttle::{Throttle, pieces};
+use super::throttle::{Throttle, split_into_chunks};
 use super::{Kind, Storage, WalFile, retry_delays};
 
 /// Validity of a presigned URL. Each attempt is signed separately.
@@ -83,8 +83,8 @@ fn element<'a>(xml: &'a str, name: &str) -> &'a str {
 }
 
 impl S3Storage {
-    pub fn new(site: &S3Location, pace: Throttle) -> io::Result<Self> {
-        let S3Location { endpoint, region, bucket, prefix, key_id, secret } = site;
+    pub fn new(destination: &S3Location, upload_throttle: Throttle) -> io::Result<Self> {
+        let S3Location { endpoint, region, bucket, prefix, key_id, secret } = destination;
         // The `optimus` binary installs the provider, but this crate's tests do not.
         let _ = rustls::crypto::ring::default_provider().install_default();
         let endpoint: reqwest::Url = endpoint.parse().map_err(invalid_input)?;
@@ -97,53 +97,53 @@ impl S3Storage {
                 .connect_timeout(CONNECT_TIMEOUT)
                 .build()
                 .map_err(|error| invalid_input(describe_error(error)))?,
-            throttle: pace,
+            throttle: upload_throttle,
             runtime: tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?,
         })
     }
 
-    fn error_message(&self, what: &str, error: impl std::fmt::Display) -> String {
-        format!("{}{what}: {error}", self.location())
+    fn error_message(&self, path: &str, error: impl std::fmt::Display) -> String {
+        format!("{}{path}: {error}", self.location())
     }
 
     /// Sends a request, retrying transient failures.
-    fn send(&self, what: &str, size: u64, request: &dyn Fn() -> RequestBuilder) -> io::Result<S3Response> {
+    fn send(&self, path: &str, size: u64, request: &dyn Fn() -> RequestBuilder) -> io::Result<S3Response> {
         let mut delays = retry_delays();
         loop {
             let timeout = REQUEST_TIMEOUT + Duration::from_secs(size / self.throttle.min_rate(MIN_RATE));
             let result = self.runtime.block_on(async {
                 let response = request().timeout(timeout).send().await?;
-                let (status, after) = (response.status(), response.headers().get(header::RETRY_AFTER).cloned());
-                Ok::<_, reqwest::Error>((status, after, response.bytes().await?))
+                let (status, retry_after) = (response.status(), response.headers().get(header::RETRY_AFTER).cloned());
+                Ok::<_, reqwest::Error>((status, retry_after, response.bytes().await?))
             });
-            let (reason, after) = match result {
+            let (reason, retry_after) = match result {
                 Ok((status, _, body)) if status.is_success() => return Ok(S3Response { status, code: String::new(), body }),
-                Ok((status, after, body)) => {
+                Ok((status, retry_after, body)) => {
                     let code = element(&String::from_utf8_lossy(&body), "Code").to_owned();
                     let is_transient =
                         status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS || RETRYABLE_CODES.contains(&&*code);
                     if !is_transient {
                         return Ok(S3Response { status, code, body });
                     }
-                    let seconds = after.and_then(|after| after.to_str().ok()?.parse().ok()).map(Duration::from_secs);
-                    (format!("{status} {code}"), seconds.map(|after| after.min(RETRY_AFTER_MAX)))
+                    let seconds = retry_after.and_then(|retry_after| retry_after.to_str().ok()?.parse().ok()).map(Duration::from_secs);
+                    (format!("{status} {code}"), seconds.map(|retry_after| retry_after.min(RETRY_AFTER_MAX)))
                 }
                 Err(error) => (describe_error(error), None),
             };
             match delays.next() {
-                Some(pause) => std::thread::sleep(after.unwrap_or_default().max(pause)),
-                None => return Err(io::Error::other(self.error_message(what, reason))),
+                Some(delay) => std::thread::sleep(retry_after.unwrap_or_default().max(delay)),
+                None => return Err(io::Error::other(self.error_message(path, reason))),
             }
         }
     }
 
     /// Like `send`, but treats any status other than success as an error.
-    fn send_ok(&self, what: &str, size: u64, request: &dyn Fn() -> RequestBuilder) -> io::Result<S3Response> {
-        let response = self.send(what, size, request)?;
-        if response.status.is_success() { Ok(response) } else { Err(self.status_error(what, &response)) }
+    fn send_ok(&self, path: &str, size: u64, request: &dyn Fn() -> RequestBuilder) -> io::Result<S3Response> {
+        let response = self.send(path, size, request)?;
+        if response.status.is_success() { Ok(response) } else { Err(self.status_error(path, &response)) }
     }
 
-    fn status_error(&self, what: &str, S3Response { status, code, body }: &S3Response) -> io::Error {
+    fn status_error(&self, path: &str, S3Response { status, code, body }: &S3Response) -> io::Error {
         let kind = match *status {
             StatusCode::NOT_FOUND => io::ErrorKind::NotFound,
             StatusCode::FORBIDDEN | StatusCode::UNAUTHORIZED => io::ErrorKind::PermissionDenied,
@@ -156,7 +156,7 @@ impl S3Storage {
         } else {
             ""
         };
-        io::Error::new(kind, self.error_message(what, format!("the server returned {status} {code} {message}{hint}")))
+        io::Error::new(kind, self.error_message(path, format!("the server returned {status} {code} {message}{hint}")))
     }
 
     fn request<'a>(&self, method: Method, action: &impl S3Action<'a>) -> RequestBuilder {
@@ -187,8 +187,8 @@ impl S3Storage {
         }
     }
 
-    /// Uploads a file. With `once`, an existing file is not replaced.
-    fn put(&self, path: &str, content: &[Bytes], once: bool) -> io::Result<()> {
+    /// Uploads a file. With `create_only`, an existing file is not replaced.
+    fn put(&self, path: &str, content: &[Bytes], create_only: bool) -> io::Result<()> {
         let object = format!("{}{path}", self.prefix);
         let mut digest = Md5::new();
         content.iter().for_each(|part| digest.update(part));
@@ -198,17 +198,17 @@ impl S3Storage {
             let mut put = self.bucket.put_object(Some(&self.credentials), &object);
             put.headers_mut().insert("content-md5", digest.as_str());
             let throttle = self.throttle.clone();
-            let body = futures_util::stream::iter(pieces(content)).then(move |piece| {
-                let pause = throttle.reserve(piece.len());
+            let body = futures_util::stream::iter(split_into_chunks(content)).then(move |chunk| {
+                let delay = throttle.reserve(chunk.len());
                 async move {
-                    if !pause.is_zero() {
-                        tokio::time::sleep(pause).await;
+                    if !delay.is_zero() {
+                        tokio::time::sleep(delay).await;
                     }
-                    Ok::<_, io::Error>(piece)
+                    Ok::<_, io::Error>(chunk)
                 }
             });
             let request = self.request(Method::PUT, &put).header("content-md5", &digest).header(header::CONTENT_LENGTH, length);
-            let request = if once { request.header(header::IF_NONE_MATCH, "*") } else { request };
+            let request = if create_only { request.header(header::IF_NONE_MATCH, "*") } else { request };
             request.body(reqwest::Body::wrap_stream(body))
         };
         let response = self.send(path, length, &request)?;
@@ -234,12 +234,12 @@ impl S3Storage {
 
     /// Lists the objects that start with `path`, as the rest of the key and the size.
     fn list_prefix(&self, path: &str) -> io::Result<Vec<(String, u64)>> {
-        let below = format!("{}{path}", self.prefix);
+        let full_prefix = format!("{}{path}", self.prefix);
         let (mut found, mut next) = (Vec::new(), None::<String>);
         loop {
             let request = || {
                 let mut list = self.bucket.list_objects_v2(Some(&self.credentials));
-                list.with_prefix(below.as_str());
+                list.with_prefix(full_prefix.as_str());
                 if let Some(next) = &next {
                     list.with_continuation_token(next.as_str());
                 }
@@ -250,7 +250,7 @@ impl S3Storage {
             let page = page.and_then(|text| ListObjectsV2::parse_response(text).map_err(|error| error.to_string()));
             let page = page.map_err(|error| io::Error::new(io::ErrorKind::InvalidData, self.error_message(path, error)))?;
             for object in page.contents {
-                let Some(rest) = object.key.strip_prefix(&below) else { continue };
+                let Some(rest) = object.key.strip_prefix(&full_prefix) else { continue };
                 let size =
                     object.size.ok_or_else(|| io::Error::other(self.error_message(path, "the server's listing has no object sizes")))?;
                 found.push((rest.to_owned(), size));

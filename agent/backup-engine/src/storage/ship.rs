@@ -22,47 +22,57 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// A change must reach the destination within ten seconds. Two of them are reserved for the transfer.
 const _: () = assert!(ARCHIVE_INTERVAL.as_millis() + POLL_INTERVAL.as_millis() + 2000 <= 10_000);
 /// Interval between listings. Files may have been removed from the destination, or its disk replaced.
-const LIST_EVERY: Duration = Duration::from_secs(3600);
+const LIST_INTERVAL: Duration = Duration::from_secs(3600);
 /// Maximum number of files removed from the destination per poll. New files wait during removals.
-const REMOVED_AT_ONCE: usize = 5;
+const MAX_REMOVALS_PER_POLL: usize = 5;
 /// An idle connection is closed after this long, because it occupies a process on the other node.
-const IDLE_MAX: Duration = Duration::from_secs(60);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Delay after a failure. The storage has already retried for a while by then.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
-/// File system timestamps are coarse, so a file added just after a poll may not change the directory's mtime.
-const TICK: Duration = Duration::from_secs(2);
+/// File system timestamps are coarse, so a file added just after a poll may not change the directory's mtime. An
+/// archive modified less than this long ago is therefore scanned again.
+const MTIME_GRANULARITY: Duration = Duration::from_secs(2);
 
 /// Shipping state for one destination.
 struct Shipper<'a> {
-    order: &'a WalShippingParams,
+    request: &'a WalShippingParams,
+    /// Connection to the destination. It is opened on demand and closed after `IDLE_TIMEOUT`.
     storage: Option<Arc<dyn Storage>>,
-    /// Paths of files that the destination has or does not need.
-    known: BTreeSet<String>,
+    /// Paths that are not uploaded, because the destination already has the files or does not need them.
+    skipped_paths: BTreeSet<String>,
     /// Redundant files at the destination, to be removed.
     redundant: Vec<WalFile>,
     /// Receives the result of a listing in progress.
     listing: Option<Receiver<io::Result<Vec<WalFile>>>>,
-    list_at: Duration,
+    /// Clock time at which the destination is listed next. Zero until the first listing has finished.
+    next_listing: Duration,
 }
 
 impl<'a> Shipper<'a> {
     fn new(request: &'a WalShippingParams) -> Self {
-        Shipper { order: request, storage: None, known: BTreeSet::new(), redundant: vec![], listing: None, list_at: Duration::ZERO }
+        Shipper {
+            request: request,
+            storage: None,
+            skipped_paths: BTreeSet::new(),
+            redundant: vec![],
+            listing: None,
+            next_listing: Duration::ZERO,
+        }
     }
 
     /// Returns the destination's files if a listing has just finished. A large listing takes seconds, so it runs in the
     /// background while shipping continues. The first one is awaited, or every file would be shipped again.
     fn poll_listing(&mut self, storage: &Arc<dyn Storage>, now: Duration) -> Option<io::Result<Vec<WalFile>>> {
-        if self.listing.is_none() && now >= self.list_at {
+        if self.listing.is_none() && now >= self.next_listing {
             let (tx, listing) = mpsc::channel();
-            let (storage, name) = (Arc::clone(storage), self.order.name.clone());
+            let (storage, name) = (Arc::clone(storage), self.request.name.clone());
             std::thread::spawn(move || {
                 let _ = tx.send(storage.list_wal(&name)); // shipping may have stopped
             });
             self.listing = Some(listing);
         }
         let listing = self.listing.as_ref()?;
-        let is_first = self.list_at.is_zero();
+        let is_first = self.next_listing.is_zero();
         let listed = if is_first { listing.recv().map_err(|_| TryRecvError::Disconnected) } else { listing.try_recv() };
         if matches!(listed, Err(TryRecvError::Empty)) {
             return None;
@@ -73,44 +83,45 @@ impl<'a> Shipper<'a> {
 
     /// Ships new files, oldest first, so that an interruption leaves no gap at the destination.
     fn ship_new_files(&mut self, now: Duration) -> io::Result<()> {
-        let WalShippingParams { log, name, site, from, rate } = self.order;
+        let WalShippingParams { log: archive_dir, name, site: destination, from: oldest_backup, rate } = self.request;
         let storage = match &self.storage {
             Some(storage) => Arc::clone(storage),
-            None => Arc::clone(self.storage.insert(open_throttled(site, *rate)?)),
+            None => Arc::clone(self.storage.insert(open_throttled(destination, *rate)?)),
         };
         // Writing to the mount point of an unmounted disk would fill the wrong disk.
-        if matches!(site, RepositoryStorage::Directory(_) | RepositoryStorage::Kept(_)) && storage.list(Kind::Config)?.is_empty() {
+        if matches!(destination, RepositoryStorage::Directory(_) | RepositoryStorage::Kept(_)) && storage.list(Kind::Config)?.is_empty() {
             return Err(io::Error::other(format!("no repository found in {}; check that its disk is mounted", storage.location())));
         }
-        if let Some(there) = self.poll_listing(&storage, now) {
+        if let Some(remote_files) = self.poll_listing(&storage, now) {
             // Files shipped since the listing began are shipped again, which is harmless.
-            let (there, here) = (there?, list(log)?);
-            let spare = redundant_files(&there);
-            self.redundant = there.iter().filter(|file| spare.contains(&file.path)).cloned().collect();
-            self.known = there.into_iter().map(|file| file.path).chain(unneeded_files(&here, *from)).collect();
-            self.list_at = now + LIST_EVERY;
+            let (remote_files, local_files) = (remote_files?, list(archive_dir)?);
+            let redundant_paths = redundant_files(&remote_files);
+            self.redundant = remote_files.iter().filter(|file| redundant_paths.contains(&file.path)).cloned().collect();
+            self.skipped_paths =
+                remote_files.into_iter().map(|file| file.path).chain(unneeded_files(&local_files, *oldest_backup)).collect();
+            self.next_listing = now + LIST_INTERVAL;
         }
-        for file in list_except(log, &self.known)? {
-            let content = match fs::read(log.join(&file.path)) {
+        for file in list_except(archive_dir, &self.skipped_paths)? {
+            let content = match fs::read(archive_dir.join(&file.path)) {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => continue, // trimmed: no backup needs it
                 content => content?,
             };
             storage.write_wal(name, &file, content.into())?;
-            self.known.insert(file.path);
+            self.skipped_paths.insert(file.path);
         }
-        let later = self.redundant.split_off(self.redundant.len().min(REMOVED_AT_ONCE));
-        let gone = std::mem::replace(&mut self.redundant, later);
-        if gone.iter().any(|file| storage.remove_wal(name, file).is_err()) {
-            self.redundant.clear(); // some destinations forbid removal; a prune removes them
+        let remaining = self.redundant.split_off(self.redundant.len().min(MAX_REMOVALS_PER_POLL));
+        let to_remove = std::mem::replace(&mut self.redundant, remaining);
+        if to_remove.iter().any(|file| storage.remove_wal(name, file).is_err()) {
+            self.redundant.clear(); // some destinations forbid removal; a later prune deletes these files
         }
         Ok(())
     }
 }
 
 /// Returns when a file was last added to the archive.
-fn last_modified(log: &Path) -> io::Result<SystemTime> {
-    let mut newest = fs::metadata(log)?.modified()?;
-    for entry in fs::read_dir(log)? {
+fn last_modified(archive_dir: &Path) -> io::Result<SystemTime> {
+    let mut newest = fs::metadata(archive_dir)?.modified()?;
+    for entry in fs::read_dir(archive_dir)? {
         let entry = entry?;
         if entry.file_type()?.is_dir() {
             newest = newest.max(entry.metadata()?.modified()?);
@@ -123,34 +134,35 @@ fn last_modified(log: &Path) -> io::Result<SystemTime> {
 /// on every change.
 pub fn ship(request: &WalShippingParams, stop: &AtomicBool, clock: &dyn Clock, report: &mut dyn FnMut(Option<&UnarchivedChanges>)) {
     let mut shipper = Shipper::new(request);
-    let (mut complete, mut seen, mut reported, mut idle_at) = (wall_time(), None, None, Duration::ZERO);
+    let (mut complete_until, mut shipped_mtime, mut reported_failing, mut idle_deadline) = (wall_time(), None, None, Duration::ZERO);
     loop {
-        let (is_stopping, began, newest) = (stop.load(Ordering::Relaxed), wall_time(), last_modified(&request.log).ok());
-        let is_new = newest.is_none_or(|at| seen != newest || at + TICK > SystemTime::now());
-        let brought = if is_new { shipper.ship_new_files(clock.now()) } else { Ok(()) };
-        let missing = match brought {
+        let (is_stopping, poll_start, archive_mtime) = (stop.load(Ordering::Relaxed), wall_time(), last_modified(&request.log).ok());
+        let may_have_new_files =
+            archive_mtime.is_none_or(|at| shipped_mtime != archive_mtime || at + MTIME_GRANULARITY > SystemTime::now());
+        let shipped = if may_have_new_files { shipper.ship_new_files(clock.now()) } else { Ok(()) };
+        let unshipped = match shipped {
             Ok(()) => {
-                (complete, seen) = (began, newest);
+                (complete_until, shipped_mtime) = (poll_start, archive_mtime);
                 None
             }
             Err(error) => {
-                seen = None;
-                Some(UnarchivedChanges { since: complete, why: format!("failed to ship the WAL to its destination: {error}") })
+                shipped_mtime = None;
+                Some(UnarchivedChanges { since: complete_until, why: format!("failed to ship the WAL to its destination: {error}") })
             }
         };
-        if reported != Some(missing.is_some()) {
-            reported = Some(missing.is_some());
-            report(missing.as_ref());
+        if reported_failing != Some(unshipped.is_some()) {
+            reported_failing = Some(unshipped.is_some());
+            report(unshipped.as_ref());
         }
         if is_stopping {
             return;
         }
-        if is_new {
-            idle_at = clock.now() + IDLE_MAX;
-        } else if clock.now() >= idle_at {
+        if may_have_new_files {
+            idle_deadline = clock.now() + IDLE_TIMEOUT;
+        } else if clock.now() >= idle_deadline {
             shipper.storage = None;
         }
-        clock.sleep(if missing.is_some() { RETRY_DELAY } else { POLL_INTERVAL });
+        clock.sleep(if unshipped.is_some() { RETRY_DELAY } else { POLL_INTERVAL });
     }
 }
 
@@ -170,12 +182,12 @@ mod tests {
     use crate::testing::slow_to_list;
 
     /// A shipping request for a destination that has a repository.
-    fn shipping_request(log: &Path, there: &Path, from: u64) -> WalShippingParams {
-        fs::write(there.join("config"), "").unwrap();
+    fn shipping_request(archive_dir: &Path, remote: &Path, from: u64) -> WalShippingParams {
+        fs::write(remote.join("config"), "").unwrap();
         WalShippingParams {
-            log: log.to_owned(),
+            log: archive_dir.to_owned(),
             name: "db".into(),
-            site: RepositoryStorage::Directory(there.to_owned()),
+            site: RepositoryStorage::Directory(remote.to_owned()),
             from: Timestamp(from),
             rate: None,
         }
@@ -183,123 +195,126 @@ mod tests {
 
     #[test]
     fn wal_is_shipped_from_the_backup_onwards() {
-        let (here, there) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let (local, remote) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         let hour = 3_600_000;
         let file = |path: &str, at: u64| WalFile { at: Timestamp(at), path: path.to_owned(), size: 1 };
         let files =
             [file("7/00000002.history.zst.age", 1), file("7/1.zst.age", hour), file("7/2.zst.age", 9 * hour), file("restored-3", 2)];
         for file in &files {
-            put(here.path(), file, b"x").unwrap();
+            put(local.path(), file, b"x").unwrap();
         }
-        fs::write(here.path().join(RECIPIENT), "age1").unwrap();
-        fs::write(here.path().join("7/.3.zst.age.1-1"), "not whole").unwrap();
+        fs::write(local.path().join(RECIPIENT), "age1").unwrap();
+        fs::write(local.path().join("7/.3.zst.age.1-1"), "not whole").unwrap();
         let (request, stop, storage) =
-            (shipping_request(here.path(), there.path(), 8 * hour), AtomicBool::new(true), LocalStorage::new(there.path()));
+            (shipping_request(local.path(), remote.path(), 8 * hour), AtomicBool::new(true), LocalStorage::new(remote.path()));
         let mut reported = 0;
         let mut ship =
-            || ship(&request, &stop, &FakeClock::new(|_| ()), &mut |missing| reported += 1 + usize::from(missing.is_some()) * 100);
+            || ship(&request, &stop, &FakeClock::new(|_| ()), &mut |unshipped| reported += 1 + usize::from(unshipped.is_some()) * 100);
         ship();
         let shipped = storage.list_wal("db").unwrap();
-        assert_eq!(shipped, [files[0].clone(), files[3].clone(), files[2].clone()], "with their times");
+        assert_eq!(shipped, [files[0].clone(), files[3].clone(), files[2].clone()], "shipped files must keep their timestamps");
         assert_eq!(storage.read_wal("db", &shipped[2]).unwrap(), "x");
         ship();
         assert_eq!((storage.list_wal("db").unwrap().len(), reported), (3, 2));
-        let other = storage.write_wal("db", &files[0], bytes::Bytes::from_static(b"y"));
-        assert_eq!(other.unwrap_err().kind(), io::ErrorKind::AlreadyExists);
+        let conflicting = storage.write_wal("db", &files[0], bytes::Bytes::from_static(b"y"));
+        assert_eq!(conflicting.unwrap_err().kind(), io::ErrorKind::AlreadyExists);
     }
 
     #[test]
     fn new_files_ship_within_two_seconds_and_failures_are_reported() {
-        let (here, there) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let (local, remote) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         let (request, stop, storage) =
-            (shipping_request(here.path(), there.path(), 0), AtomicBool::new(false), LocalStorage::new(there.path()));
-        let write = |n: u64| put(here.path(), &WalFile { at: Timestamp(n), path: format!("7/{n}.zst.age"), size: 1 }, b"x").unwrap();
+            (shipping_request(local.path(), remote.path(), 0), AtomicBool::new(false), LocalStorage::new(remote.path()));
+        let write = |n: u64| put(local.path(), &WalFile { at: Timestamp(n), path: format!("7/{n}.zst.age"), size: 1 }, b"x").unwrap();
         write(1);
-        let blocked = there.path().join("wal");
+        let blocked = remote.path().join("wal");
         fs::write(&blocked, "").unwrap(); // blocks the WAL directory
-        let (mut began, mut reported) = (Vec::<Duration>::new(), Vec::new());
-        let clock = FakeClock::new(|now| match (began.len(), storage.list_wal("db").map_or(0, |files| files.len())) {
+        let (mut step_times, mut reported) = (Vec::<Duration>::new(), Vec::new());
+        let clock = FakeClock::new(|now| match (step_times.len(), storage.list_wal("db").map_or(0, |files| files.len())) {
             (0, _) if now > Duration::from_secs(20) => {
                 fs::remove_file(&blocked).unwrap();
-                began.push(now);
+                step_times.push(now);
             }
             (1, 1) => {
-                assert!(now - began[0] <= RETRY_DELAY + POLL_INTERVAL);
+                assert!(now - step_times[0] <= RETRY_DELAY + POLL_INTERVAL);
                 write(2);
-                began.push(now);
+                step_times.push(now);
             }
             (2, 2) => {
-                assert!(now - began[1] <= 2 * POLL_INTERVAL);
+                assert!(now - step_times[1] <= 2 * POLL_INTERVAL);
                 stop.store(true, Ordering::Relaxed);
             }
-            _ => assert!(now < Duration::from_secs(60), "it is not brought"),
+            _ => assert!(now < Duration::from_secs(60), "the file was not shipped in time"),
         });
-        ship(&request, &stop, &clock, &mut |missing| reported.push(missing.is_some()));
+        ship(&request, &stop, &clock, &mut |unshipped| reported.push(unshipped.is_some()));
         assert_eq!(reported, [true, false]);
     }
 
     #[test]
     fn nothing_is_written_to_an_unmounted_disk() {
-        let (here, there) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-        let request = shipping_request(here.path(), there.path(), 0);
-        fs::remove_file(there.path().join("config")).unwrap();
-        put(here.path(), &WalFile { at: Timestamp(1), path: "7/1.zst.age".into(), size: 1 }, b"x").unwrap();
+        let (local, remote) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let request = shipping_request(local.path(), remote.path(), 0);
+        fs::remove_file(remote.path().join("config")).unwrap();
+        put(local.path(), &WalFile { at: Timestamp(1), path: "7/1.zst.age".into(), size: 1 }, b"x").unwrap();
         let mut why = String::new();
-        ship(&request, &AtomicBool::new(true), &FakeClock::new(|_| ()), &mut |missing| why.push_str(&missing.unwrap().why));
+        ship(&request, &AtomicBool::new(true), &FakeClock::new(|_| ()), &mut |unshipped| why.push_str(&unshipped.unwrap().why));
         assert!(why.contains("check that its disk is mounted"), "{why}");
-        assert_eq!(fs::read_dir(there.path()).unwrap().count(), 0);
+        assert_eq!(fs::read_dir(remote.path()).unwrap().count(), 0);
     }
 
     #[test]
     fn removing_redundant_files_does_not_delay_shipping() {
-        let (here, there) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let (local, remote) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         let (request, stop, storage) =
-            (shipping_request(here.path(), there.path(), 0), AtomicBool::new(false), LocalStorage::new(there.path()));
+            (shipping_request(local.path(), remote.path(), 0), AtomicBool::new(false), LocalStorage::new(remote.path()));
         let file =
             |name: &str, hour: u64| WalFile { at: Timestamp(hour * 3_600_000), path: format!("7/{name}{ENCRYPTED_SUFFIX}"), size: 1 };
-        let whole = "000000010000000000000001";
-        let parts = (0..12).map(|n| file(&format!("{whole}.more-{n}-1"), 1));
-        let mut left = 0;
-        for file in parts.chain([file(whole, 1), file("000000010000000000000002", 3)]) {
+        let segment = "000000010000000000000001";
+        let parts = (0..12).map(|n| file(&format!("{segment}.more-{n}-1"), 1));
+        let mut remaining = 0;
+        for file in parts.chain([file(segment, 1), file("000000010000000000000002", 3)]) {
             storage.write_wal("db", &file, bytes::Bytes::from_static(b"x")).unwrap();
-            left += 1;
+            remaining += 1;
         }
         let clock = FakeClock::new(|now| {
-            let now_left = storage.list_wal("db").unwrap().len();
-            assert!(left - now_left <= REMOVED_AT_ONCE && now < Duration::from_secs(60), "{left} and then {now_left}");
-            left = now_left;
-            stop.store(left == 2, Ordering::Relaxed);
-            fs::write(here.path().join(format!(".{}", now.as_secs())), "").unwrap(); // triggers the next poll
+            let now_remaining = storage.list_wal("db").unwrap().len();
+            assert!(
+                remaining - now_remaining <= MAX_REMOVALS_PER_POLL && now < Duration::from_secs(60),
+                "too many removals in one poll, or timed out: {remaining} files, then {now_remaining}"
+            );
+            remaining = now_remaining;
+            stop.store(remaining == 2, Ordering::Relaxed);
+            fs::write(local.path().join(format!(".{}", now.as_secs())), "").unwrap(); // triggers the next poll
         });
-        ship(&request, &stop, &clock, &mut |missing| assert!(missing.is_none()));
+        ship(&request, &stop, &clock, &mut |unshipped| assert!(unshipped.is_none()));
     }
 
     #[test]
     fn slow_listing_does_not_delay_shipping() {
-        let (here, there) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-        let (request, is_first, (open, opened)) =
-            (shipping_request(here.path(), there.path(), 0), AtomicBool::new(true), mpsc::channel::<()>());
-        let opened = Mutex::new(opened);
+        let (local, remote) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let (request, is_first, (unblock, unblocked)) =
+            (shipping_request(local.path(), remote.path(), 0), AtomicBool::new(true), mpsc::channel::<()>());
+        let unblocked = Mutex::new(unblocked);
         let mut shipper = Shipper::new(&request);
-        shipper.storage = Some(slow_to_list(there.path(), move || {
+        shipper.storage = Some(slow_to_list(remote.path(), move || {
             if !is_first.swap(false, Ordering::Relaxed) {
-                let _ = opened.lock().unwrap().recv(); // blocks until the sender is dropped
+                let _ = unblocked.lock().unwrap().recv(); // blocks until the sender is dropped
             }
         }));
-        let write = |n: u64| put(here.path(), &WalFile { at: Timestamp(n), path: format!("7/{n}.zst.age"), size: 1 }, b"x").unwrap();
-        let brought = || LocalStorage::new(there.path()).list_wal("db").unwrap().len();
+        let write = |n: u64| put(local.path(), &WalFile { at: Timestamp(n), path: format!("7/{n}.zst.age"), size: 1 }, b"x").unwrap();
+        let shipped_count = || LocalStorage::new(remote.path()).list_wal("db").unwrap().len();
         write(1);
         shipper.ship_new_files(Duration::ZERO).unwrap();
         write(2);
-        shipper.ship_new_files(LIST_EVERY).unwrap();
-        assert_eq!(brought(), 2);
+        shipper.ship_new_files(LIST_INTERVAL).unwrap();
+        assert_eq!(shipped_count(), 2);
 
-        fs::remove_file(there.path().join("wal/db/7/1.zst.age")).unwrap();
-        drop(open);
-        let until = Instant::now() + Duration::from_secs(60);
-        while brought() < 2 {
-            assert!(Instant::now() < until, "what is gone there is not brought again");
-            shipper.ship_new_files(LIST_EVERY).unwrap();
+        fs::remove_file(remote.path().join("wal/db/7/1.zst.age")).unwrap();
+        drop(unblock);
+        let deadline = Instant::now() + Duration::from_secs(60);
+        while shipped_count() < 2 {
+            assert!(Instant::now() < deadline, "a file removed from the destination must be shipped again");
+            shipper.ship_new_files(LIST_INTERVAL).unwrap();
             std::thread::sleep(Duration::from_millis(1));
         }
     }

@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
-/// Bytes sent at a time. The network is free for other traffic between pieces.
-const PIECE: usize = 64 << 10;
+/// Number of bytes sent at a time. The network is free for other traffic between chunks.
+const CHUNK_SIZE: usize = 64 << 10;
 
 /// A rate limiter shared by all uploads to one destination. Without a rate it never delays.
 #[derive(Debug, Clone, Default)]
@@ -14,38 +14,40 @@ pub struct Throttle(Option<Arc<Rate>>);
 
 #[derive(Debug)]
 struct Rate {
-    bytes_a_second: u64,
-    /// Earliest time at which the next piece may be sent.
-    free_at: Mutex<Instant>,
+    bytes_per_second: u64,
+    /// Earliest time at which the next chunk may be sent.
+    next_send: Mutex<Instant>,
 }
 
 impl Throttle {
-    pub fn new(bytes_a_second: Option<u64>) -> Self {
-        Throttle(bytes_a_second.map(|rate| Arc::new(Rate { bytes_a_second: rate.max(1), free_at: Mutex::new(Instant::now()) })))
+    /// Creates a throttle with a `limit` in bytes per second. `None` is unlimited.
+    pub fn new(limit: Option<u64>) -> Self {
+        Throttle(limit.map(|rate| Arc::new(Rate { bytes_per_second: rate.max(1), next_send: Mutex::new(Instant::now()) })))
     }
 
     /// Reserves `bytes` and returns how long to wait before sending them.
     pub fn reserve(&self, bytes: usize) -> Duration {
         let Some(rate) = &self.0 else { return Duration::ZERO };
-        let (mut free_at, now) = (rate.free_at.lock().unwrap_or_else(PoisonError::into_inner), Instant::now());
-        let begin = (*free_at).max(now);
-        *free_at = begin + Duration::from_secs_f64(bytes as f64 / rate.bytes_a_second as f64);
-        begin - now
+        let (mut next_send, now) = (rate.next_send.lock().unwrap_or_else(PoisonError::into_inner), Instant::now());
+        let send_at = (*next_send).max(now);
+        *next_send = send_at + Duration::from_secs_f64(bytes as f64 / rate.bytes_per_second as f64);
+        send_at - now
     }
 
-    /// Returns the lowest rate to expect for one of several concurrent uploads, at most `usual`.
-    pub fn min_rate(&self, usual: u64) -> u64 {
-        self.0.as_ref().map_or(usual, |rate| (rate.bytes_a_second / 16).clamp(1, usual))
+    /// Returns the lowest rate in bytes per second to expect for one of several concurrent uploads: 1/16 of the limit,
+    /// and at most `unthrottled_min`. Used to compute request timeouts.
+    pub fn min_rate(&self, unthrottled_min: u64) -> u64 {
+        self.0.as_ref().map_or(unthrottled_min, |rate| (rate.bytes_per_second / 16).clamp(1, unthrottled_min))
     }
 }
 
-/// Splits `content` into small pieces.
-pub fn pieces(content: &[Bytes]) -> Vec<Bytes> {
-    let cut = |part: &Bytes| {
-        let part = part.clone();
-        (0..part.len()).step_by(PIECE).map(move |at| part.slice(at..(at + PIECE).min(part.len())))
+/// Splits `content` into chunks of at most `CHUNK_SIZE` bytes, which are throttled one by one.
+pub fn split_into_chunks(content: &[Bytes]) -> Vec<Bytes> {
+    let split = |buffer: &Bytes| {
+        let buffer = buffer.clone();
+        (0..buffer.len()).step_by(CHUNK_SIZE).map(move |offset| buffer.slice(offset..(offset + CHUNK_SIZE).min(buffer.len())))
     };
-    content.iter().flat_map(cut).collect()
+    content.iter().flat_map(split).collect()
 }
 
 #[cfg(test)]
@@ -60,8 +62,8 @@ mod tests {
         assert!(second > Duration::from_millis(300) && second <= Duration::from_millis(500), "{second:?}");
         assert!(third > second);
         assert_eq!(Throttle::default().reserve(usize::MAX), Duration::ZERO);
-        let content = [Bytes::from(vec![1; PIECE + 1]), Bytes::new(), Bytes::from_static(b"x")];
-        assert_eq!(pieces(&content).concat(), content.concat());
-        assert_eq!(pieces(&content).len(), 3);
+        let content = [Bytes::from(vec![1; CHUNK_SIZE + 1]), Bytes::new(), Bytes::from_static(b"x")];
+        assert_eq!(split_into_chunks(&content).concat(), content.concat());
+        assert_eq!(split_into_chunks(&content).len(), 3);
     }
 }

@@ -26,7 +26,7 @@ const READ_GRACE: Span = Span::secs(3600);
 /// A temporary file that has not changed for this long is abandoned.
 const TEMP_FILE_TTL: Span = Span::secs(3600);
 
-fn time(meta: &fs::Metadata) -> io::Result<Timestamp> {
+fn modified_at(meta: &fs::Metadata) -> io::Result<Timestamp> {
     let modified = meta.modified()?.duration_since(UNIX_EPOCH).unwrap_or_default();
     Ok(Timestamp(u64::try_from(modified.as_millis()).unwrap_or(0)))
 }
@@ -39,18 +39,18 @@ pub fn list(dir: &Path) -> io::Result<Vec<WalFile>> {
     list_except(dir, &BTreeSet::new())
 }
 
-/// Like [`list`], but skips the paths in `known`. This is fast however many there are.
-pub(super) fn list_except(dir: &Path, known: &BTreeSet<String>) -> io::Result<Vec<WalFile>> {
+/// Like [`list`], but ignores the paths in `skipped`. This is fast however many there are.
+pub(super) fn list_except(dir: &Path, skipped: &BTreeSet<String>) -> io::Result<Vec<WalFile>> {
     let mut found = Vec::new();
     let entries = match fs::read_dir(dir) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(found),
         entries => entries?,
     };
-    let mut add = |entry: fs::DirEntry, above: &str| {
-        let path = format!("{above}{}", entry.file_name().to_string_lossy());
-        if is_valid_path(&path) && path != RECIPIENT && !known.contains(&path) {
+    let mut add = |entry: fs::DirEntry, prefix: &str| {
+        let path = format!("{prefix}{}", entry.file_name().to_string_lossy());
+        if is_valid_path(&path) && path != RECIPIENT && !skipped.contains(&path) {
             match entry.metadata() {
-                Ok(meta) => found.push(WalFile { at: time(&meta)?, path, size: meta.len() }),
+                Ok(meta) => found.push(WalFile { at: modified_at(&meta)?, path, size: meta.len() }),
                 // Old files may be removed during the listing.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 Err(error) => return Err(error),
@@ -81,24 +81,24 @@ pub fn put(dir: &Path, file: &WalFile, content: &[u8]) -> io::Result<()> {
     // Gives concurrent writes distinct temporary names. Names that start with a dot are not WAL files.
     static WRITES: AtomicU64 = AtomicU64::new(0);
     let path = dir.join(&file.path);
-    let (above, name) = (path.parent().unwrap_or(dir), path.file_name().unwrap_or_default().to_string_lossy());
-    let unfinished = above.join(format!(".{name}.{}-{}", std::process::id(), WRITES.fetch_add(1, Ordering::Relaxed)));
-    DirBuilder::new().recursive(true).mode(0o700).create(above)?;
+    let (parent_dir, name) = (path.parent().unwrap_or(dir), path.file_name().unwrap_or_default().to_string_lossy());
+    let temp_path = parent_dir.join(format!(".{name}.{}-{}", std::process::id(), WRITES.fetch_add(1, Ordering::Relaxed)));
+    DirBuilder::new().recursive(true).mode(0o700).create(parent_dir)?;
     let write = || {
-        let mut new = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&unfinished)?;
-        new.write_all(content)?;
-        new.set_modified(UNIX_EPOCH + Duration::from_millis(file.at.0))?;
-        new.sync_all()?;
-        link_into_place(&unfinished, &path)
+        let mut temp_file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&temp_path)?;
+        temp_file.write_all(content)?;
+        temp_file.set_modified(UNIX_EPOCH + Duration::from_millis(file.at.0))?;
+        temp_file.sync_all()?;
+        link_into_place(&temp_path, &path)
     };
     let written = write();
-    let _ = fs::remove_file(&unfinished); // it may have been renamed
+    let _ = fs::remove_file(&temp_path); // it may have been renamed
     match written {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
             let same = fs::read(&path)? == content;
             if same { Ok(()) } else { Err(io::Error::new(error.kind(), format!("{} already exists with different content", file.path))) }
         }
-        written => written.and_then(|()| File::open(above)?.sync_all()),
+        written => written.and_then(|()| File::open(parent_dir)?.sync_all()),
     }
 }
 
@@ -112,7 +112,7 @@ fn permanent_files(files: &[WalFile]) -> BTreeSet<String> {
 }
 
 /// Parses the database ID and time range from the path of an SQLite change file.
-fn stretch_of(path: &str) -> Option<(&str, SqliteSegment)> {
+fn parse_sqlite_path(path: &str) -> Option<(&str, SqliteSegment)> {
     let (system, name) = path.split_once('/')?;
     Some((system, SqliteSegment::parse(name.strip_suffix(ENCRYPTED_SUFFIX)?)?))
 }
@@ -121,46 +121,50 @@ fn stretch_of(path: &str) -> Option<(&str, SqliteSegment)> {
 /// again from its start, and SQLite changes within another file's time range. Recent ones are excluded, because a
 /// restore may be reading them.
 pub(super) fn redundant_files(files: &[WalFile]) -> BTreeSet<String> {
-    let mut stretches = Vec::new();
+    let mut ranges = Vec::new();
     for file in files {
-        if let Some((system, SqliteSegment { from, until })) = stretch_of(&file.path).filter(|(_, stretch)| !stretch.is_mark()) {
-            stretches.push((system, from, Reverse(until), file));
+        if let Some((system, SqliteSegment { from, until })) = parse_sqlite_path(&file.path).filter(|(_, segment)| !segment.is_mark()) {
+            ranges.push((system, from, Reverse(until), file));
         }
     }
-    stretches.sort();
+    ranges.sort();
     // Latest end among the ranges that have started so far.
-    let (mut longest, mut within) = (("", Timestamp(0)), Vec::new());
-    for (system, _, Reverse(until), file) in stretches {
-        if system == longest.0 && until <= longest.1 {
-            within.push(file);
+    let (mut latest_end, mut contained) = (("", Timestamp(0)), Vec::new());
+    for (system, _, Reverse(until), file) in ranges {
+        if system == latest_end.0 && until <= latest_end.1 {
+            contained.push(file);
         } else {
-            longest = (system, until);
+            latest_end = (system, until);
         }
     }
-    let there: BTreeSet<&str> = files.iter().map(|file| file.path.as_str()).collect();
-    let mut anew = BTreeMap::<&str, Timestamp>::new();
+    let existing_paths: BTreeSet<&str> = files.iter().map(|file| file.path.as_str()).collect();
+    let mut recaptured_at = BTreeMap::<&str, Timestamp>::new();
     for file in files.iter().filter(|file| file.path.ends_with(ENCRYPTED_SUFFIX)) {
-        if let Some((whole, _)) = file.path.split_once(UNFINISHED_INFIX) {
-            let last = anew.entry(whole).or_default();
+        if let Some((segment_name, _)) = file.path.split_once(UNFINISHED_INFIX) {
+            let last = recaptured_at.entry(segment_name).or_default();
             *last = file.at.max(*last);
         }
     }
-    let is_there = |file: &WalFile, whole: &str| {
-        there.contains(format!("{whole}{ENCRYPTED_SUFFIX}").as_str()) || anew.get(whole).is_some_and(|since| file.at < *since)
+    let is_superseded = |file: &WalFile, segment_name: &str| {
+        existing_paths.contains(format!("{segment_name}{ENCRYPTED_SUFFIX}").as_str())
+            || recaptured_at.get(segment_name).is_some_and(|since| file.at < *since)
     };
-    let is_spare = |file: &&WalFile| complete_file_name(&file.path).is_some_and(|whole| is_there(file, whole));
+    let is_redundant_part = |file: &&WalFile| complete_file_name(&file.path).is_some_and(|segment_name| is_superseded(file, segment_name));
     let newest = files.iter().map(|file| file.at).max().unwrap_or_default();
-    let all = within.into_iter().chain(files.iter().filter(is_spare));
-    all.filter(|file| file.at + READ_GRACE < newest).map(|file| file.path.clone()).collect()
+    let candidates = contained.into_iter().chain(files.iter().filter(is_redundant_part));
+    candidates.filter(|file| file.at + READ_GRACE < newest).map(|file| file.path.clone()).collect()
 }
 
 /// Returns the files that backups from `oldest` onwards do not need. `files` must be sorted oldest first.
 pub(super) fn unneeded_files(files: &[WalFile], oldest: Timestamp) -> BTreeSet<String> {
-    let lasting = permanent_files(files);
+    let permanent = permanent_files(files);
     // A quiet server writes one segment for days, and its last part is useless without the first.
-    let last: BTreeMap<&str, Timestamp> = files.iter().filter_map(|file| Some((complete_file_name(&file.path)?, file.at))).collect();
-    let at = |file: &WalFile| complete_file_name(&file.path).and_then(|whole| last.get(whole).copied()).unwrap_or(file.at);
-    let old = files.iter().filter(|file| at(file) + RETENTION_MARGIN < oldest && !lasting.contains(&file.path));
+    let last_part_times: BTreeMap<&str, Timestamp> =
+        files.iter().filter_map(|file| Some((complete_file_name(&file.path)?, file.at))).collect();
+    let effective_time = |file: &WalFile| {
+        complete_file_name(&file.path).and_then(|segment_name| last_part_times.get(segment_name).copied()).unwrap_or(file.at)
+    };
+    let old = files.iter().filter(|file| effective_time(file) + RETENTION_MARGIN < oldest && !permanent.contains(&file.path));
     old.map(|file| file.path.clone()).chain(redundant_files(files)).collect()
 }
 
@@ -170,9 +174,9 @@ pub(crate) fn copy(from: &dyn Storage, to: &dyn Storage, name: &str, oldest: Tim
     if files.is_empty() {
         return Ok(()); // most workloads have no WAL archive
     }
-    let mut known = unneeded_files(&files, oldest);
-    known.extend(to.list_wal(name)?.into_iter().map(|file| file.path));
-    for file in files.iter().filter(|file| !known.contains(&file.path)) {
+    let mut skipped = unneeded_files(&files, oldest);
+    skipped.extend(to.list_wal(name)?.into_iter().map(|file| file.path));
+    for file in files.iter().filter(|file| !skipped.contains(&file.path)) {
         if cancelled.load(Ordering::Relaxed) {
             return Err(io::Error::new(io::ErrorKind::Interrupted, "cancelled"));
         }
@@ -234,24 +238,24 @@ mod tests {
     fn redundant_files_are_removed_after_the_grace_period() {
         let minute = 60_000;
         let at = |from: u64, until: u64| {
-            let stretch = SqliteSegment { from: Timestamp(1_777_897_800_000 + from), until: Timestamp(1_777_897_800_000 + until) };
-            WalFile { at: stretch.until, path: format!("8/{stretch}{ENCRYPTED_SUFFIX}"), size: 1 }
+            let segment = SqliteSegment { from: Timestamp(1_777_897_800_000 + from), until: Timestamp(1_777_897_800_000 + until) };
+            WalFile { at: segment.until, path: format!("8/{segment}{ENCRYPTED_SUFFIX}"), size: 1 }
         };
-        let (whole, not_yet) = ("7/000000010000000000000001", "7/000000010000000000000002");
+        let (segment_name, incomplete_segment) = ("7/000000010000000000000001", "7/000000010000000000000002");
         let mut files = vec![at(0, 0), at(0, 7), at(0, 14), at(0, 21), at(21, 28), at(10, 30), at(30, 37)];
         for (path, minutes) in [
-            (format!("{whole}.unfinished-1777897800250{ENCRYPTED_SUFFIX}"), 0),
-            (format!("{whole}.unfinished-1777897800250.sha256"), 0),
-            (format!("{whole}.more-1777897807250-3{ENCRYPTED_SUFFIX}"), 50),
-            (format!("{whole}{ENCRYPTED_SUFFIX}"), 1),
-            (format!("{not_yet}.unfinished-1777897800250{ENCRYPTED_SUFFIX}"), 2),
-            (format!("{not_yet}.more-1777897807250-3{ENCRYPTED_SUFFIX}"), 65),
+            (format!("{segment_name}.unfinished-1777897800250{ENCRYPTED_SUFFIX}"), 0),
+            (format!("{segment_name}.unfinished-1777897800250.sha256"), 0),
+            (format!("{segment_name}.more-1777897807250-3{ENCRYPTED_SUFFIX}"), 50),
+            (format!("{segment_name}{ENCRYPTED_SUFFIX}"), 1),
+            (format!("{incomplete_segment}.unfinished-1777897800250{ENCRYPTED_SUFFIX}"), 2),
+            (format!("{incomplete_segment}.more-1777897807250-3{ENCRYPTED_SUFFIX}"), 65),
         ] {
             files.push(WalFile { at: Timestamp(1_777_897_800_000 + minutes * minute), path, size: 1 });
         }
         let paths = |which: &[usize]| which.iter().map(|n| files[*n].path.clone()).collect::<BTreeSet<_>>();
-        assert_eq!(redundant_files(&files), paths(&[1, 2, 4, 7, 8]), "the tenth is not old enough");
-        assert_eq!(redundant_files(&files[..7]), BTreeSet::new(), "all of them are new");
+        assert_eq!(redundant_files(&files), paths(&[1, 2, 4, 7, 8]), "the tenth file is still within the grace period");
+        assert_eq!(redundant_files(&files[..7]), BTreeSet::new(), "all files are still within the grace period");
         let dir = tempfile::tempdir().unwrap();
         files.iter().for_each(|file| put(dir.path(), file, b"x").unwrap());
         trim_dir(dir.path(), Timestamp(0)).unwrap();
@@ -273,7 +277,7 @@ mod tests {
             part("unfinished-75.sha256", 75), // its data file was never written
         ];
         assert_eq!(redundant_files(&files), files[..3].iter().map(|file| file.path.clone()).collect::<BTreeSet<_>>());
-        assert_eq!(redundant_files(&files[..5]), BTreeSet::new(), "all of them are new");
+        assert_eq!(redundant_files(&files[..5]), BTreeSet::new(), "all files are still within the grace period");
     }
 
     #[test]
@@ -297,18 +301,18 @@ mod tests {
         for file in [database.join(".2.zst.age.77-1"), database.join("1.zst.age"), dir.path().join(".followed")] {
             fs::write(file, "x").unwrap();
         }
-        let left = |at: Timestamp| {
+        let count_after_sweep = |at: Timestamp| {
             sweep(dir.path(), at).unwrap();
             fs::read_dir(&database).unwrap().count()
         };
-        assert_eq!((left(wall_time()), left(wall_time() + Span::secs(2 * 3600))), (2, 1));
+        assert_eq!((count_after_sweep(wall_time()), count_after_sweep(wall_time() + Span::secs(2 * 3600))), (2, 1));
         assert!(dir.path().join(".followed").exists());
     }
 
     #[test]
     fn wal_is_copied_from_the_newest_backup_onwards() {
-        let (here, there) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-        let (from, to) = (LocalStorage::new(here.path()), LocalStorage::new(there.path()));
+        let (local, remote) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let (from, to) = (LocalStorage::new(local.path()), LocalStorage::new(remote.path()));
         let hour = 3_600_000;
         let files = [("7/00000002.history.zst.age", 1), ("7/1.zst.age", hour), ("7/2.zst.age", 9 * hour)].map(|(path, at)| {
             let file = WalFile { at: Timestamp(at), path: path.to_owned(), size: 1 };

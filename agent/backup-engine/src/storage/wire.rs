@@ -116,10 +116,10 @@ pub fn entries(listing: &[u8]) -> Option<Vec<(Id, u64)>> {
     entries.iter().map(read).collect::<Option<Vec<_>>>().filter(|_| rest.is_empty())
 }
 
-pub fn send(to: &mut impl Write, head: &impl Serialize, content: &[Bytes]) -> io::Result<()> {
-    let head = codec::to_msgpack(head);
-    to.write_all(&u32::try_from(head.len()).map_err(io::Error::other)?.to_le_bytes())?;
-    to.write_all(&head)?;
+pub fn send(to: &mut impl Write, header: &impl Serialize, content: &[Bytes]) -> io::Result<()> {
+    let header = codec::to_msgpack(header);
+    to.write_all(&u32::try_from(header.len()).map_err(io::Error::other)?.to_le_bytes())?;
+    to.write_all(&header)?;
     for part in content {
         to.write_all(part)?;
     }
@@ -137,9 +137,9 @@ pub fn read_header<T: DeserializeOwned>(from: &mut impl Read) -> io::Result<Opti
     if length > HEADER_MAX {
         return Err(io::Error::new(io::ErrorKind::InvalidData, format!("a header of {length} bytes is too long")));
     }
-    let mut head = vec![0; length];
-    from.read_exact(&mut head)?;
-    codec::from_msgpack(&head).map(Some).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error.to_string()))
+    let mut header = vec![0; length];
+    from.read_exact(&mut header)?;
+    codec::from_msgpack(&header).map(Some).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error.to_string()))
 }
 
 /// Reads `length` bytes. Memory is allocated as they arrive, not for the announced length.

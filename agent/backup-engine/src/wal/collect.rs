@@ -30,24 +30,24 @@ use crate::storage::{WalFile, wal_files};
 /// Fails if a file cannot be archived. That file and all later ones stay in place.
 pub fn collect_pending(request: &CollectWalParams) -> io::Result<u64> {
     let recipient = recipient(&request.log)?;
-    let mut taken = request.inbox.as_ref().map_or(Ok(0), |inbox| drain_inbox(request, inbox, recipient.as_deref()))?;
+    let mut archived = request.inbox.as_ref().map_or(Ok(0), |inbox| drain_inbox(request, inbox, recipient.as_deref()))?;
     for volume in request.volumes.iter().filter(|volume| volume.is_dir()) {
         for data in find_data_dirs(volume, 0)? {
-            let inside = data.strip_prefix(volume).map_err(io::Error::other)?;
-            taken += recipient
+            let relative_path = data.strip_prefix(volume).map_err(io::Error::other)?;
+            archived += recipient
                 .as_deref()
-                .map_or(Ok(0), |recipient| collect_from_data_dir(request, recipient, &SourceRoot::new(volume)?, inside))?;
+                .map_or(Ok(0), |recipient| collect_from_data_dir(request, recipient, &SourceRoot::new(volume)?, relative_path))?;
         }
     }
     if let Some(before) = request.clear_before {
         wal_files::trim_dir(&request.log, before + RETENTION_MARGIN)?;
     }
-    Ok(taken)
+    Ok(archived)
 }
 
 /// Archives the files in a server's data directory that it has not archived itself.
 fn collect_from_data_dir(request: &CollectWalParams, recipient: &str, root: &SourceRoot, data: &Path) -> io::Result<u64> {
-    let (dir, mut taken) = (data.join("pg_wal"), 0);
+    let (dir, mut archived) = (data.join("pg_wal"), 0);
     let mut ready = Vec::new();
     for entry in fs::read_dir(fd_path(&root.open(&dir.join("archive_status"), OFlags::RDONLY | OFlags::DIRECTORY)?))? {
         let name = entry?.file_name().to_string_lossy().into_owned();
@@ -60,7 +60,7 @@ fn collect_from_data_dir(request: &CollectWalParams, recipient: &str, root: &Sou
             Ok(file) => {
                 let at = time(file.metadata()?.modified()?);
                 archive_file(request, recipient, &name, file, system, at)?;
-                taken += 1;
+                archived += 1;
             }
             // The server has just archived it.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
@@ -74,15 +74,15 @@ fn collect_from_data_dir(request: &CollectWalParams, recipient: &str, root: &Sou
         let file = root.open(&dir.join(&newest), OFlags::RDONLY | OFlags::NONBLOCK)?;
         let at = now.max(last_part_time(&request.log, &format!("{system}/{newest}"))? + Span(1));
         archive_file(request, recipient, &format!("{newest}{UNFINISHED_INFIX}{:013}", at.0), file, system, at)?;
-        taken += 1;
+        archived += 1;
     }
-    Ok(taken)
+    Ok(archived)
 }
 
 /// Returns when the last part of the segment at `path` was captured. The next part must be dated later even if the
 /// clock was set back, because parts are assembled in time order.
-pub(super) fn last_part_time(log: &Path, path: &str) -> io::Result<Timestamp> {
-    Ok(wal_files::list(log)?
+pub(super) fn last_part_time(archive_dir: &Path, path: &str) -> io::Result<Timestamp> {
+    Ok(wal_files::list(archive_dir)?
         .iter()
         .filter(|file| complete_file_name(&file.path) == Some(path))
         .map(|file| file.at)
@@ -136,7 +136,7 @@ fn drain_inbox(request: &CollectWalParams, inbox: &Path, recipient: Option<&str>
         }
     }
     found.sort();
-    let mut taken = 0;
+    let mut archived = 0;
     for (at, name) in found {
         let path = inbox.join(&name);
         // A `.partial` segment belongs to an abandoned timeline and is never read.
@@ -147,14 +147,14 @@ fn drain_inbox(request: &CollectWalParams, inbox: &Path, recipient: Option<&str>
                 continue;
             }
             archive_file(request, recipient, &name, file?.into(), request.system, time(at))?;
-            taken += 1;
+            archived += 1;
         }
         match fs::remove_file(path) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             _ => {}
         }
     }
-    Ok(taken)
+    Ok(archived)
 }
 
 /// Archives one file. `system` is the system identifier to use if the file does not contain one.
@@ -163,10 +163,10 @@ fn archive_file(request: &CollectWalParams, recipient: &str, name: &str, file: F
     file.take(FILE_MAX).read_to_end(&mut content)?;
     // Segments carry their system identifier, and some may be left from an earlier database.
     let system = SegmentHeader::read(&content).map_or(system, |head| head.system);
-    let sum: String = Sha256::digest(&content).iter().map(|byte| format!("{byte:02x}")).collect();
+    let checksum: String = Sha256::digest(&content).iter().map(|byte| format!("{byte:02x}")).collect();
     let file = |path: String| WalFile { at, path, size: 0 };
     // Write the checksum first, so that every archived file can be compared.
-    wal_files::put(&request.log, &file(format!("{system}/{name}.sha256")), format!("{sum}  {name}\n").as_bytes())?;
+    wal_files::put(&request.log, &file(format!("{system}/{name}.sha256")), format!("{checksum}  {name}\n").as_bytes())?;
     if request.log.join(format!("{system}/{name}{ENCRYPTED_SUFFIX}")).exists() {
         return Ok(()); // archived earlier, but not removed from the source
     }
@@ -195,26 +195,29 @@ mod tests {
             system: 7,
             clear_before: None,
         };
-        let left = || fs::read_dir(inbox.path()).unwrap().count();
+        let inbox_count = || fs::read_dir(inbox.path()).unwrap().count();
         let put = |name: &str, content: &str| fs::write(inbox.path().join(name), content).unwrap();
         put("00000002.history", "1");
-        assert_eq!((collect_pending(&request).unwrap(), left()), (0, 0), "there is no backup yet");
+        assert_eq!((collect_pending(&request).unwrap(), inbox_count()), (0, 0), "files must be discarded while there is no backup");
         let key = WalKey::generate();
         crate::wal::set_recipient(log.path(), &key.recipient()).unwrap();
         put("00000002.history", "1");
         put(".00000003.history", "half");
         put("000000010000000000000001.partial", "");
         std::os::unix::fs::symlink("/etc/passwd", inbox.path().join("00000004.history")).unwrap();
-        assert_eq!((collect_pending(&request).unwrap(), left()), (1, 2));
+        assert_eq!((collect_pending(&request).unwrap(), inbox_count()), (1, 2));
         let read = WalArchive::read(log.path(), None).unwrap();
         let files = read.files(7);
         let mut content = String::new();
         read.open(&key, &files[0]).unwrap().read_to_string(&mut content).unwrap();
         assert_eq!((files.len(), files[0].name.as_str(), content.as_str()), (1, "00000002.history", "1"));
         put("00000002.history", "1");
-        assert_eq!((collect_pending(&request).unwrap(), left()), (1, 2), "once more, the same");
+        assert_eq!((collect_pending(&request).unwrap(), inbox_count()), (1, 2), "archiving the same file again must succeed");
         put("00000002.history", "other");
-        assert!(collect_pending(&request).is_err() && left() == 3, "two servers write one history");
+        assert!(
+            collect_pending(&request).is_err() && inbox_count() == 3,
+            "a file with the same name and different content must be rejected"
+        );
     }
 
     #[test]
@@ -230,8 +233,8 @@ mod tests {
         fs::write(data.join(CONTROL), 7u64.to_le_bytes()).unwrap();
         let name = |number: u64| format!("0000000100000000{number:08X}");
         // The last one is a recycled segment.
-        for (number, of) in [(3, 3), (4, 4), (5, 5), (6, 2)] {
-            let position = of * u64::from(size);
+        for (number, content_number) in [(3, 3), (4, 4), (5, 5), (6, 2)] {
+            let position = content_number * u64::from(size);
             let head = [&[0, 0, 2, 0][..], &1u32.to_le_bytes(), &position.to_le_bytes(), &[0; 8], &7u64.to_le_bytes()].concat();
             fs::write(wal.join(name(number)), [&head[..], &size.to_le_bytes(), &8192u32.to_le_bytes()].concat()).unwrap();
         }
@@ -244,15 +247,15 @@ mod tests {
             system: 0,
             clear_before: None,
         };
-        let taken = || {
+        let collect_names = || {
             collect_pending(&request).unwrap();
             WalArchive::read(log.path(), None).unwrap().files(7).into_iter().map(|file| file.name).collect::<Vec<_>>()
         };
-        let first = taken();
+        let first = collect_names();
         assert_eq!((first.len(), &first[0]), (2, &name(4)), "{first:?}");
         assert!(first[1].starts_with(&format!("{}{UNFINISHED_INFIX}", name(5))), "{first:?}");
         fs::write(status.join(format!("{}.ready", name(5))), "").unwrap();
-        assert_eq!(taken(), [name(4), name(5), first[1].clone()], "it is whole now");
-        assert_eq!(fs::read_dir(&wal).unwrap().count(), 5, "all of it is still there");
+        assert_eq!(collect_names(), [name(4), name(5), first[1].clone()], "the completed segment must be archived");
+        assert_eq!(fs::read_dir(&wal).unwrap().count(), 5, "the server's files must stay in place");
     }
 }

@@ -36,11 +36,11 @@ const LEVEL: i32 = 3;
 /// Fails on an I/O error or an invalid recipient.
 pub fn seal(recipient: &str, content: &mut dyn Read, out: &mut dyn Write) -> io::Result<()> {
     let recipient: Recipient = recipient.trim().parse().map_err(|why| io::Error::other(format!("invalid age recipient: {why}")))?;
-    let to = age::Encryptor::with_recipients(std::iter::once(&recipient as &dyn age::Recipient)).map_err(io::Error::other)?;
-    let mut packer = zstd::Encoder::new(to.wrap_output(out)?, LEVEL)?;
-    packer.include_checksum(true)?;
-    io::copy(content, &mut packer)?;
-    packer.finish()?.finish()?;
+    let encryptor = age::Encryptor::with_recipients(std::iter::once(&recipient as &dyn age::Recipient)).map_err(io::Error::other)?;
+    let mut encoder = zstd::Encoder::new(encryptor.wrap_output(out)?, LEVEL)?;
+    encoder.include_checksum(true)?;
+    io::copy(content, &mut encoder)?;
+    encoder.finish()?.finish()?;
     Ok(())
 }
 
@@ -79,11 +79,11 @@ impl WalKey {
     /// # Errors
     /// Fails if the file is damaged or was encrypted for another key.
     pub fn open(&self, path: &Path) -> io::Result<impl Read + use<>> {
-        let named = |error: io::Error| io::Error::new(error.kind(), format!("{}: {error}", path.display()));
-        let sealed =
-            age::Decryptor::new(BufReader::new(File::open(path).map_err(named)?)).map_err(|error| named(io::Error::other(error)))?;
-        let packed = sealed.decrypt(self.0.iter().map(|identity| identity as &dyn age::Identity));
-        zstd::Decoder::new(packed.map_err(|error| named(io::Error::other(error)))?)
+        let with_path = |error: io::Error| io::Error::new(error.kind(), format!("{}: {error}", path.display()));
+        let sealed = age::Decryptor::new(BufReader::new(File::open(path).map_err(with_path)?))
+            .map_err(|error| with_path(io::Error::other(error)))?;
+        let compressed = sealed.decrypt(self.0.iter().map(|identity| identity as &dyn age::Identity));
+        zstd::Decoder::new(compressed.map_err(|error| with_path(io::Error::other(error)))?)
     }
 }
 
@@ -118,15 +118,15 @@ impl WalArchive {
     ///
     /// # Errors
     /// Fails if the listing would be incomplete.
-    pub fn read(dir: &Path, far: Option<(Arc<dyn Storage>, String)>) -> io::Result<Self> {
-        let here = wal_files::list(dir)?;
-        let bring = |(storage, name): (Arc<dyn Storage>, String)| {
+    pub fn read(dir: &Path, remote_source: Option<(Arc<dyn Storage>, String)>) -> io::Result<Self> {
+        let local_files = wal_files::list(dir)?;
+        let list_remote = |(storage, name): (Arc<dyn Storage>, String)| {
             let mut files: BTreeMap<String, WalFile> = storage.list_wal(&name)?.into_iter().map(|file| (file.path.clone(), file)).collect();
-            here.iter().for_each(|file| drop(files.remove(&file.path)));
+            local_files.iter().for_each(|file| drop(files.remove(&file.path)));
             Ok::<_, io::Error>(RemoteArchive { storage, name, files })
         };
-        let far = far.map(bring).transpose()?;
-        Ok(WalArchive { dir: dir.to_owned(), local: here, remote: far })
+        let remote_source = remote_source.map(list_remote).transpose()?;
+        Ok(WalArchive { dir: dir.to_owned(), local: local_files, remote: remote_source })
     }
 
     fn all(&self) -> impl Iterator<Item = &WalFile> {
@@ -135,11 +135,11 @@ impl WalArchive {
 
     /// Returns the files of one database, sorted by name.
     pub fn files(&self, system: u64) -> Vec<ArchivedFile> {
-        let of = |file: &WalFile| {
+        let to_archived = |file: &WalFile| {
             let name = file.path.strip_prefix(&format!("{system}/"))?.strip_suffix(ENCRYPTED_SUFFIX)?.to_owned();
             Some(ArchivedFile { name, at: file.at, file: file.clone() })
         };
-        let mut found: Vec<ArchivedFile> = self.all().filter_map(of).collect();
+        let mut found: Vec<ArchivedFile> = self.all().filter_map(to_archived).collect();
         found.sort_by(|a, b| a.name.cmp(&b.name));
         found
     }
@@ -156,8 +156,8 @@ impl WalArchive {
 
     /// Returns the start and end time of each restore that was later undone.
     pub fn undone(&self) -> Vec<(Timestamp, Timestamp)> {
-        let of = |(number, to)| Some((self.markers(RESTORED_PREFIX).find(|(restore, _)| *restore == number)?.1, to));
-        self.markers(UNDONE_PREFIX).filter_map(of).collect()
+        let to_range = |(number, to)| Some((self.markers(RESTORED_PREFIX).find(|(restore, _)| *restore == number)?.1, to));
+        self.markers(UNDONE_PREFIX).filter_map(to_range).collect()
     }
 
     /// Returns the marker files of one kind, as restore number and time.
@@ -172,8 +172,8 @@ impl WalArchive {
     pub fn open(&self, key: &WalKey, file: &ArchivedFile) -> io::Result<impl Read + use<>> {
         if let Some(remote) = &self.remote {
             // Download the checksum too, so that the file is recognized if archiving continues in this directory.
-            let sum = file.file.path.replace(ENCRYPTED_SUFFIX, ".sha256");
-            for file in [sum, file.file.path.clone()].iter().filter_map(|path| remote.files.get(path)) {
+            let checksum_path = file.file.path.replace(ENCRYPTED_SUFFIX, ".sha256");
+            for file in [checksum_path, file.file.path.clone()].iter().filter_map(|path| remote.files.get(path)) {
                 if !self.dir.join(&file.path).exists() {
                     wal_files::put(&self.dir, file, &remote.storage.read_wal(&remote.name, file)?)?;
                 }
@@ -184,8 +184,8 @@ impl WalArchive {
 }
 
 /// Returns the archive's age recipient. `None` if there is no backup for the archive to continue.
-pub(crate) fn recipient(log: &Path) -> io::Result<Option<String>> {
-    match fs::read_to_string(log.join(RECIPIENT)) {
+pub(crate) fn recipient(archive_dir: &Path) -> io::Result<Option<String>> {
+    match fs::read_to_string(archive_dir.join(RECIPIENT)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         recipient => Ok(Some(recipient?.trim().to_owned())),
     }
@@ -194,15 +194,15 @@ pub(crate) fn recipient(log: &Path) -> io::Result<Option<String>> {
 /// Writes the archive's recipient, which enables archiving.
 pub(crate) fn set_recipient(dir: &Path, recipient: &str) -> io::Result<()> {
     let path = dir.join(RECIPIENT);
-    if fs::read_to_string(&path).is_ok_and(|known| known.trim() == recipient) {
+    if fs::read_to_string(&path).is_ok_and(|current| current.trim() == recipient) {
         return Ok(());
     }
     fs::create_dir_all(dir)?;
-    let new = dir.join(".recipient");
-    let mut file = File::create(&new)?;
+    let temp_path = dir.join(".recipient");
+    let mut file = File::create(&temp_path)?;
     writeln!(file, "{recipient}")?;
     file.sync_all()?;
-    fs::rename(&new, &path)?;
+    fs::rename(&temp_path, &path)?;
     File::open(dir)?.sync_all()
 }
 
@@ -222,8 +222,8 @@ mod tests {
             let mut read = Vec::new();
             key.open(&path)?.read_to_end(&mut read).map(|_| read)
         };
-        let again = WalKey::parse(key.text().expose_secret()).unwrap();
-        assert_eq!(read(&again).unwrap(), content);
+        let reparsed = WalKey::parse(key.text().expose_secret()).unwrap();
+        assert_eq!(read(&reparsed).unwrap(), content);
         assert!(read(&WalKey::generate()).is_err());
         let mut sealed = fs::read(&path).unwrap();
         assert!(!sealed.windows(8).any(|part| part == b"a change"));
@@ -234,8 +234,8 @@ mod tests {
 
     #[test]
     fn remote_file_is_downloaded_with_its_checksum_on_read() {
-        let (here, there) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-        let (key, storage) = (WalKey::generate(), LocalStorage::new(there.path()));
+        let (local, remote) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let (key, storage) = (WalKey::generate(), LocalStorage::new(remote.path()));
         let mut sealed = Vec::new();
         seal(&key.recipient(), &mut &b"a change"[..], &mut sealed).unwrap();
         for (path, content) in
@@ -244,12 +244,12 @@ mod tests {
             let file = WalFile { at: Timestamp(5), path: path.into(), size: content.len() as u64 };
             storage.write_wal("db", &file, content.to_vec().into()).unwrap();
         }
-        let log = WalArchive::read(here.path(), Some((Arc::new(storage), "db".into()))).unwrap();
+        let log = WalArchive::read(local.path(), Some((Arc::new(storage), "db".into()))).unwrap();
         assert_eq!((log.files(7).len(), log.restores()), (1, vec![Timestamp(5)]));
         let mut read = String::new();
         log.open(&key, &log.files(7)[0]).unwrap().read_to_string(&mut read).unwrap();
         assert_eq!(read, "a change");
-        assert_eq!(wal_files::list(here.path()).unwrap().len(), 2);
-        assert!(WalArchive::read(&here.path().join("none"), None).unwrap().files(7).is_empty());
+        assert_eq!(wal_files::list(local.path()).unwrap().len(), 2);
+        assert!(WalArchive::read(&local.path().join("none"), None).unwrap().files(7).is_empty());
     }
 }

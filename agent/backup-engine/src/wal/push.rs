@@ -20,11 +20,11 @@ const IO_TIMEOUT: Duration = Duration::from_secs(120);
 /// # Errors
 /// Fails if the file cannot be read or the agent is unreachable.
 pub fn push(socket: &Path, path: &Path) -> io::Result<WalResponse> {
-    let named = |path: &Path, error: io::Error| io::Error::new(error.kind(), format!("{}: {error}", path.display()));
-    let mut file = File::open(path).map_err(|error| named(path, error))?;
+    let with_path = |path: &Path, error: io::Error| io::Error::new(error.kind(), format!("{}: {error}", path.display()));
+    let mut file = File::open(path).map_err(|error| with_path(path, error))?;
     // The server passes `pg_wal/FILE`, relative to its data directory.
     let control = path.parent().and_then(Path::parent).unwrap_or(Path::new("")).join(CONTROL);
-    let control = fs::read(&control).map_err(|error| named(&control, error))?;
+    let control = fs::read(&control).map_err(|error| with_path(&control, error))?;
     let system = system_identifier(&control).ok_or_else(|| io::Error::other("the server's pg_control is empty"))?;
     let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
     let mut hash = Sha256::new();
@@ -34,24 +34,24 @@ pub fn push(socket: &Path, path: &Path) -> io::Result<WalResponse> {
         .map_err(|error| io::Error::new(error.kind(), format!("cannot connect to the agent at {}: {error}", socket.display())))?;
     agent.set_read_timeout(Some(IO_TIMEOUT))?;
     agent.set_write_timeout(Some(IO_TIMEOUT))?;
-    let mut answers = BufReader::new(agent.try_clone()?);
+    let mut reader = BufReader::new(agent.try_clone()?);
     let mut out = agent;
     let mut offer = serde_json::to_vec(&WalOffer { system, name, bytes, sha256 })?;
     offer.push(b'\n');
     out.write_all(&offer)?;
-    let answer = read_reply(&mut answers)?;
-    let WalResponse::Send { recipient } = answer else { return Ok(answer) };
+    let reply = read_reply(&mut reader)?;
+    let WalResponse::Send { recipient } = reply else { return Ok(reply) };
     file.rewind()?;
-    let mut pieces = BufWriter::with_capacity(WAL_CHUNK_MAX, ChunkedWriter(out));
-    seal(&recipient, &mut file, &mut pieces)?;
-    let ChunkedWriter(mut out) = pieces.into_inner().map_err(io::IntoInnerError::into_error)?;
+    let mut chunk_writer = BufWriter::with_capacity(WAL_CHUNK_MAX, ChunkedWriter(out));
+    seal(&recipient, &mut file, &mut chunk_writer)?;
+    let ChunkedWriter(mut out) = chunk_writer.into_inner().map_err(io::IntoInnerError::into_error)?;
     out.write_all(&0u32.to_le_bytes())?;
-    read_reply(&mut answers)
+    read_reply(&mut reader)
 }
 
-fn read_reply(answers: &mut BufReader<UnixStream>) -> io::Result<WalResponse> {
+fn read_reply(reader: &mut BufReader<UnixStream>) -> io::Result<WalResponse> {
     let mut line = String::new();
-    answers.by_ref().take(LINE_MAX as u64).read_line(&mut line)?;
+    reader.by_ref().take(LINE_MAX as u64).read_line(&mut line)?;
     if line.is_empty() {
         return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the agent closed the connection unexpectedly"));
     }
@@ -63,12 +63,12 @@ struct ChunkedWriter(UnixStream);
 
 impl Write for ChunkedWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let piece = &bytes[..bytes.len().min(WAL_CHUNK_MAX)];
-        if !piece.is_empty() {
-            self.0.write_all(&(piece.len() as u32).to_le_bytes())?; // at most `PIECE_MAX`
-            self.0.write_all(piece)?;
+        let chunk = &bytes[..bytes.len().min(WAL_CHUNK_MAX)];
+        if !chunk.is_empty() {
+            self.0.write_all(&(chunk.len() as u32).to_le_bytes())?; // at most `WAL_CHUNK_MAX`
+            self.0.write_all(chunk)?;
         }
-        Ok(piece.len())
+        Ok(chunk.len())
     }
     fn flush(&mut self) -> io::Result<()> {
         self.0.flush()

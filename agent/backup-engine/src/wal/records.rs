@@ -7,7 +7,7 @@
 use optimus_common::time::Timestamp;
 
 /// PostgreSQL's default WAL page size.
-pub const PAGE: usize = 8192;
+pub const PAGE_SIZE: usize = 8192;
 const PAGE_HEADER_LEN: usize = 24;
 /// Header length of a segment's first page.
 pub const SEGMENT_HEADER_LEN: usize = 40;
@@ -28,8 +28,8 @@ const EPOCH_US: i64 = 946_684_800_000_000;
 pub struct WalTime(pub i64);
 
 impl WalTime {
-    pub fn from_timestamp(at: Timestamp) -> Self {
-        WalTime(i64::try_from(at.0).unwrap_or(i64::MAX).saturating_mul(1000))
+    pub fn from_timestamp(time: Timestamp) -> Self {
+        WalTime(i64::try_from(time.0).unwrap_or(i64::MAX).saturating_mul(1000))
     }
     pub fn timestamp(self) -> Timestamp {
         Timestamp(u64::try_from(self.0 / 1000).unwrap_or(0))
@@ -46,11 +46,11 @@ pub struct SegmentHeader {
     pub position: u64,
     /// Segment size in bytes.
     pub size: u32,
-    pub page: u32,
+    pub page_size: u32,
 }
 
-fn bytes_at<const N: usize>(bytes: &[u8], at: usize) -> Option<[u8; N]> {
-    bytes.get(at..at.checked_add(N)?)?.try_into().ok()
+fn bytes_at<const N: usize>(bytes: &[u8], offset: usize) -> Option<[u8; N]> {
+    bytes.get(offset..offset.checked_add(N)?)?.try_into().ok()
 }
 
 impl SegmentHeader {
@@ -62,7 +62,7 @@ impl SegmentHeader {
         let (timeline, position) = (u32::from_le_bytes(bytes_at(page, 4)?), u64::from_le_bytes(bytes_at(page, 8)?));
         let (system, size) = (u64::from_le_bytes(bytes_at(page, 24)?), u32::from_le_bytes(bytes_at(page, 32)?));
         let page = u32::from_le_bytes(bytes_at(page, 36)?);
-        (size.is_power_of_two() && size >= 1 << 20).then_some(SegmentHeader { timeline, system, position, size, page })
+        (size.is_power_of_two() && size >= 1 << 20).then_some(SegmentHeader { timeline, system, position, size, page_size: page })
     }
 }
 
@@ -76,15 +76,15 @@ pub fn page_position(page: &[u8]) -> Option<u64> {
 #[derive(Debug, Default)]
 pub struct RecordReader {
     /// Bytes of the current record that are still to come.
-    left: usize,
+    remaining: usize,
     /// Start of the current record. `None` if it began on a page that was not read.
-    head: Option<Vec<u8>>,
+    prefix: Option<Vec<u8>>,
 }
 
 impl RecordReader {
-    /// Parses one page and calls `ended` for each transaction end completed in it. Returns false if the segment has no
-    /// more records.
-    pub fn page(&mut self, page: &[u8], ended: &mut dyn FnMut(WalTime)) -> bool {
+    /// Parses one page and calls `on_transaction_end` for each transaction end completed in it. Returns false if the
+    /// segment has no more records.
+    pub fn parse_page(&mut self, page: &[u8], on_transaction_end: &mut dyn FnMut(WalTime)) -> bool {
         let Some((flags, rest)) = bytes_at(page, 2).map(u16::from_le_bytes).zip(bytes_at(page, 16).map(u32::from_le_bytes)) else {
             return false;
         };
@@ -92,32 +92,32 @@ impl RecordReader {
             return false; // never written
         }
         if flags & FLAG_CONTINUATION == 0 {
-            self.left = 0; // the record was cut off by a crash
-        } else if self.left != rest as usize {
-            (self.left, self.head) = (rest as usize, None);
+            self.remaining = 0; // the record was cut off by a crash
+        } else if self.remaining != rest as usize {
+            (self.remaining, self.prefix) = (rest as usize, None);
         }
-        let mut at = if flags & FLAG_LONG_HEADER == 0 { PAGE_HEADER_LEN } else { SEGMENT_HEADER_LEN };
+        let mut offset = if flags & FLAG_LONG_HEADER == 0 { PAGE_HEADER_LEN } else { SEGMENT_HEADER_LEN };
         loop {
-            if self.left > 0 {
-                let here = self.left.min(page.len().saturating_sub(at));
-                if let Some(head) = &mut self.head {
-                    let room = RECORD_PREFIX_LEN.saturating_sub(head.len()).min(here);
-                    head.extend_from_slice(&page[at..at + room]);
+            if self.remaining > 0 {
+                let available = self.remaining.min(page.len().saturating_sub(offset));
+                if let Some(head) = &mut self.prefix {
+                    let prefix_len = RECORD_PREFIX_LEN.saturating_sub(head.len()).min(available);
+                    head.extend_from_slice(&page[offset..offset + prefix_len]);
                 }
-                (at, self.left) = (at + here, self.left - here);
-                if self.left > 0 {
+                (offset, self.remaining) = (offset + available, self.remaining - available);
+                if self.remaining > 0 {
                     return true;
                 }
-                if let Some(moment) = self.head.take().as_deref().and_then(end_of_transaction) {
-                    ended(moment);
+                if let Some(time) = self.prefix.take().as_deref().and_then(end_of_transaction) {
+                    on_transaction_end(time);
                 }
-                at = at.next_multiple_of(8);
+                offset = offset.next_multiple_of(8);
             }
-            let Some(length) = bytes_at(page, at).map(u32::from_le_bytes) else { return true };
+            let Some(length) = bytes_at(page, offset).map(u32::from_le_bytes) else { return true };
             if (length as usize) < RECORD_HEADER_LEN {
                 return false; // zeros: the segment was switched early
             }
-            (self.left, self.head) = (length as usize, Some(Vec::with_capacity(RECORD_PREFIX_LEN)));
+            (self.remaining, self.prefix) = (length as usize, Some(Vec::with_capacity(RECORD_PREFIX_LEN)));
         }
     }
 }
@@ -127,18 +127,18 @@ fn end_of_transaction(record: &[u8]) -> Option<WalTime> {
     if *record.get(17)? != RM_XACT || !XACT_END_TYPES.contains(&(record[16] & 0x70)) {
         return None;
     }
-    let mut at = RECORD_HEADER_LEN;
+    let mut offset = RECORD_HEADER_LEN;
     // Block headers precede the data. The last one is the main data header, short or long.
     loop {
-        at += match *record.get(at)? {
-            255 => break at += 2,
-            254 => break at += 5,
+        offset += match *record.get(offset)? {
+            255 => break offset += 2,
+            254 => break offset += 5,
             253 => 3, // replication origin
             252 => 5, // top-level transaction ID
             _ => return None,
         };
     }
-    let since = i64::from_le_bytes(bytes_at(record, at)?);
+    let since = i64::from_le_bytes(bytes_at(record, offset)?);
     since.checked_add(EPOCH_US).map(WalTime)
 }
 
@@ -147,13 +147,13 @@ fn end_of_transaction(record: &[u8]) -> Option<WalTime> {
 mod tests {
     use super::*;
 
-    fn record(manager: u8, info: u8, time: i64, more: usize) -> Vec<u8> {
+    fn record(manager: u8, info: u8, time: i64, padding: usize) -> Vec<u8> {
         let mut record = vec![0; RECORD_HEADER_LEN];
         (record[16], record[17]) = (info, manager);
         record.extend([253, 0, 0, 254]);
-        record.extend((8 + more as u32).to_le_bytes());
+        record.extend((8 + padding as u32).to_le_bytes());
         record.extend(time.to_le_bytes());
-        record.resize(record.len() + more, 7);
+        record.resize(record.len() + padding, 7);
         let length = record.len() as u32;
         record[..4].copy_from_slice(&length.to_le_bytes());
         record
@@ -174,24 +174,24 @@ mod tests {
             let mut rest = record.as_slice();
             while !rest.is_empty() {
                 let page = pages.last_mut().unwrap();
-                let here = rest.len().min(PAGE - page.len());
-                page.extend(&rest[..here]);
-                rest = &rest[here..];
-                if page.len() == PAGE {
+                let count = rest.len().min(PAGE_SIZE - page.len());
+                page.extend(&rest[..count]);
+                rest = &rest[count..];
+                if page.len() == PAGE_SIZE {
                     pages.push(new(false, rest.len()));
                 }
             }
             let page = pages.last_mut().unwrap();
             page.resize(page.len().next_multiple_of(8), 0);
         }
-        pages.iter_mut().for_each(|page| page.resize(PAGE, 0));
+        pages.iter_mut().for_each(|page| page.resize(PAGE_SIZE, 0));
         pages
     }
 
     fn found(reader: &mut RecordReader, pages: &[Vec<u8>]) -> Vec<i64> {
         let mut found = Vec::new();
         for page in pages {
-            if !reader.page(page, &mut |moment| found.push(moment.0 - EPOCH_US)) {
+            if !reader.parse_page(page, &mut |time| found.push(time.0 - EPOCH_US)) {
                 break;
             }
         }
@@ -222,19 +222,19 @@ mod tests {
             state = state.wrapping_mul(6364136223846793005).wrapping_add(1442695040888963407);
             (state >> 56) as u8
         };
-        let good = pages(&[record(RM_XACT, 0x00, 1, 9000)]);
+        let valid_pages = pages(&[record(RM_XACT, 0x00, 1, 9000)]);
         for round in 0..2000 {
-            let mut page = good[round % good.len()].clone();
-            page.truncate(if round % 7 == 0 { usize::from(random()) } else { PAGE });
+            let mut page = valid_pages[round % valid_pages.len()].clone();
+            page.truncate(if round % 7 == 0 { usize::from(random()) } else { PAGE_SIZE });
             for _ in 0..8 {
-                let at = (usize::from(random()) << 8 | usize::from(random())) % page.len().max(1);
-                if let Some(byte) = page.get_mut(if round % 2 == 0 { at % 64 } else { at }) {
+                let offset = (usize::from(random()) << 8 | usize::from(random())) % page.len().max(1);
+                if let Some(byte) = page.get_mut(if round % 2 == 0 { offset % 64 } else { offset }) {
                     *byte = random();
                 }
             }
             let mut reader = RecordReader::default();
-            reader.page(&page, &mut |_| ());
-            reader.page(&page, &mut |_| ());
+            reader.parse_page(&page, &mut |_| ());
+            reader.parse_page(&page, &mut |_| ());
             let _ = SegmentHeader::read(&page);
         }
     }

@@ -18,7 +18,7 @@ use optimus_common::time::Timestamp;
 use optimus_common::wal::{UNFINISHED_INFIX, complete_file_name};
 
 use super::collect::read_file;
-use super::records::{PAGE, RecordReader, SegmentHeader, WalTime, page_position};
+use super::records::{PAGE_SIZE, RecordReader, SegmentHeader, WalTime, page_position};
 use super::{ArchivedFile, WalArchive, WalKey};
 use crate::source::SourceRoot;
 
@@ -63,19 +63,20 @@ type Lineage = Vec<(u32, u64)>;
 
 /// Parses a timeline's history file, which has a line such as `1 0/3000158 reason` for each ancestor.
 fn lineage(timeline: u32, history: &str, size: u32) -> Lineage {
-    let mut begins = 0;
+    let mut first_segment = 0;
     let mut lineage = Vec::new();
     for line in history.lines().map(str::trim).filter(|line| !line.starts_with('#')) {
         let mut words = line.split_whitespace();
-        let left = words.next().and_then(|word| word.parse().ok());
-        let at = words.next().and_then(|word| word.split_once('/'));
-        let at = at.and_then(|(high, low)| Some((u64::from_str_radix(high, 16).ok()? << 32) | u64::from_str_radix(low, 16).ok()?));
-        if let Some((left, at)) = left.zip(at) {
-            lineage.push((left, begins));
-            begins = at / u64::from(size);
+        let ancestor = words.next().and_then(|word| word.parse().ok());
+        let switch_lsn = words.next().and_then(|word| word.split_once('/'));
+        let switch_lsn =
+            switch_lsn.and_then(|(high, low)| Some((u64::from_str_radix(high, 16).ok()? << 32) | u64::from_str_radix(low, 16).ok()?));
+        if let Some((ancestor, switch_lsn)) = ancestor.zip(switch_lsn) {
+            lineage.push((ancestor, first_segment));
+            first_segment = switch_lsn / u64::from(size);
         }
     }
-    lineage.push((timeline, begins));
+    lineage.push((timeline, first_segment));
     lineage.reverse();
     lineage
 }
@@ -83,13 +84,15 @@ fn lineage(timeline: u32, history: &str, size: u32) -> Lineage {
 /// Returns the consecutive segments from `start` on, each from the timeline that was current at that position. Also
 /// returns the number of the first missing segment, if later ones exist.
 fn chain<'a>(files: &'a [ArchivedFile], lineage: &Lineage, start: Segment, size: u32) -> (Vec<&'a ArchivedFile>, Option<u64>) {
-    let known: BTreeMap<Segment, &ArchivedFile> = files.iter().filter_map(|file| Some((Segment::parse(&file.name, size)?, file))).collect();
-    let present =
-        |number: u64| lineage.iter().find(|(_, begins)| *begins <= number).map(|(timeline, _)| Segment { number, timeline: *timeline });
-    let chosen: Vec<&ArchivedFile> = (start.number..).map_while(|number| known.get(&present(number)?).copied()).collect();
+    let by_segment: BTreeMap<Segment, &ArchivedFile> =
+        files.iter().filter_map(|file| Some((Segment::parse(&file.name, size)?, file))).collect();
+    let segment_at = |number: u64| {
+        lineage.iter().find(|(_, first_segment)| *first_segment <= number).map(|(timeline, _)| Segment { number, timeline: *timeline })
+    };
+    let chosen: Vec<&ArchivedFile> = (start.number..).map_while(|number| by_segment.get(&segment_at(number)?).copied()).collect();
     let missing = start.number + chosen.len() as u64;
-    let later = known.keys().any(|segment| segment.number > missing && present(segment.number) == Some(*segment));
-    (chosen, later.then_some(missing))
+    let has_later = by_segment.keys().any(|segment| segment.number > missing && segment_at(segment.number) == Some(*segment));
+    (chosen, has_later.then_some(missing))
 }
 
 /// Returns the name of the incomplete segment `number` and its captured parts, in order. `None` if a backup made at
@@ -101,7 +104,7 @@ fn segment_parts<'a>(
     size: u32,
     from: Timestamp,
 ) -> Option<(&'a str, Vec<&'a ArchivedFile>)> {
-    let (timeline, _) = *lineage.iter().find(|(_, begins)| *begins <= number)?;
+    let (timeline, _) = *lineage.iter().find(|(_, first_segment)| *first_segment <= number)?;
     let is_part = |file: &&ArchivedFile| {
         complete_file_name(&file.name).and_then(|name| Segment::parse(name, size)) == Some(Segment { number, timeline })
     };
@@ -113,28 +116,28 @@ fn segment_parts<'a>(
     Some((complete_file_name(&last.name)?, parts.split_off(first)))
 }
 
-/// Assembles in `file` the segment that starts at WAL position `begins`, as far as `parts` cover it.
+/// Assembles in `file` the segment that starts at WAL position `start_lsn`, as far as `parts` cover it.
 pub(super) fn assemble_segment(
-    log: &WalArchive,
+    archive: &WalArchive,
     key: &WalKey,
     parts: &[&ArchivedFile],
-    begins: u64,
+    start_lsn: u64,
     size: u32,
     file: &File,
 ) -> io::Result<()> {
-    let mut page = [0; PAGE];
+    let mut page = [0; PAGE_SIZE];
     file.set_len(size.into())?;
     for part in parts {
-        let mut content = log.open(key, part)?;
+        let mut content = archive.open(key, part)?;
         loop {
             match content.read_exact(&mut page) {
                 Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => break,
                 done => done?,
             }
             // Pages past the written ones are left over from a recycled segment.
-            let at = page_position(&page).and_then(|at| at.checked_sub(begins)).filter(|at| *at < u64::from(size));
-            let Some(at) = at else { break };
-            file.write_all_at(&page, at)?;
+            let offset = page_position(&page).and_then(|offset| offset.checked_sub(start_lsn)).filter(|offset| *offset < u64::from(size));
+            let Some(offset) = offset else { break };
+            file.write_all_at(&page, offset)?;
         }
     }
     Ok(())
@@ -142,11 +145,17 @@ pub(super) fn assemble_segment(
 
 /// Returns the timeline that was current at `until`. Each timeline starts at the restore that preceded its history
 /// file. Timelines of restores that were undone (the ranges in `undone`) are ignored.
-fn timeline_at(files: &[ArchivedFile], restores: &[Timestamp], undone: &[(Timestamp, Timestamp)], of_backup: u32, until: Timestamp) -> u32 {
+fn timeline_at(
+    files: &[ArchivedFile],
+    restores: &[Timestamp],
+    undone: &[(Timestamp, Timestamp)],
+    backup_timeline: u32,
+    until: Timestamp,
+) -> u32 {
     let history = |file: &ArchivedFile| file.name.strip_suffix(".history").and_then(|id| u32::from_str_radix(id, 16).ok());
-    let begins = |file: &ArchivedFile| restores.iter().copied().filter(|at| *at <= file.at).max().unwrap_or(file.at);
-    let lasted = |file: &&ArchivedFile| !undone.iter().any(|(from, to)| (*from..=*to).contains(&file.at));
-    files.iter().filter(lasted).filter(|file| begins(file) <= until).filter_map(history).fold(of_backup, u32::max)
+    let started_at = |file: &ArchivedFile| restores.iter().copied().filter(|at| *at <= file.at).max().unwrap_or(file.at);
+    let was_not_undone = |file: &&ArchivedFile| !undone.iter().any(|(from, to)| (*from..=*to).contains(&file.at));
+    files.iter().filter(was_not_undone).filter(|file| started_at(file) <= until).filter_map(history).fold(backup_timeline, u32::max)
 }
 
 /// Reads a segment to its end, writing it to `copy`. Records in `reached` the last transaction end up to `until` and
@@ -158,11 +167,11 @@ fn scan_segment(
     reached: &mut WalReplayEnd,
     copy: &mut dyn io::Write,
 ) -> io::Result<()> {
-    let mut page = vec![0; PAGE];
-    let mut more = true;
+    let mut page = vec![0; PAGE_SIZE];
+    let mut has_more_records = true;
     loop {
         let mut length = 0;
-        while length < PAGE {
+        while length < PAGE_SIZE {
             match content.read(&mut page[length..])? {
                 0 => break,
                 n => length += n,
@@ -172,12 +181,12 @@ fn scan_segment(
             return Ok(());
         }
         copy.write_all(&page[..length])?;
-        more = more
-            && reader.page(&page[..length], &mut |ended| {
-                if ended > until {
-                    reached.next = Some(reached.next.map_or(ended.timestamp(), |next| next.min(ended.timestamp())));
+        has_more_records = has_more_records
+            && reader.parse_page(&page[..length], &mut |commit_time| {
+                if commit_time > until {
+                    reached.next = Some(reached.next.map_or(commit_time.timestamp(), |next| next.min(commit_time.timestamp())));
                 } else if reached.next.is_none() {
-                    reached.last = reached.last.max(Some(ended.timestamp()));
+                    reached.last = reached.last.max(Some(commit_time.timestamp()));
                 }
             });
     }
@@ -192,16 +201,16 @@ pub fn system_identifier(control: &[u8]) -> Option<u64> {
 ///
 /// # Errors
 /// Fails if the archive cannot be read.
-pub fn preview(log: &WalArchive, system: u64, key: &WalKey, from: Timestamp, until: Timestamp) -> io::Result<WalReplayEnd> {
-    let mut files: Vec<ArchivedFile> = log.files(system).into_iter().filter(|file| file.name.len() == 24 && file.at >= from).collect();
+pub fn preview(archive: &WalArchive, system: u64, key: &WalKey, from: Timestamp, until: Timestamp) -> io::Result<WalReplayEnd> {
+    let mut files: Vec<ArchivedFile> = archive.files(system).into_iter().filter(|file| file.name.len() == 24 && file.at >= from).collect();
     files.sort_by_key(|file| file.at);
     let mut reached = WalReplayEnd::default();
     // A segment archived before the target time holds nothing after it.
-    let around = files.partition_point(|file| file.at < until).saturating_sub(1);
-    let (before, after) = files.split_at(around);
+    let split_index = files.partition_point(|file| file.at < until).saturating_sub(1);
+    let (before, after) = files.split_at(split_index);
     let mut reader = RecordReader::default();
     for file in after {
-        scan_segment(&mut log.open(key, file)?, &mut reader, WalTime::from_timestamp(until), &mut reached, &mut io::sink())?;
+        scan_segment(&mut archive.open(key, file)?, &mut reader, WalTime::from_timestamp(until), &mut reached, &mut io::sink())?;
         if reached.next.is_some() {
             break;
         }
@@ -210,9 +219,15 @@ pub fn preview(log: &WalArchive, system: u64, key: &WalKey, from: Timestamp, unt
         if reached.last.is_some() {
             break;
         }
-        let mut alone = WalReplayEnd::default();
-        scan_segment(&mut log.open(key, file)?, &mut RecordReader::default(), WalTime::from_timestamp(until), &mut alone, &mut io::sink())?;
-        reached.last = alone.last;
+        let mut segment_end = WalReplayEnd::default();
+        scan_segment(
+            &mut archive.open(key, file)?,
+            &mut RecordReader::default(),
+            WalTime::from_timestamp(until),
+            &mut segment_end,
+            &mut io::sink(),
+        )?;
+        reached.last = segment_end.last;
     }
     reached.last = reached.last.filter(|last| *last >= from);
     Ok(reached)
@@ -250,10 +265,10 @@ fn newest_segment(data: &Path) -> io::Result<(Segment, u32)> {
         }
         let Some(head) = SegmentHeader::read(&head) else { continue };
         let Some(segment) = name.to_str().and_then(|name| Segment::parse_if_written(name, head)) else { continue };
-        if head.page as usize != PAGE {
-            return Err(io::Error::other(format!("unsupported WAL page size of {} bytes", head.page)));
+        if head.page_size as usize != PAGE_SIZE {
+            return Err(io::Error::other(format!("unsupported WAL page size of {} bytes", head.page_size)));
         }
-        if newest.is_none_or(|(known, _)| segment > known) {
+        if newest.is_none_or(|(current, _)| segment > current) {
             newest = Some((segment, head.size));
         }
     }
@@ -265,7 +280,7 @@ fn newest_segment(data: &Path) -> io::Result<(Segment, u32)> {
 ///
 /// # Errors
 /// Fails if there is no data directory or the archive cannot be read.
-pub fn prepare(target: &Path, log: &WalArchive, key: &WalKey, from: Timestamp, until: Timestamp) -> io::Result<WalReplayEnd> {
+pub fn prepare(target: &Path, archive: &WalArchive, key: &WalKey, from: Timestamp, until: Timestamp) -> io::Result<WalReplayEnd> {
     let data = match <[PathBuf; 1]>::try_from(find_data_dirs(target, 0)?) {
         Ok([data]) => data,
         Err(found) => {
@@ -273,29 +288,29 @@ pub fn prepare(target: &Path, log: &WalArchive, key: &WalKey, from: Timestamp, u
         }
     };
     let (start, size) = newest_segment(&data)?;
-    let number = system_identifier(&fs::read(data.join(CONTROL))?).ok_or_else(|| io::Error::other("pg_control is empty"))?;
-    let files = log.files(number);
-    let timeline = timeline_at(&files, &log.restores(), &log.undone(), start.timeline, until);
+    let system_id = system_identifier(&fs::read(data.join(CONTROL))?).ok_or_else(|| io::Error::other("pg_control is empty"))?;
+    let files = archive.files(system_id);
+    let timeline = timeline_at(&files, &archive.restores(), &archive.undone(), start.timeline, until);
     let (root, mut histories) = (SourceRoot::new(&data)?, BTreeMap::new());
     for file in files.iter().filter(|file| file.name.ends_with(".history")) {
         // The backup has the history files from before it. The archived ones may be encrypted for an earlier
         // destination.
         let text = read_file(&root, &Path::new("pg_wal").join(&file.name)).or_else(|_| {
             let mut text = Vec::new();
-            log.open(key, file)?.read_to_end(&mut text).map(|_| text)
+            archive.open(key, file)?.read_to_end(&mut text).map(|_| text)
         });
         histories.insert(file.name.clone(), text?);
     }
     let text = histories.get(&format!("{timeline:08X}.history")).map(|text| String::from_utf8_lossy(text));
     let lineage = lineage(timeline, &text.unwrap_or_default(), size);
     let (chosen, missing) = chain(&files, &lineage, start, size);
-    let after = start.number + chosen.len() as u64;
-    let last = if missing.is_none() { segment_parts(&files, &lineage, after, size, from) } else { None };
+    let next_segment = start.number + chosen.len() as u64;
+    let incomplete_segment = if missing.is_none() { segment_parts(&files, &lineage, next_segment, size, from) } else { None };
 
     let meta = fs::metadata(&data)?;
     // Only root can change the owner.
     let is_root = rustix::process::geteuid().is_root();
-    let own = |path: &Path| if is_root { lchown(path, Some(meta.uid()), Some(meta.gid())) } else { Ok(()) };
+    let chown = |path: &Path| if is_root { lchown(path, Some(meta.uid()), Some(meta.gid())) } else { Ok(()) };
     let remove = |path: PathBuf| match fs::remove_file(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         _ => Ok(()),
@@ -308,35 +323,35 @@ pub fn prepare(target: &Path, log: &WalArchive, key: &WalKey, from: Timestamp, u
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         _ => DirBuilder::new().mode(0o700).create(&dir)?,
     }
-    own(&dir)?;
+    chown(&dir)?;
     let (mut reached, mut reader) = (WalReplayEnd::default(), RecordReader::default());
     for (name, text) in &histories {
         let path = format!("{RESTORE_DIR}/{name}");
         create(&path)?.write_all(text)?;
-        own(&data.join(path))?;
+        chown(&data.join(path))?;
     }
     for file in chosen {
         let path = format!("{RESTORE_DIR}/{}", file.name);
         let mut copy = BufWriter::new(create(&path)?);
-        scan_segment(&mut log.open(key, file)?, &mut reader, WalTime::from_timestamp(until), &mut reached, &mut copy)?;
+        scan_segment(&mut archive.open(key, file)?, &mut reader, WalTime::from_timestamp(until), &mut reached, &mut copy)?;
         copy.flush()?;
-        own(&data.join(path))?;
+        chown(&data.join(path))?;
         reached.files += 1;
         if reached.next.is_some() {
             break;
         }
     }
-    if let Some((name, parts)) = last.filter(|_| reached.next.is_none()) {
+    if let Some((name, parts)) = incomplete_segment.filter(|_| reached.next.is_none()) {
         let path = format!("{RESTORE_DIR}/{name}");
         let mut file = create(&path)?;
-        assemble_segment(log, key, &parts, after * u64::from(size), size, &file)?;
+        assemble_segment(archive, key, &parts, next_segment * u64::from(size), size, &file)?;
         scan_segment(&mut file, &mut reader, WalTime::from_timestamp(until), &mut reached, &mut io::sink())?;
-        own(&data.join(path))?;
+        chown(&data.join(path))?;
         reached.files += 1;
     }
     if reached.next.is_none() {
-        let name = |number: u64| {
-            format!("{timeline:08X}{:08X}{:08X}", number / ((1 << 32) / u64::from(size)), number % ((1 << 32) / u64::from(size)))
+        let name = |system_id: u64| {
+            format!("{timeline:08X}{:08X}{:08X}", system_id / ((1 << 32) / u64::from(size)), system_id % ((1 << 32) / u64::from(size)))
         };
         reached.missing = missing.map(name);
     }
@@ -353,16 +368,16 @@ pub fn prepare(target: &Path, log: &WalArchive, key: &WalKey, from: Timestamp, u
         let done = status.join(format!("{name}.done"));
         remove(done.clone())?;
         OpenOptions::new().write(true).create_new(true).mode(0o600).open(&done)?;
-        own(&done)?;
+        chown(&done)?;
     }
-    let no_link = rustix::fs::OFlags::NOFOLLOW.bits() as i32;
-    let mut settings = OpenOptions::new().append(true).create(true).mode(0o600).custom_flags(no_link).open(data.join(SETTINGS))?;
+    let no_follow = rustix::fs::OFlags::NOFOLLOW.bits() as i32;
+    let mut settings = OpenOptions::new().append(true).create(true).mode(0o600).custom_flags(no_follow).open(data.join(SETTINGS))?;
     settings.write_all(recovery_settings(timeline, reached.next.is_some().then_some(until)).as_bytes())?;
     settings.sync_all()?;
-    own(&data.join(SETTINGS))?;
+    chown(&data.join(SETTINGS))?;
     if !data.join(RECOVERY_SIGNAL).exists() {
         create(RECOVERY_SIGNAL)?;
-        own(&data.join(RECOVERY_SIGNAL))?;
+        chown(&data.join(RECOVERY_SIGNAL))?;
     }
     rustix::fs::syncfs(File::open(&data)?)?;
     Ok(reached)
@@ -427,25 +442,26 @@ mod tests {
 
     /// Creates a restored data directory and its WAL archive.
     fn restored(dir: &Path, key: &WalKey) -> (PathBuf, PathBuf) {
-        let (data, log) = (dir.join("restored/main"), dir.join("log"));
-        for made in [data.join("global"), data.join("pg_wal/archive_status"), log.join("7")] {
-            fs::create_dir_all(made).unwrap();
+        let (data, archive) = (dir.join("restored/main"), dir.join("log"));
+        for directory in [data.join("global"), data.join("pg_wal/archive_status"), archive.join("7")] {
+            fs::create_dir_all(directory).unwrap();
         }
         fs::write(data.join(VERSION), "16").unwrap();
         fs::write(data.join(CONTROL), 7u64.to_le_bytes()).unwrap();
         let (timeline, position, system) = (1u32.to_le_bytes(), (4 * u64::from(SIZE)).to_le_bytes(), 7u64.to_le_bytes());
-        let (size, page) = (SIZE.to_le_bytes(), (PAGE as u32).to_le_bytes());
+        let (size, page) = (SIZE.to_le_bytes(), (PAGE_SIZE as u32).to_le_bytes());
         let segment = [&[0, 0, 2, 0][..], &timeline, &position, &[0; 8], &system, &size, &page].concat();
         fs::write(data.join("pg_wal").join(FOURTH), &segment).unwrap();
-        seal(&key.recipient(), &mut &segment[..], &mut File::create(log.join(format!("7/{FOURTH}{ENCRYPTED_SUFFIX}"))).unwrap()).unwrap();
-        (data, log)
+        seal(&key.recipient(), &mut &segment[..], &mut File::create(archive.join(format!("7/{FOURTH}{ENCRYPTED_SUFFIX}"))).unwrap())
+            .unwrap();
+        (data, archive)
     }
 
     /// Prepares a data directory in which `at` is a symlink to the outside. Returns true if the link was replaced by a
     /// file.
-    fn prepared_with_a_link(at: &str) -> io::Result<bool> {
+    fn prepare_with_symlink(at: &str) -> io::Result<bool> {
         let (dir, key) = (tempfile::tempdir().unwrap(), WalKey::generate());
-        let ((data, log), outside) = (restored(dir.path(), &key), dir.path().join("outside"));
+        let ((data, archive), outside) = (restored(dir.path(), &key), dir.path().join("outside"));
         fs::create_dir(&outside).unwrap();
         fs::write(outside.join("file"), "as it was").unwrap();
         let link = data.join(at);
@@ -455,8 +471,13 @@ mod tests {
         } else {
             symlink(outside.join("file"), &link).unwrap();
         }
-        let prepared =
-            prepare(&dir.path().join("restored"), &WalArchive::read(&log, None).unwrap(), &key, Timestamp(0), Timestamp(1_777_897_800_000));
+        let prepared = prepare(
+            &dir.path().join("restored"),
+            &WalArchive::read(&archive, None).unwrap(),
+            &key,
+            Timestamp(0),
+            Timestamp(1_777_897_800_000),
+        );
         assert_eq!(fs::read_dir(&outside).unwrap().count(), 1, "{at}");
         assert_eq!(fs::read_to_string(outside.join("file")).unwrap(), "as it was", "{at}");
         prepared.map(|_| fs::symlink_metadata(&link).unwrap().is_file())
@@ -464,22 +485,22 @@ mod tests {
 
     #[test]
     fn symlinks_in_restored_data_are_not_followed() {
-        let refused = prepared_with_a_link("pg_wal/archive_status").unwrap_err();
+        let refused = prepare_with_symlink("pg_wal/archive_status").unwrap_err();
         assert!(refused.to_string().contains("is a symlink"), "{refused}");
-        assert!(prepared_with_a_link(SETTINGS).is_err());
-        assert!(prepared_with_a_link(&format!("pg_wal/archive_status/{FOURTH}.done")).unwrap());
+        assert!(prepare_with_symlink(SETTINGS).is_err());
+        assert!(prepare_with_symlink(&format!("pg_wal/archive_status/{FOURTH}.done")).unwrap());
     }
 
     #[test]
     fn history_encrypted_for_an_earlier_destination_is_read_from_the_backup() {
         let (dir, key) = (tempfile::tempdir().unwrap(), WalKey::generate());
-        let (data, log) = restored(dir.path(), &key);
+        let (data, archive) = restored(dir.path(), &key);
         let (name, text) = ("00000002.history", "1\t0/3000158\tno recovery target specified\n");
-        let mut sealed = File::create(log.join(format!("7/{name}{ENCRYPTED_SUFFIX}"))).unwrap();
+        let mut sealed = File::create(archive.join(format!("7/{name}{ENCRYPTED_SUFFIX}"))).unwrap();
         seal(&WalKey::generate().recipient(), &mut text.as_bytes(), &mut sealed).unwrap();
         fs::write(data.join("pg_wal").join(name), text).unwrap();
-        let log = WalArchive::read(&log, None).unwrap();
-        prepare(&dir.path().join("restored"), &log, &key, Timestamp(0), Timestamp(u64::MAX)).unwrap();
+        let archive = WalArchive::read(&archive, None).unwrap();
+        prepare(&dir.path().join("restored"), &archive, &key, Timestamp(0), Timestamp(u64::MAX)).unwrap();
         assert_eq!(fs::read_to_string(data.join(RESTORE_DIR).join(name)).unwrap(), text);
     }
 
@@ -509,8 +530,8 @@ mod tests {
             Some((name, parts.iter().map(|file| file.name.as_str()).collect::<Vec<_>>()))
         };
         assert_eq!(found(5, 0), Some(("000000010000000000000005", names[2..4].to_vec())));
-        assert_eq!(found(5, 30), None, "the backup has as much of it");
-        assert_eq!((found(6, 0), found(7, 0)), (None, None), "of one its beginning is gone");
+        assert_eq!(found(5, 30), None, "parts older than the backup must be ignored");
+        assert_eq!((found(6, 0), found(7, 0)), (None, None), "a segment without its first part must be ignored");
     }
 
     #[test]

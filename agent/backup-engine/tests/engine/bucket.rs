@@ -35,10 +35,10 @@ impl Server {
         let script = script.into_iter().find(|path| path.exists()).unwrap();
         let mut command = Command::new(python());
         command.arg(script).args([BUCKET, KEY_ID, KEY]).stdout(Stdio::piped()).stderr(Stdio::null());
-        let mut child = command.spawn().expect("Python has an environment of its own (scripts/setup test)");
+        let mut child = command.spawn().expect("the Python environment must be installed (scripts/setup test)");
         let mut port = String::new();
         BufReader::new(child.stdout.as_mut().unwrap()).read_line(&mut port).unwrap();
-        let port = port.trim().parse().expect("the S3 server says where it listens");
+        let port = port.trim().parse().expect("the S3 server must print its port");
         Server { child, port }
     }
 
@@ -134,11 +134,11 @@ fn proxy_request(mut client: TcpStream, server: u16, n: usize, faults: &AtomicUs
         body[length / 2] ^= 1;
     }
     server.write_all(&body)?;
-    let mut answer = Vec::new();
-    server.read_to_end(&mut answer)?;
-    if text.starts_with("get") && answer.len() > 1000 && n % 4 == 3 {
+    let mut response = Vec::new();
+    server.read_to_end(&mut response)?;
+    if text.starts_with("get") && response.len() > 1000 && n % 4 == 3 {
         failed();
-        answer.truncate(answer.len() / 2);
+        response.truncate(response.len() / 2);
     }
-    client.write_all(&answer)
+    client.write_all(&response)
 }

@@ -23,8 +23,8 @@ use optimus_common::time::{Span, Timestamp};
 use crate::bucket::Server;
 use crate::support::*;
 
-fn open(at: &RepositoryConfig) -> Restic {
-    Restic::open_at(at, true, Arc::default()).unwrap()
+fn open(repo_config: &RepositoryConfig) -> Restic {
+    Restic::open_at(repo_config, true, Arc::default()).unwrap()
 }
 
 #[test]
@@ -36,8 +36,8 @@ fn backup_over_a_flaky_connection_to_a_bucket_is_readable_by_restic() {
         fs::write(fixture.data.join(format!("dir-{n}/file")), format!("file {n}")).unwrap();
     }
     let (endpoint, faults) = server.flaky_proxy();
-    let at = server.config(endpoint);
-    let first = open(&at).backup(&fixture.backup_params()).unwrap();
+    let repo_config = server.config(endpoint);
+    let first = open(&repo_config).backup(&fixture.backup_params()).unwrap();
     assert!(server.restic(&["check", "--read-data"]).contains("no errors were found"));
     let out = fixture.dir.path().join("by-restic");
     server.restic(&["restore", "latest", "--target", out.to_str().unwrap()]);
@@ -45,20 +45,20 @@ fn backup_over_a_flaky_connection_to_a_bucket_is_readable_by_restic() {
 
     fs::remove_file(fixture.data.join("random")).unwrap();
     let before = faults.load(Ordering::Relaxed);
-    let second = open(&at).backup(&fixture.backup_params()).unwrap();
+    let second = open(&repo_config).backup(&fixture.backup_params()).unwrap();
     let ours = fixture.dir.path().join("ours");
-    open(&at).restore(&restore_params(&second.snapshot, &ours)).unwrap();
+    open(&repo_config).restore(&restore_params(&second.snapshot, &ours)).unwrap();
     assert_same_tree(&fixture.data, &ours.join("data"));
     // At least one request in four fails.
     let after = faults.load(Ordering::Relaxed);
-    assert!(after - before < 100, "{before} and {after} faults: directories and small files are asked for one by one");
-    let before = open(&at).usage().unwrap();
+    assert!(after - before < 100, "{before} faults before and {after} after: reads of directories and small files must be batched");
+    let before = open(&repo_config).usage().unwrap();
     assert!(before.snapshots == 2 && before.unique_bytes > 3_000_000 && before.restored_bytes > before.unique_bytes, "{before:?}");
-    open(&at).forget(&[first.snapshot], Span(0)).unwrap();
-    open(&at).forget(&[], Span(0)).unwrap();
-    assert!(open(&at).usage().unwrap().stored_bytes + 2_000_000 < before.stored_bytes);
+    open(&repo_config).forget(&[first.snapshot], Span(0)).unwrap();
+    open(&repo_config).forget(&[], Span(0)).unwrap();
+    assert!(open(&repo_config).usage().unwrap().stored_bytes + 2_000_000 < before.stored_bytes);
     assert!(server.restic(&["check", "--read-data"]).contains("no errors were found"));
-    assert!(faults.load(Ordering::Relaxed) > 10, "the way was not that bad");
+    assert!(faults.load(Ordering::Relaxed) > 10, "the proxy injected too few faults");
 }
 
 #[test]
@@ -69,11 +69,11 @@ fn wrong_key_or_bucket_fails_fast_and_config_is_not_overwritten() {
     assert_eq!(storage.list(Kind::Config).unwrap(), []);
     let began = Instant::now();
     let failed = |change: &dyn Fn(&mut optimus_common::backup::S3Location)| {
-        let mut at = server.config(server.endpoint());
-        if let RepositoryStorage::S3(site) = &mut at.site {
+        let mut repo_config = server.config(server.endpoint());
+        if let RepositoryStorage::S3(site) = &mut repo_config.site {
             change(site);
         }
-        Restic::open_at(&at, true, Arc::default()).err().unwrap()
+        Restic::open_at(&repo_config, true, Arc::default()).err().unwrap()
     };
     let wrong = failed(&|site| site.secret = secret("another"));
     assert_eq!(wrong.kind, FailureKind::Storage);
@@ -81,7 +81,7 @@ fn wrong_key_or_bucket_fails_fast_and_config_is_not_overwritten() {
     assert!(!wrong.message.contains("X-Amz-Signature"), "{wrong}");
     let missing = failed(&|site| site.bucket = "no-such-bucket".into());
     assert!(missing.message.contains("NoSuchBucket"), "{missing}");
-    assert!(began.elapsed().as_secs() < 10, "what will not change is not tried again");
+    assert!(began.elapsed().as_secs() < 10, "permanent errors must not be retried");
     assert_eq!(storage.list(Kind::Config).unwrap(), []);
 
     fs::write(fixture.data.join("file"), "content").unwrap();
@@ -138,25 +138,29 @@ fn revoked_keys_are_reported_and_valid_ones_resume() {
     let (fixture, server) = (Fixture::new(), Server::new());
     fixture.create_files();
     fs::write(fixture.data.join("large"), random_bytes(2, 40 << 20)).unwrap(); // several packs
-    let at = server.config(server.endpoint());
+    let repo_config = server.config(server.endpoint());
     let refused = failure_of(server.config_with_expiring_keys("backup"), WorkerTask::Backup(fixture.backup_params()));
     assert_eq!(refused.kind, FailureKind::Storage, "{refused}");
     assert!(refused.message.contains("403") && refused.message.contains("check that the access keys are correct"), "{refused}");
-    let storage = storage::open(&at.site).unwrap();
-    let there = |kind| storage.list(kind).unwrap().len();
-    assert_eq!((there(Kind::Pack), there(Kind::Snapshot), there(Kind::Lock)), (2, 0, 1), "nor could it take its lock back");
-    let made = open(&at).backup(&fixture.backup_params()).unwrap();
-    assert_eq!(there(Kind::Lock), 0, "whose worker is gone is nobody's");
+    let storage = storage::open(&repo_config.site).unwrap();
+    let file_count = |kind| storage.list(kind).unwrap().len();
+    assert_eq!(
+        (file_count(Kind::Pack), file_count(Kind::Snapshot), file_count(Kind::Lock)),
+        (2, 0, 1),
+        "expected two packs, no snapshot, and the lock that the worker could not remove"
+    );
+    let created = open(&repo_config).backup(&fixture.backup_params()).unwrap();
+    assert_eq!(file_count(Kind::Lock), 0, "the lock of a dead worker must be removed");
 
     let target = fixture.dir.path().join("out");
-    let refused = failure_of(server.config_with_expiring_keys("restore"), WorkerTask::Restore(restore_params(&made.snapshot, &target)));
+    let refused = failure_of(server.config_with_expiring_keys("restore"), WorkerTask::Restore(restore_params(&created.snapshot, &target)));
     assert!(refused.kind == FailureKind::Storage && refused.message.contains("check that the access keys are correct"), "{refused}");
-    assert!(!target.join("data").exists(), "what is not whole has no name");
+    assert!(!target.join("data").exists(), "a failed restore must not leave data under its final name");
 
-    open(&at).forget(&[], Span(0)).unwrap(); // needs the exclusive lock
+    open(&repo_config).forget(&[], Span(0)).unwrap(); // needs the exclusive lock
     assert!(server.restic(&["check", "--read-data"]).contains("no errors were found"));
     fs::remove_dir_all(&target).unwrap();
-    open(&at).restore(&restore_params(&made.snapshot, &target)).unwrap();
+    open(&repo_config).restore(&restore_params(&created.snapshot, &target)).unwrap();
     assert_same_tree(&fixture.data, &target.join("data"));
 }
 
@@ -172,12 +176,16 @@ fn snapshots_are_copied_once_and_only_whole_ones() {
     };
     let log = WalFile { at: Timestamp(1_777_897_800_250), path: "7/00000002.history.zst.age".into(), size: 1 };
     storage::open(&fixture.config().site).unwrap().write_wal("db", &log, b"x"[..].into()).unwrap();
-    let BackupTaskOutput::Copied { snapshots: first, usage } = copy(&snapshots).unwrap() else { panic!("it copies") };
-    assert_eq!(storage::open(&server.config(server.endpoint()).site).unwrap().list_wal("db").unwrap(), [log], "and their log goes along");
+    let BackupTaskOutput::Copied { snapshots: first, usage } = copy(&snapshots).unwrap() else { panic!("expected a copy result") };
+    assert_eq!(
+        storage::open(&server.config(server.endpoint()).site).unwrap().list_wal("db").unwrap(),
+        [log],
+        "the WAL archive must be copied with the snapshots"
+    );
     assert_eq!((first.len(), first[0].of.as_str(), usage.snapshots), (1, snapshots[0].as_str(), 1));
     fs::write(fixture.data.join("log"), "another line\n").unwrap();
     snapshots.push(fixture.open().backup(&fixture.backup_params()).unwrap().snapshot);
-    let BackupTaskOutput::Copied { snapshots: both, usage: after } = copy(&snapshots).unwrap() else { panic!("it copies") };
+    let BackupTaskOutput::Copied { snapshots: both, usage: after } = copy(&snapshots).unwrap() else { panic!("expected a copy result") };
     assert_eq!((both.len(), both[0].snapshot.as_str()), (2, first[0].snapshot.as_str()), "the first is not copied again");
     assert!(after.stored_bytes < usage.stored_bytes + 50_000, "{usage:?} {after:?}");
     assert!(server.restic(&["check", "--read-data"]).contains("no errors were found"));
@@ -199,7 +207,7 @@ fn snapshots_are_copied_once_and_only_whole_ones() {
 struct RelayState {
     opened: AtomicUsize,
     /// If set, open connections are cut, and new ones get this reply: a status byte and the reason.
-    shut: Mutex<Option<Vec<u8>>>,
+    rejection: Mutex<Option<Vec<u8>>>,
 }
 
 /// Stands in for the agents and the server between two workers: a socket whose connections break after carrying a
@@ -208,11 +216,11 @@ fn start_relay(socket: &Path, directory: &Path, breaks_after: usize) -> Arc<Rela
     struct Breaks(UnixStream, usize, Arc<RelayState>);
     impl Read for Breaks {
         fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
-            let most = into.len().min(self.1);
-            if most == 0 || self.2.shut.lock().unwrap().is_some() {
+            let limit = into.len().min(self.1);
+            if limit == 0 || self.2.rejection.lock().unwrap().is_some() {
                 return Err(io::ErrorKind::ConnectionReset.into());
             }
-            let read = self.0.read(&mut into[..most])?;
+            let read = self.0.read(&mut into[..limit])?;
             self.1 -= read;
             Ok(read)
         }
@@ -224,14 +232,14 @@ fn start_relay(socket: &Path, directory: &Path, breaks_after: usize) -> Arc<Rela
         for stream in listener.incoming() {
             let (mut stream, directory, relay) = (stream.unwrap(), directory.clone(), shared.clone());
             // Each connection lasts longer than the previous one, so that the largest file eventually gets through.
-            let life = breaks_after.saturating_mul(relay.opened.fetch_add(1, Ordering::Relaxed) + 1);
+            let byte_budget = breaks_after.saturating_mul(relay.opened.fetch_add(1, Ordering::Relaxed) + 1);
             std::thread::spawn(move || {
-                let shut = relay.shut.lock().unwrap().clone();
+                let shut = relay.rejection.lock().unwrap().clone();
                 stream.write_all(shut.as_deref().unwrap_or(&[1]))?;
                 if shut.is_some() {
                     return Ok(());
                 }
-                append_only_server::serve(&directory, Breaks(stream.try_clone()?, life, relay), stream)
+                append_only_server::serve(&directory, Breaks(stream.try_clone()?, byte_budget, relay), stream)
             });
         }
     });
@@ -255,11 +263,11 @@ fn hosted_repository(fixture: &Fixture, breaks_after: usize) -> HostedRepository
 fn backup_to_another_node_survives_repeated_disconnects() {
     let mut fixture = Fixture::new();
     fixture.create_files();
-    let (at, directory, relay) = hosted_repository(&fixture, 700_000);
-    let made = open(&at).backup(&fixture.backup_params()).unwrap();
-    assert!(relay.opened.load(Ordering::Relaxed) > 3, "it did not break");
+    let (repo_config, directory, relay) = hosted_repository(&fixture, 700_000);
+    let created = open(&repo_config).backup(&fixture.backup_params()).unwrap();
+    assert!(relay.opened.load(Ordering::Relaxed) > 3, "the relay must have dropped the connection several times");
     let out = fixture.dir.path().join("out");
-    open(&at).restore(&restore_params(&made.snapshot, &out)).unwrap();
+    open(&repo_config).restore(&restore_params(&created.snapshot, &out)).unwrap();
     assert_same_tree(&fixture.data, &out.join("data"));
     fixture.repo = directory;
     assert!(fixture.restic(&["check", "--read-data"]).contains("no errors were found"));
@@ -269,39 +277,40 @@ fn backup_to_another_node_survives_repeated_disconnects() {
 /// connections are refused with the status byte `shut`. After `repair`, backups resume and nothing is lost.
 fn assert_fails_then_recovers(
     fixture: &mut Fixture,
-    (at, directory, relay): HostedRepository,
+    (repo_config, directory, relay): HostedRepository,
     shut: Option<u8>,
     reason: &str,
     repair: impl FnOnce(),
 ) {
     fixture.create_files();
-    let first = open(&at).backup(&fixture.backup_params()).unwrap();
+    let first = open(&repo_config).backup(&fixture.backup_params()).unwrap();
     fs::write(fixture.data.join("large"), random_bytes(2, 60 << 20)).unwrap(); // several packs
     let packs = || files_below(&directory.join("data")).len();
     let (before, share) = (packs(), BackupLimits { rate: Some(20 << 20), ..BackupLimits::default() });
     let refused = std::thread::scope(|threads| {
-        let backup = threads.spawn(|| failure_of(RepositoryConfig { share, ..at.clone() }, WorkerTask::Backup(fixture.backup_params())));
+        let backup =
+            threads.spawn(|| failure_of(RepositoryConfig { share, ..repo_config.clone() }, WorkerTask::Backup(fixture.backup_params())));
         if let Some(byte) = shut {
             while packs() == before && !backup.is_finished() {
                 std::thread::sleep(Duration::from_millis(5));
             }
-            *relay.shut.lock().unwrap() = Some([&[byte], reason.as_bytes()].concat());
+            *relay.rejection.lock().unwrap() = Some([&[byte], reason.as_bytes()].concat());
         }
         backup.join().unwrap()
     });
     assert_eq!(refused.kind, FailureKind::Storage, "{refused}");
     assert!(refused.message.contains("node backup-1") && refused.message.contains(reason), "{refused}");
-    assert!(packs() > before, "it was not in the middle of it");
+    assert!(packs() > before, "the backup must fail after writing some packs");
 
-    *relay.shut.lock().unwrap() = None;
+    *relay.rejection.lock().unwrap() = None;
     repair();
-    let there = || open(&at).snapshots().unwrap().into_iter().map(|snapshot| snapshot.id).collect::<Vec<_>>();
-    assert_eq!(there(), [first.snapshot.as_str()]);
-    let second = open(&at).backup(&fixture.backup_params()).unwrap();
-    assert_eq!(there(), [first.snapshot, second.snapshot.clone()]);
-    assert_eq!(files_below(&directory.join("locks")).len(), 0, "whose worker is gone is nobody's");
+    let snapshot_ids = || open(&repo_config).snapshots().unwrap().into_iter().map(|snapshot| snapshot.id).collect::<Vec<_>>();
+    assert_eq!(snapshot_ids(), [first.snapshot.as_str()]);
+    let second = open(&repo_config).backup(&fixture.backup_params()).unwrap();
+    assert_eq!(snapshot_ids(), [first.snapshot, second.snapshot.clone()]);
+    assert_eq!(files_below(&directory.join("locks")).len(), 0, "the lock of a dead worker must be removed");
     let out = fixture.dir.path().join("out");
-    open(&at).restore(&restore_params(&second.snapshot, &out)).unwrap();
+    open(&repo_config).restore(&restore_params(&second.snapshot, &out)).unwrap();
     assert_same_tree(&fixture.data, &out.join("data"));
     fixture.repo = directory;
     assert!(fixture.restic(&["check", "--read-data"]).contains("no errors were found"));
@@ -311,23 +320,23 @@ fn assert_fails_then_recovers(
 fn full_disk_on_the_hosting_node_is_reported_and_recoverable() {
     let mut fixture = Fixture::new();
     let Some(small) = SmallDisk::new(fixture.dir.path(), 44) else { panic!("these tests need root: they mount file systems") };
-    let kept = hosted_repository_in(&fixture, small.path().join("shop/prod"), usize::MAX);
-    assert_fails_then_recovers(&mut fixture, kept, None, "the disk is full", || small.grow(200));
+    let hosted = hosted_repository_in(&fixture, small.path().join("shop/prod"), usize::MAX);
+    assert_fails_then_recovers(&mut fixture, hosted, None, "the disk is full", || small.grow(200));
 }
 
 #[test]
 fn refused_client_gets_the_reason_and_stops_retrying() {
     let mut fixture = Fixture::new();
-    let kept = hosted_repository(&fixture, usize::MAX);
-    let relay = kept.2.clone();
+    let hosted = hosted_repository(&fixture, usize::MAX);
+    let relay = hosted.2.clone();
     assert_fails_then_recovers(
         &mut fixture,
-        kept,
+        hosted,
         Some(2),
         "this node is not currently allowed to access the backups of shop/prod/db",
         || {
-            let asked = relay.opened.load(Ordering::Relaxed);
-            assert!(asked < 20, "it asked for {asked} ways");
+            let connections = relay.opened.load(Ordering::Relaxed);
+            assert!(connections < 20, "a refused client must stop retrying, but it opened {connections} connections");
         },
     );
 }
@@ -336,41 +345,44 @@ fn refused_client_gets_the_reason_and_stops_retrying() {
 #[test]
 fn unreachable_hosting_node_is_retried_and_then_reported() {
     let mut fixture = Fixture::new();
-    let kept = hosted_repository(&fixture, usize::MAX);
-    assert_fails_then_recovers(&mut fixture, kept, Some(0), "node:backup-1 cannot be reached: the node is not connected", || {});
+    let hosted = hosted_repository(&fixture, usize::MAX);
+    assert_fails_then_recovers(&mut fixture, hosted, Some(0), "node:backup-1 cannot be reached: the node is not connected", || {});
 }
 
 #[test]
 fn compromised_node_cannot_remove_or_change_hosted_data() {
     let mut fixture = Fixture::new();
     fixture.create_files();
-    let (at, directory, _) = hosted_repository(&fixture, usize::MAX);
-    let made = open(&at).backup(&fixture.backup_params()).unwrap();
+    let (repo_config, directory, _) = hosted_repository(&fixture, usize::MAX);
+    let created = open(&repo_config).backup(&fixture.backup_params()).unwrap();
     let before: Vec<_> = files_below(&directory).into_iter().map(|file| (fs::read(&file).unwrap(), file)).collect();
-    let thief = storage::open(&at.site).unwrap();
+    let client = storage::open(&repo_config.site).unwrap();
     for kind in Kind::PERSISTENT {
-        for (id, _) in thief.list(kind).unwrap() {
-            assert!(thief.remove(kind, &id).is_err(), "{kind:?} was removed");
-            assert!(thief.write(kind, &id, vec![b"nonsense"[..].into()]).is_err(), "{kind:?} was overwritten");
+        for (id, _) in client.list(kind).unwrap() {
+            assert!(client.remove(kind, &id).is_err(), "{kind:?} was removed");
+            assert!(client.write(kind, &id, vec![b"nonsense"[..].into()]).is_err(), "{kind:?} was overwritten");
         }
     }
-    assert!(open(&at).forget(std::slice::from_ref(&made.snapshot), Span(0)).is_err(), "old backups are removed by the keeper only");
+    assert!(
+        open(&repo_config).forget(std::slice::from_ref(&created.snapshot), Span(0)).is_err(),
+        "only the hosting node may remove backups"
+    );
     assert_eq!(files_below(&directory).into_iter().map(|file| (fs::read(&file).unwrap(), file)).collect::<Vec<_>>(), before);
 
     // The hosting node can prune, but keeps the removed data for a week whatever hold is requested.
     fs::remove_file(fixture.data.join("random")).unwrap();
-    open(&at).backup(&fixture.backup_params()).unwrap();
-    let keeper = RepositoryConfig { site: RepositoryStorage::Kept(directory.clone()), ..at };
+    open(&repo_config).backup(&fixture.backup_params()).unwrap();
+    let host_config = RepositoryConfig { site: RepositoryStorage::Kept(directory.clone()), ..repo_config };
     for _ in 0..2 {
-        open(&keeper).forget(std::slice::from_ref(&made.snapshot), Span(0)).unwrap();
+        open(&host_config).forget(std::slice::from_ref(&created.snapshot), Span(0)).unwrap();
     }
-    assert_eq!(open(&keeper).snapshots().unwrap().len(), 1);
+    assert_eq!(open(&host_config).snapshots().unwrap().len(), 1);
     fixture.repo = directory;
-    let snapshot = format!("snapshots/{}", made.snapshot);
+    let snapshot = format!("snapshots/{}", created.snapshot);
     fs::rename(fixture.repo.join("removed").join(&snapshot), fixture.repo.join(&snapshot)).unwrap();
     fixture.restic(&["rebuild-index"]);
     let out = fixture.dir.path().join("out");
-    fixture.restic(&["restore", &made.snapshot, "--target", out.to_str().unwrap()]);
+    fixture.restic(&["restore", &created.snapshot, "--target", out.to_str().unwrap()]);
     assert_eq!(fs::read(out.join("data/random")).unwrap(), random_bytes(1, 3 << 20));
 }
 
@@ -378,15 +390,16 @@ fn compromised_node_cannot_remove_or_change_hosted_data() {
 fn new_password_is_added_by_a_backup_and_the_old_one_removed_by_a_prune() {
     let fixture = Fixture::new();
     fs::write(fixture.data.join("file"), "content").unwrap();
-    let made = fixture.open().backup(&fixture.backup_params()).unwrap();
-    let mut at = RepositoryConfig { password: secret("new"), former: vec![secret("never used"), secret(PASSWORD)], ..fixture.config() };
-    open(&at).backup(&fixture.backup_params()).unwrap();
+    let created = fixture.open().backup(&fixture.backup_params()).unwrap();
+    let mut repo_config =
+        RepositoryConfig { password: secret("new"), former: vec![secret("never used"), secret(PASSWORD)], ..fixture.config() };
+    open(&repo_config).backup(&fixture.backup_params()).unwrap();
     for password in [PASSWORD, "new"] {
         fixture.restic_with(password, &["snapshots"]).unwrap();
     }
-    open(&at).forget(&[made.snapshot], Span(0)).unwrap();
+    open(&repo_config).forget(&[created.snapshot], Span(0)).unwrap();
     fixture.restic_with(PASSWORD, &["snapshots"]).unwrap_err();
     fixture.restic_with("new", &["check", "--read-data"]).unwrap();
-    (at.password, at.former) = (secret("unknown"), vec![]);
-    assert_eq!(Restic::open_at(&at, true, Arc::default()).err().unwrap().kind, FailureKind::WrongKey);
+    (repo_config.password, repo_config.former) = (secret("unknown"), vec![]);
+    assert_eq!(Restic::open_at(&repo_config, true, Arc::default()).err().unwrap().kind, FailureKind::WrongKey);
 }

@@ -29,11 +29,11 @@ use crate::support::*;
 fn restic_checks_lists_and_restores_what_we_write_byte_for_byte() {
     let fixture = Fixture::new();
     fixture.create_files();
-    let made = fixture.open().backup(&fixture.backup_params()).unwrap();
-    assert!(made.files > 20 && made.bytes > 3_000_000 && made.stored_bytes < made.bytes, "{made:?}");
+    let created = fixture.open().backup(&fixture.backup_params()).unwrap();
+    assert!(created.files > 20 && created.bytes > 3_000_000 && created.stored_bytes < created.bytes, "{created:?}");
     assert!(fixture.restic(&["check", "--read-data"]).contains("no errors were found"));
     let listed = fixture.restic(&["snapshots", "--tag", "shop/prod/db", "--json"]);
-    assert!(listed.contains(&made.snapshot) && listed.contains("\"/data\""), "{listed}");
+    assert!(listed.contains(&created.snapshot) && listed.contains("\"/data\""), "{listed}");
     let out = fixture.dir.path().join("by-restic");
     fixture.restic(&["restore", "latest", "--target", out.to_str().unwrap()]);
     assert_same_tree(&fixture.data, &out.join("data"));
@@ -45,7 +45,7 @@ fn restic_checks_lists_and_restores_what_we_write_byte_for_byte() {
     assert!(fixture.restic(&["check", "--read-data"]).contains("no errors were found"));
     let ours = fixture.restore(&second.snapshot).unwrap();
     assert_same_tree(&fixture.data, &ours.join("data"));
-    assert_eq!(fixture.open().snapshots().unwrap().iter().map(|s| s.id.clone()).collect::<Vec<_>>(), [made.snapshot, second.snapshot]);
+    assert_eq!(fixture.open().snapshots().unwrap().iter().map(|s| s.id.clone()).collect::<Vec<_>>(), [created.snapshot, second.snapshot]);
 }
 
 #[test]
@@ -58,11 +58,11 @@ fn repository_holds_no_plaintext_and_a_wrong_key_is_reported() {
         for secret in [&b"jane.doe"[..], b"customers-of-acme", b"shop/prod/db", PASSWORD.as_bytes()] {
             assert!(!bytes.windows(secret.len()).any(|w| w == secret), "{} holds {}", file.display(), String::from_utf8_lossy(secret));
         }
-        assert_eq!(fs::metadata(&file).unwrap().mode() & 0o077, 0, "{} is for its owner only", file.display());
+        assert_eq!(fs::metadata(&file).unwrap().mode() & 0o077, 0, "{} must be accessible only to its owner", file.display());
     }
-    let mut at = fixture.config();
-    at.password = secret("another");
-    let refused = Restic::open(&at, Arc::new(LocalStorage::new(&fixture.repo)), true, Arc::default()).err().unwrap();
+    let mut repo_config = fixture.config();
+    repo_config.password = secret("another");
+    let refused = Restic::open(&repo_config, Arc::new(LocalStorage::new(&fixture.repo)), true, Arc::default()).err().unwrap();
     assert_eq!(refused.kind, FailureKind::WrongKey, "{refused}");
 }
 
@@ -71,13 +71,13 @@ fn the_recovery_key_and_restic_are_enough() {
     let fixture = Fixture::new();
     fixture.create_files();
     let key = recovery::generate();
-    let mut at = fixture.config();
-    at.recovery = Some(recovery::access(&key));
+    let mut repo_config = fixture.config();
+    repo_config.recovery = Some(recovery::derive_with_new_salt(&key));
     for _ in 0..2 {
-        let engine = Restic::open(&at, Arc::new(LocalStorage::new(&fixture.repo)), true, Arc::default()).unwrap();
+        let engine = Restic::open(&repo_config, Arc::new(LocalStorage::new(&fixture.repo)), true, Arc::default()).unwrap();
         engine.backup(&fixture.backup_params()).unwrap();
     }
-    assert_eq!(fs::read_dir(fixture.repo.join("keys")).unwrap().count(), 2, "added once");
+    assert_eq!(fs::read_dir(fixture.repo.join("keys")).unwrap().count(), 2, "the recovery key must be added only once");
     let out = fixture.dir.path().join("out");
     fixture.restic_with(&key, &["restore", "latest", "--target", out.to_str().unwrap()]).unwrap();
     assert_same_tree(&fixture.data, &out.join("data"));
@@ -102,11 +102,11 @@ fn a_prune_that_cannot_see_everything_removes_nothing() {
     fs::rename(&aside, &snapshots).unwrap();
     // With an index missing, its data would appear unreferenced.
     let index = files_below(&fixture.repo.join("index")).remove(0);
-    let kept = fs::read(&index).unwrap();
+    let index_bytes = fs::read(&index).unwrap();
     fs::remove_file(&index).unwrap();
     let failed = fixture.open().forget(std::slice::from_ref(&first.snapshot), Span(0)).unwrap_err();
     assert_eq!(failed.kind, FailureKind::Damaged, "{failed}");
-    fs::write(&index, kept).unwrap();
+    fs::write(&index, index_bytes).unwrap();
     assert_eq!(files_below(&fixture.repo), before);
     assert!(fixture.restic(&["check", "--read-data"]).contains("no errors were found"));
 }
@@ -122,7 +122,7 @@ fn unreferenced_data_is_held_and_then_removed() {
     let BackupTaskOutput::Forgotten { snapshots: 1, freed_bytes: 0, held_bytes } =
         fixture.open().forget(&[first.snapshot], Span::secs(3600)).unwrap()
     else {
-        panic!("one is forgotten and nothing is removed yet");
+        panic!("expected one forgotten snapshot and no freed bytes");
     };
     assert!(held_bytes > 1_000_000, "{held_bytes}");
     assert!(fixture.open().usage().unwrap().stored_bytes + 100_000 > size);
@@ -141,8 +141,8 @@ fn unreferenced_data_is_held_and_then_removed() {
     assert_eq!(files_below(&fixture.repo.join("data")), packs);
     fixture.open().forget_and_prune(&[], Span(0), true).unwrap();
     assert_eq!(files_below(&fixture.repo.join("data")).len(), 0);
-    let made = fixture.open().backup(&fixture.backup_params()).unwrap();
-    assert_same_tree(&fixture.data, &fixture.restore(&made.snapshot).unwrap().join("data"));
+    let created = fixture.open().backup(&fixture.backup_params()).unwrap();
+    assert_same_tree(&fixture.data, &fixture.restore(&created.snapshot).unwrap().join("data"));
     fixture.restic(&["check", "--read-data"]);
 }
 
@@ -152,18 +152,18 @@ fn pack_of_a_killed_backup_is_held_then_removed_and_blocks_nothing() {
     let (fixture, hold) = (Fixture::new(), Span::secs(3600));
     fixture.create_files();
     let mut before = fixture.open().backup(&fixture.backup_params()).unwrap();
-    let left = fixture.repo.join("data/c4").join(format!("c4{}", "0".repeat(62)));
-    fs::create_dir_all(left.parent().unwrap()).unwrap();
-    fs::write(&left, [7; 838]).unwrap();
+    let orphan_pack = fixture.repo.join("data/c4").join(format!("c4{}", "0".repeat(62)));
+    fs::create_dir_all(orphan_pack.parent().unwrap()).unwrap();
+    fs::write(&orphan_pack, [7; 838]).unwrap();
     for change in ["one", "two", "three"] {
         fs::write(fixture.data.join("changed"), change).unwrap();
-        let made = fixture.open().backup(&fixture.backup_params()).unwrap();
+        let created = fixture.open().backup(&fixture.backup_params()).unwrap();
         fixture.open().forget(&[before.snapshot], hold).unwrap();
-        before = made;
+        before = created;
     }
-    assert!(left.exists());
+    assert!(orphan_pack.exists());
     fixture.open().forget(&[], Span(0)).unwrap();
-    assert!(!left.exists());
+    assert!(!orphan_pack.exists());
     assert_same_tree(&fixture.data, &fixture.restore(&before.snapshot).unwrap().join("data"));
     fixture.restic(&["check", "--read-data"]);
 }
@@ -183,7 +183,7 @@ fn an_unreadable_file_leaves_no_snapshot_and_is_named() {
     assert_eq!(fixture.open().snapshots().unwrap(), []);
     // The backup succeeds if the policy tolerates that path.
     request.tolerate = vec!["/data/dee".into()];
-    assert!(fixture.open().backup(&request).is_err(), "a directory is not the beginning of a name");
+    assert!(fixture.open().backup(&request).is_err(), "a tolerated path must match whole path components");
     request.tolerate = vec!["/data/deep".into()];
     let made = fixture.open().backup(&request).unwrap();
     assert!(made.missed == 1 && made.note.contains("/deep/"), "{made:?}");
@@ -203,7 +203,7 @@ fn a_flipped_bit_costs_one_file_and_is_found() {
     for n in 0..6u8 {
         fs::write(fixture.data.join(format!("file-{n}")), random_bytes(u64::from(n) + 1, 700_000)).unwrap();
     }
-    let made = fixture.open().backup(&fixture.backup_params()).unwrap();
+    let created = fixture.open().backup(&fixture.backup_params()).unwrap();
     let pack = files_below(&fixture.repo.join("data")).into_iter().max_by_key(|p| fs::metadata(p).unwrap().len()).unwrap();
     let mut bytes = fs::read(&pack).unwrap();
     let middle = bytes.len() / 2;
@@ -211,7 +211,7 @@ fn a_flipped_bit_costs_one_file_and_is_found() {
     fs::set_permissions(&pack, fs::Permissions::from_mode(0o600)).unwrap();
     fs::write(&pack, bytes).unwrap();
     let target = fixture.dir.path().join("out");
-    let failed = fixture.open().restore(&restore_params(&made.snapshot, &target)).unwrap_err();
+    let failed = fixture.open().restore(&restore_params(&created.snapshot, &target)).unwrap_err();
     assert_eq!((failed.kind, failed.problems.len()), (FailureKind::Incomplete, 1), "{failed:?}");
     let mut lost = 0;
     for n in 0..6 {
@@ -222,27 +222,27 @@ fn a_flipped_bit_costs_one_file_and_is_found() {
         }
     }
     assert_eq!(lost, 1);
-    assert!(fixture.open().check(None).is_ok(), "its structure is whole");
+    assert!(fixture.open().check(None).is_ok(), "a check that reads no data must pass");
     let found = (0..4).filter(|&number| fixture.open().check(Some(DataSubset { number, of: 4 })).is_err()).count();
-    assert_eq!(found, 1, "one part of the data is damaged");
+    assert_eq!(found, 1, "exactly one data subset must be damaged");
 }
 
 #[test]
 fn damaged_index_is_reported_and_nothing_is_lost_after_repair() {
     let fixture = Fixture::new();
     fixture.create_files();
-    let made = fixture.open().backup(&fixture.backup_params()).unwrap();
+    let created = fixture.open().backup(&fixture.backup_params()).unwrap();
     let index = files_below(&fixture.repo.join("index")).remove(0);
     let good = fs::read(&index).unwrap();
     let mut bad = good.clone();
     bad[good.len() / 2] ^= 4;
     fs::write(&index, bad).unwrap();
     assert_eq!(fixture.open().check(None).unwrap_err().kind, FailureKind::Damaged);
-    assert!(fixture.restore(&made.snapshot).is_err());
-    assert!(fixture.open().forget(std::slice::from_ref(&made.snapshot), Span(0)).is_err(), "and nothing is removed");
+    assert!(fixture.restore(&created.snapshot).is_err());
+    assert!(fixture.open().forget(std::slice::from_ref(&created.snapshot), Span(0)).is_err(), "a prune must refuse a damaged index");
     fs::write(&index, good).unwrap();
-    fs::remove_dir_all(fixture.dir.path().join(format!("restored-{}", made.snapshot))).ok();
-    assert_same_tree(&fixture.data, &fixture.restore(&made.snapshot).unwrap().join("data"));
+    fs::remove_dir_all(fixture.dir.path().join(format!("restored-{}", created.snapshot))).ok();
+    assert_same_tree(&fixture.data, &fixture.restore(&created.snapshot).unwrap().join("data"));
 }
 
 /// Defect 10: concurrent backups may store data twice, but do no other harm.
@@ -286,12 +286,12 @@ fn full_disk_is_reported_and_causes_no_damage() {
     small.grow(32);
     at(&repo).unwrap().backup(&fixture.backup_params()).unwrap();
     // Now restore to a full disk.
-    let made = fixture.open().backup(&fixture.backup_params()).unwrap();
+    let created = fixture.open().backup(&fixture.backup_params()).unwrap();
     small.grow(9);
     let target = small.path().join("out");
-    let failed = fixture.open().restore(&restore_params(&made.snapshot, &target)).unwrap_err();
+    let failed = fixture.open().restore(&restore_params(&created.snapshot, &target)).unwrap_err();
     assert!(failed.message.contains("No space left"), "{failed}");
-    assert_eq!(fs::read_dir(target.join("data")).unwrap().count(), 0, "nothing that is not whole has its name");
+    assert_eq!(fs::read_dir(target.join("data")).unwrap().count(), 0, "an incomplete file must not be left under its final name");
 }
 
 #[test]
@@ -314,27 +314,27 @@ fn snapshot_of_a_failed_run_is_removed_by_the_next_backup_or_prune() {
     let fixture = Fixture::new();
     fixture.create_files();
     let runs = [1, 2, 3].map(|n| format!("00000000-0000-7000-8000-00000000000{n}").parse::<RunId>().unwrap());
-    let knowing = |lost: &[RunId]| {
+    let open_with_lost = |lost: &[RunId]| {
         let at = RepositoryConfig { lost: lost.to_vec(), ..fixture.config() };
         Restic::open(&at, Arc::new(LocalStorage::new(&fixture.repo)), true, Arc::default()).unwrap()
     };
     let back_up = |run: usize, lost: &[RunId]| {
-        knowing(lost).backup(&BackupParams { id: runs[run].to_string(), ..fixture.backup_params() }).unwrap().snapshot
+        open_with_lost(lost).backup(&BackupParams { id: runs[run].to_string(), ..fixture.backup_params() }).unwrap().snapshot
     };
-    let there = || fixture.open().snapshots().unwrap().into_iter().map(|s| s.id).collect::<Vec<_>>();
+    let snapshot_ids = || fixture.open().snapshots().unwrap().into_iter().map(|s| s.id).collect::<Vec<_>>();
     let first = back_up(0, &[]);
-    assert_eq!(there(), [first]);
+    assert_eq!(snapshot_ids(), [first]);
     let second = back_up(1, &runs[..1]);
-    assert_eq!(there(), [second]);
+    assert_eq!(snapshot_ids(), [second]);
     let third = back_up(2, &[]);
-    knowing(&runs[..2]).forget(&[], Span(0)).unwrap();
-    assert_eq!(there(), [third]);
+    open_with_lost(&runs[..2]).forget(&[], Span(0)).unwrap();
+    assert_eq!(snapshot_ids(), [third]);
     assert!(fixture.restic(&["check", "--read-data"]).contains("no errors were found"));
 }
 
 /// Defect 12: a changed file with its old size and mtime is read again.
 #[test]
-fn a_file_that_changed_without_a_trace_is_stored_anew() {
+fn file_with_unchanged_size_and_mtime_is_read_again() {
     let fixture = Fixture::new();
     let path = fixture.data.join("page");
     fs::write(&path, "first!").unwrap();
@@ -342,8 +342,8 @@ fn a_file_that_changed_without_a_trace_is_stored_anew() {
     fixture.open().backup(&fixture.backup_params()).unwrap();
     fs::write(&path, "second").unwrap();
     fs::File::options().write(true).open(&path).unwrap().set_modified(time).unwrap();
-    let made = fixture.open().backup(&fixture.backup_params()).unwrap();
-    assert_eq!(fs::read(fixture.restore(&made.snapshot).unwrap().join("data/page")).unwrap(), b"second");
+    let created = fixture.open().backup(&fixture.backup_params()).unwrap();
+    assert_eq!(fs::read(fixture.restore(&created.snapshot).unwrap().join("data/page")).unwrap(), b"second");
 }
 
 #[test]
@@ -356,11 +356,11 @@ fn excluded_paths_are_skipped_and_their_directories_kept() {
     }
     let request =
         BackupParams { exclude: vec!["/data/cache/".into(), "/data/core".into(), "/data/none".into()], ..fixture.backup_params() };
-    let made = fixture.open().backup(&request).unwrap();
-    let restored = fixture.restore(&made.snapshot).unwrap().join("data");
+    let created = fixture.open().backup(&request).unwrap();
+    let restored = fixture.restore(&created.snapshot).unwrap().join("data");
     assert_eq!(fs::read_dir(restored.join("cache")).unwrap().count(), 0);
-    let (kept, all) = (files_below(&restored).len(), files_below(&fixture.data).len());
-    assert_eq!((kept + 3, made.files), (all, kept as u64));
+    let (restored_count, all) = (files_below(&restored).len(), files_below(&fixture.data).len());
+    assert_eq!((restored_count + 3, created.files), (all, restored_count as u64));
     assert!(!restored.join("core").exists());
 }
 
@@ -383,7 +383,7 @@ fn changes_up_to_the_freeze_are_in_the_backup() {
     let workload = std::thread::spawn({
         let (file, state, data) = (file.clone(), state.clone(), fixture.data.clone());
         move || {
-            while !fs::read_to_string(&file).is_ok_and(|told| told == "stop") {
+            while !fs::read_to_string(&file).is_ok_and(|value| value == "stop") {
                 write("first!");
             }
             write("second");
@@ -410,9 +410,9 @@ fn changes_up_to_the_freeze_are_in_the_backup() {
 fn partial_restore_works_and_never_overwrites() {
     let fixture = Fixture::new();
     fixture.create_files();
-    let made = fixture.open().backup(&fixture.backup_params()).unwrap();
+    let created = fixture.open().backup(&fixture.backup_params()).unwrap();
     let target = fixture.dir.path().join("part");
-    let mut request = restore_params(&made.snapshot[..10], &target);
+    let mut request = restore_params(&created.snapshot[..10], &target);
     request.paths = vec!["/data/sub/deep".into(), "data/log".into()];
     request.dry_run = true;
     let dry = fixture.open().restore(&request).unwrap();
@@ -420,10 +420,14 @@ fn partial_restore_works_and_never_overwrites() {
     request.dry_run = false;
     assert_eq!(fixture.open().restore(&request).unwrap().files, 2);
     assert_eq!(fs::read_dir(target.join("data")).unwrap().count(), 2);
-    assert_eq!(fixture.open().restore(&request).unwrap_err().kind, FailureKind::Refused, "there is something in it");
-    request = RestoreParams { paths: vec!["/data/none".into()], ..restore_params(&made.snapshot, &fixture.dir.path().join("other")) };
+    assert_eq!(
+        fixture.open().restore(&request).unwrap_err().kind,
+        FailureKind::Refused,
+        "a restore into a non-empty directory must be refused"
+    );
+    request = RestoreParams { paths: vec!["/data/none".into()], ..restore_params(&created.snapshot, &fixture.dir.path().join("other")) };
     assert_eq!(fixture.open().restore(&request).unwrap_err().kind, FailureKind::Refused);
-    let BackupTaskOutput::Entries { entries, more: false } = fixture.open().list(&made.snapshot, "/data/sub").unwrap() else {
+    let BackupTaskOutput::Entries { entries, more: false } = fixture.open().list(&created.snapshot, "/data/sub").unwrap() else {
         panic!("a directory")
     };
     assert_eq!(entries.iter().map(|e| (e.name.as_str(), e.kind.as_str())).collect::<Vec<_>>(), [("deep", "dir")]);
@@ -445,15 +449,15 @@ fn all_file_types_round_trip() {
     fs::create_dir(data.join("empty")).unwrap();
     assert!(Command::new("mkfifo").arg(data.join("pipe")).status().unwrap().success());
     std::os::unix::fs::chown(data.join("empty"), Some(1234), Some(4321)).unwrap();
-    let noted = ["one", "empty", "pipe"];
-    noted.iter().for_each(|name| xattr::set(data.join(name), "trusted.note", b"kept").unwrap());
-    let made = fixture.open().backup(&fixture.backup_params()).unwrap();
+    let with_xattr = ["one", "empty", "pipe"];
+    with_xattr.iter().for_each(|name| xattr::set(data.join(name), "trusted.note", b"kept").unwrap());
+    let created = fixture.open().backup(&fixture.backup_params()).unwrap();
     fixture.restic(&["check", "--read-data"]);
-    let ours = fixture.restore(&made.snapshot).unwrap().join("data");
+    let ours = fixture.restore(&created.snapshot).unwrap().join("data");
     assert_same_tree(data, &ours);
     assert_eq!(fs::metadata(ours.join("one")).unwrap().ino(), fs::metadata(ours.join("two")).unwrap().ino());
     assert!(fs::metadata(ours.join("sparse")).unwrap().blocks() < 100);
-    noted.iter().for_each(|name| assert_eq!(xattr::get(ours.join(name), "trusted.note").unwrap().unwrap(), b"kept", "{name}"));
+    with_xattr.iter().for_each(|name| assert_eq!(xattr::get(ours.join(name), "trusted.note").unwrap().unwrap(), b"kept", "{name}"));
     let theirs = fixture.dir.path().join("by-restic");
     fixture.restic(&["restore", "latest", "--target", theirs.to_str().unwrap()]);
     assert_same_tree(data, &theirs.join("data"));
@@ -486,13 +490,16 @@ fn directory_is_backed_up_during_writes() {
             }
         }
     });
-    let made = fixture.open().backup(&fixture.backup_params());
+    let created = fixture.open().backup(&fixture.backup_params());
     writing.store(false, Ordering::Relaxed);
     writer.join().unwrap();
-    let made = made.unwrap();
-    assert!(made.added_bytes >= 3 << 20, "what the first of several passes added is new as well: {made:?}");
-    let log = fs::read_to_string(fixture.restore(&made.snapshot).unwrap().join("data/growing")).unwrap();
-    assert!(log.lines().enumerate().all(|(n, line)| format!("line {}", n + 1).starts_with(line)), "a beginning of the log");
+    let created = created.unwrap();
+    assert!(created.added_bytes >= 3 << 20, "added_bytes must include the data of every pass: {created:?}");
+    let log = fs::read_to_string(fixture.restore(&created.snapshot).unwrap().join("data/growing")).unwrap();
+    assert!(
+        log.lines().enumerate().all(|(n, line)| format!("line {}", n + 1).starts_with(line)),
+        "the restored log must be a prefix of the original"
+    );
 }
 
 /// A workload that swaps a directory for a symlink during the backup must not gain access to other users' files.
@@ -502,11 +509,11 @@ fn symlink_swapped_for_a_directory_is_not_followed() {
     let (inner, outer) = (fixture.data.join("dir"), fixture.dir.path().join("of-others"));
     fs::create_dir(&outer).unwrap();
     fs::write(outer.join("secret"), "of others").unwrap();
-    let going = Arc::new(std::sync::atomic::AtomicBool::new(true));
+    let running = Arc::new(std::sync::atomic::AtomicBool::new(true));
     let swapper = std::thread::spawn({
-        let going = going.clone();
+        let running = running.clone();
         move || {
-            while going.load(Ordering::Relaxed) {
+            while running.load(Ordering::Relaxed) {
                 fs::create_dir(&inner).unwrap();
                 fs::write(inner.join("secret"), "its own").unwrap();
                 fs::remove_dir_all(&inner).unwrap();
@@ -516,8 +523,8 @@ fn symlink_swapped_for_a_directory_is_not_followed() {
         }
     });
     for _ in 0..10 {
-        let Ok(made) = fixture.open().backup(&fixture.backup_params()) else { continue };
-        let restored = fixture.restore(&made.snapshot).unwrap().join("data/dir/secret");
+        let Ok(created) = fixture.open().backup(&fixture.backup_params()) else { continue };
+        let restored = fixture.restore(&created.snapshot).unwrap().join("data/dir/secret");
         if !fs::symlink_metadata(restored.parent().unwrap()).is_ok_and(|meta| meta.is_dir()) {
             continue;
         }
@@ -525,7 +532,7 @@ fn symlink_swapped_for_a_directory_is_not_followed() {
             assert!(!content.contains("others"), "{content}");
         }
     }
-    going.store(false, Ordering::Relaxed);
+    running.store(false, Ordering::Relaxed);
     swapper.join().unwrap();
 }
 
@@ -533,14 +540,14 @@ fn symlink_swapped_for_a_directory_is_not_followed() {
 fn host_directory_has_one_name_and_is_not_reached_through_symlinks() {
     let fixture = Fixture::new();
     fixture.create_files();
-    let above = fs::canonicalize(fixture.dir.path()).unwrap();
-    let (data, name) = (above.join("volume"), directory::to_entry_name(above.join("volume").to_str().unwrap()));
-    let of =
+    let base_dir = fs::canonicalize(fixture.dir.path()).unwrap();
+    let (data, name) = (base_dir.join("volume"), directory::to_entry_name(base_dir.join("volume").to_str().unwrap()));
+    let params_for =
         |path: &Path| BackupParams { sources: vec![BackupSource { name: name.clone(), path: path.to_owned() }], ..fixture.backup_params() };
-    let made = fixture.open().backup(&of(&data)).unwrap();
-    assert_same_tree(&data, &fixture.restore(&made.snapshot).unwrap().join(&name));
-    symlink(&data, above.join("link")).unwrap();
-    for led in ["link", "link/sub"] {
-        assert!(fixture.open().backup(&of(&above.join(led))).is_err(), "{led}");
+    let created = fixture.open().backup(&params_for(&data)).unwrap();
+    assert_same_tree(&data, &fixture.restore(&created.snapshot).unwrap().join(&name));
+    symlink(&data, base_dir.join("link")).unwrap();
+    for via_symlink in ["link", "link/sub"] {
+        assert!(fixture.open().backup(&params_for(&base_dir.join(via_symlink))).is_err(), "{via_symlink}");
     }
 }

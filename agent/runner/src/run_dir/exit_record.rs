@@ -26,7 +26,9 @@ pub enum RunOutcome {
         signal: Option<i32>,
         /// Number of OOM kills in the group during this run. See [`crate::oom_kills`].
         oom_kills: u64,
+        /// Peak memory use in bytes.
         peak: Option<u64>,
+        /// Memory limit in bytes.
         limit: Option<u64>,
         ran_for_ms: u64,
     },

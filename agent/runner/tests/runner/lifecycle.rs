@@ -17,14 +17,14 @@ fn program_ignoring_stop_is_killed_with_its_descendants_after_the_grace() {
     let mut run = Run::start(&program("stubborn 5"));
     run.wait_for_output("escaped");
     // The program, one child and five processes that left its session. Their intermediate parents are exiting.
-    let pids = until("all are there", || {
+    let pids = until("all processes have started", || {
         let pids = descendants(run.runner.id());
         (pids.iter().filter(|&&pid| !is_gone(pid)).count() == 7).then_some(pids)
     });
-    let begun = Instant::now();
+    let started_at = Instant::now();
     run.stop(Duration::from_millis(300));
     let exit = run.wait();
-    assert!(begun.elapsed() >= Duration::from_millis(300), "not before the grace is over");
+    assert!(started_at.elapsed() >= Duration::from_millis(300), "the program must not be killed before the grace period ends");
     assert_eq!((signal_of(&exit), code_of(&exit)), (Some(libc::SIGKILL), None));
     assert!(pids.iter().all(|&pid| is_gone(pid)), "{pids:?}");
 }
@@ -34,12 +34,12 @@ fn program_obeying_stop_exits_at_once_with_its_detached_children() {
     let mut run = Run::start(&program("escape 5"));
     run.wait_for_output("escaped");
     let pids = descendants(run.runner.id());
-    let begun = Instant::now();
+    let started_at = Instant::now();
     run.stop(Duration::from_secs(50));
     let exit = run.wait();
-    assert!(begun.elapsed() < Duration::from_secs(40));
+    assert!(started_at.elapsed() < Duration::from_secs(40));
     assert_eq!(signal_of(&exit), Some(libc::SIGTERM));
-    assert!(pids.iter().all(|&pid| is_gone(pid)), "found as descendants, without cgroups");
+    assert!(pids.iter().all(|&pid| is_gone(pid)), "descendants must be killed even without cgroups");
 }
 
 #[test]
@@ -70,9 +70,9 @@ fn run_is_killed_when_its_renewed_lease_expires() {
     assert_eq!(run.request(Request::Lease { until_ms: began + 6_000 }), "ok");
     let pids = descendants(run.runner.id());
     let exit = run.wait();
-    assert!(since_boot() >= began + 5_990, "the second lease counts");
+    assert!(since_boot() >= began + 5_990, "the renewed lease must apply");
     assert!(exit.lease_over && signal_of(&exit) == Some(libc::SIGKILL), "{exit:?}");
-    assert!(pids.iter().all(|&pid| is_gone(pid)), "all of it, asked or not");
+    assert!(pids.iter().all(|&pid| is_gone(pid)), "all processes must be killed when the lease expires");
     // A lease that has already expired kills the run at once.
     let mut late = Run::start(&StartFile { lease_until_ms: Some(1), ..program("stubborn 0") });
     assert!(late.wait().lease_over);
@@ -90,7 +90,7 @@ fn container_lease_is_enforced_and_blocks_later_starts() {
     let mut run = watchdog(began + 5_000);
     assert_eq!(run.request(Request::Lease { until_ms: began + 6_000 }), "ok");
     assert!(run.wait().lease_over);
-    assert!(since_boot() >= began + 5_990, "the second lease counts");
+    assert!(since_boot() >= began + 5_990, "the renewed lease must apply");
     assert!(!run.dir.join(GATE_FILE).exists());
     let mut killed = watchdog(began + 3_600_000);
     assert_eq!(killed.request(Request::Kill), "ok");
@@ -117,17 +117,17 @@ fn suspend_time_counts_towards_a_lease() {
 #[test]
 fn lock_files_are_held_until_all_processes_are_gone() {
     let dir = tempfile::tempdir().unwrap();
-    let alone = vec![dir.path().join("data.lock"), dir.path().join("more.lock")];
-    let mut first = Run::start(&StartFile { lock_files: alone.clone(), ..program("stubborn 5") });
+    let lock_paths = vec![dir.path().join("data.lock"), dir.path().join("more.lock")];
+    let mut first = Run::start(&StartFile { lock_files: lock_paths.clone(), ..program("stubborn 5") });
     first.wait_for_output("escaped");
-    let mut second = Run::spawn(&StartFile { lock_files: alone[1..].to_vec(), ..program("sleep") });
+    let mut second = Run::spawn(&StartFile { lock_files: lock_paths[1..].to_vec(), ..program("sleep") });
     assert_eq!(second.start_result(), "failed");
     let RunOutcome::NotStarted { step: Step::Mount, errno: 0, detail } = second.wait().end else { panic!("{:?}", second.exit()) };
     assert!(detail.contains("another run") && detail.contains("more.lock"), "{detail}");
     let pids = descendants(first.runner.id());
     first.request(Request::Kill);
-    let third = until("it can be had", || {
-        let mut next = Run::spawn(&StartFile { lock_files: alone.clone(), ..program("sleep") });
+    let third = until("the lock files are released", || {
+        let mut next = Run::spawn(&StartFile { lock_files: lock_paths.clone(), ..program("sleep") });
         (next.start_result() == "started").then_some(next)
     });
     assert!(pids.iter().all(|&pid| is_gone(pid)), "{pids:?}");
@@ -140,7 +140,7 @@ fn program_whose_main_thread_exited_is_still_killed() {
     let mut run = Run::start(&program("headless"));
     run.wait_for_output("headless");
     let pid = run.pid();
-    until("its first thread is gone", || start_time(pid).filter(|(_, state)| *state == 'Z'));
+    until("the main thread has exited", || start_time(pid).filter(|(_, state)| *state == 'Z'));
     assert_eq!(run.request(Request::Kill), "ok");
     assert_eq!(signal_of(&run.wait()), Some(libc::SIGKILL));
     assert_eq!(start_time(pid), None);
@@ -152,7 +152,7 @@ fn stop_during_startup_is_not_lost() {
     let socket = run.dir.join(SOCKET);
     until("the socket", || socket.exists().then_some(()));
     // The socket exists before the program does. The reply comes once there is something to stop.
-    until("it listens", || std::os::unix::net::UnixStream::connect(&socket).ok());
+    until("the runner accepts connections", || std::os::unix::net::UnixStream::connect(&socket).ok());
     assert_eq!(run.request(Request::Kill), "ok");
     assert_eq!(run.start_result(), "started");
     assert_eq!(signal_of(&run.wait()), Some(libc::SIGKILL));
@@ -165,7 +165,7 @@ fn the_program_dies_with_its_runner_also_under_another_user() {
         let pid = run.pid();
         assert!(!is_gone(pid));
         run.kill_runner();
-        until("it dies", || is_gone(pid).then_some(()));
+        until("the program has exited", || is_gone(pid).then_some(()));
         assert_eq!(ExitRecord::read(&run.dir).unwrap(), None);
     }
 }
@@ -217,8 +217,8 @@ fn a_second_runner_on_the_same_directory_is_refused() {
     assert_eq!(second.status.code(), Some(1));
     assert!(second.stdout.is_empty());
     assert!(String::from_utf8_lossy(&second.stderr).contains("is locked by another runner"), "{second:?}");
-    assert!(!is_gone(run.pid()), "the first goes on");
-    assert!(run.request(Request::Status).starts_with("status "), "and its socket is still its own");
+    assert!(!is_gone(run.pid()), "the first run must keep running");
+    assert!(run.request(Request::Status).starts_with("status "), "the first runner must still own its socket");
     run.request(Request::Kill);
     run.wait();
     let third = runner_command(&run.dir).output().unwrap();
@@ -353,7 +353,10 @@ fn program_starts_with_exactly_the_requested_state() {
     println!("{text}");
     let exe = &start.argv[0];
     assert!(text.contains(&format!("cmdline {exe}||a b|\u{e9}\u{1f600}|x=\"y\nz|--|\n")));
-    assert!(text.contains("environ OPTIMUS_TEST_PROGRAM=print-state|EMPTY=|UNI\u{e9}=\u{1f600} \"$x\"|EQ=a=b=c|\n"), "and nothing else");
+    assert!(
+        text.contains("environ OPTIMUS_TEST_PROGRAM=print-state|EMPTY=|UNI\u{e9}=\u{1f600} \"$x\"|EQ=a=b=c|\n"),
+        "the environment must hold exactly the requested variables"
+    );
     for line in [
         "fds [0, 1, 2]",
         "stdin /dev/null",
@@ -370,7 +373,7 @@ fn program_starts_with_exactly_the_requested_state() {
         assert!(texts.iter().any(|t| t == line), "{line}");
     }
     let files = texts.iter().find_map(|t| t.strip_prefix("Max open files 77 ")).unwrap();
-    assert_ne!(files, "77 files", "it may ask for more");
+    assert_ne!(files, "77 files", "the hard limit must stay above the soft limit");
 }
 
 #[test]
@@ -434,17 +437,17 @@ fn garbage_and_many_clients_do_not_disturb_the_run() {
     client.try_send(&[b'x'; 4096]);
     while client.line().starts_with("error ") {}
     // A client that never reads is dropped.
-    let mut deaf = run.connect();
+    let mut non_reader = run.connect();
     let flood = b"status\n".repeat(1000);
-    until("the deaf one is dropped", || (!deaf.try_send(&flood)).then_some(()));
+    until("the client that never reads is dropped", || (!non_reader.try_send(&flood)).then_some(()));
     // With many clients, the newest is answered and old ones are evicted.
-    let mut crowd: Vec<_> = (0..100).map(|_| run.connect()).collect();
+    let mut clients: Vec<_> = (0..100).map(|_| run.connect()).collect();
     let mut last = run.connect();
     last.send(b"status\n");
     assert!(last.line().starts_with("status "));
     let open = fs::read_dir(format!("/proc/{}/fd", run.runner.id())).unwrap().count();
     assert!(open < 25, "{open} descriptors");
-    assert!(crowd.iter_mut().take(50).all(|c| c.line().is_empty()));
+    assert!(clients.iter_mut().take(50).all(|c| c.line().is_empty()));
     assert!(!is_gone(run.pid()));
     run.request(Request::Signal { signal: libc::SIGINT });
     assert_eq!(signal_of(&run.wait()), Some(libc::SIGINT));

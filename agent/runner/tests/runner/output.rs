@@ -40,10 +40,10 @@ fn long_line_is_split_without_loss() {
         Run::start(&StartFile { log_segment: 4 << 20, ..shell("head -c 1048576 /dev/zero | tr '\\0' x; sleep 0.05; echo; echo next") });
     run.wait();
     let lines = texts(&run, 'O');
-    let pieces = (1 << 20) / LINE_MAX;
-    assert_eq!(lines.len(), pieces + 1, "its end is no empty line more");
-    assert!(lines[..pieces].iter().all(|l| l.len() == LINE_MAX && l.bytes().all(|b| b == b'x')));
-    assert_eq!(lines[pieces], "next");
+    let fragments = (1 << 20) / LINE_MAX;
+    assert_eq!(lines.len(), fragments + 1, "the final newline must not add an empty line");
+    assert!(lines[..fragments].iter().all(|l| l.len() == LINE_MAX && l.bytes().all(|b| b == b'x')));
+    assert_eq!(lines[fragments], "next");
     // One extra byte becomes a line of its own, and two newlines make an empty line.
     let mut run =
         Run::start(&shell("head -c 16385 /dev/zero | tr '\\0' y; echo; head -c 16384 /dev/zero | tr '\\0' z; echo; echo; echo end"));
@@ -63,19 +63,19 @@ fn binary_output_is_preserved() {
 #[test]
 fn output_flood_takes_bounded_space_and_keeps_the_last_lines() {
     let start = StartFile { log_segment: 256 << 10, log_segments: 3, ..program("flood 200") };
-    let begun = Instant::now();
+    let started_at = Instant::now();
     let mut run = Run::start(&start);
     let most = {
         let mut most = 0;
         while run.runner.try_wait().unwrap().is_none() {
             let sizes = fs::read_dir(&run.dir).unwrap().flatten().filter(|e| e.file_name().as_encoded_bytes().starts_with(b"log."));
             most = most.max(sizes.filter_map(|e| e.metadata().ok()).map(|m| m.len()).sum());
-            assert!(begun.elapsed() < crate::support::DEADLINE * 2, "200 MiB take too long");
+            assert!(started_at.elapsed() < crate::support::DEADLINE * 2, "200 MiB take too long");
             std::thread::sleep(std::time::Duration::from_millis(5));
         }
         most
     };
-    println!("200 MiB of output in {:?}, {most} bytes kept at most", begun.elapsed());
+    println!("200 MiB of output in {:?}, {most} bytes kept at most", started_at.elapsed());
     let exit = run.exit();
     assert_eq!((code_of(&exit), exit.dropped_lines), (Some(0), 0));
     assert!(most <= 3 * (256 << 10), "{most}");
@@ -84,7 +84,7 @@ fn output_flood_takes_bounded_space_and_keeps_the_last_lines() {
     assert!(segments.windows(2).all(|w| w[1].0 == w[0].0 + 1));
     let numbers: Vec<u64> = run.lines().iter().map(|(_, text)| text.parse().unwrap()).collect();
     assert!(numbers.len() > 5000);
-    assert!(numbers.windows(2).all(|w| w[1] == w[0] + 1), "none is missing within");
+    assert!(numbers.windows(2).all(|w| w[1] == w[0] + 1), "the retained lines must be consecutive");
     assert_eq!(*numbers.last().unwrap(), (200 << 20) / 64 - 1);
 }
 
@@ -92,7 +92,7 @@ fn output_flood_takes_bounded_space_and_keeps_the_last_lines() {
 fn old_segment_is_rotated_even_if_small() {
     let run = Run::start(&StartFile { log_age_ms: Some(200), ..shell("n=0; while :; do n=$((n+1)); echo $n; sleep 0.05; done") });
     let segments =
-        until("the first one has gone", || Some(run.segments()).filter(|segments| segments.first().is_some_and(|first| first.0 > 0)));
+        until("the first segment is deleted", || Some(run.segments()).filter(|segments| segments.first().is_some_and(|first| first.0 > 0)));
     assert!(segments.len() <= 4 && segments.iter().all(|(_, bytes)| bytes.len() < 1000), "{segments:?}");
 }
 
@@ -168,11 +168,11 @@ fn full_disk_only_drops_lines_and_reports_their_count() {
         print();
         Some(dropped(&run)).filter(|&n| n >= 3)
     });
-    assert!(!is_gone(run.pid()), "the workload goes on");
+    assert!(!is_gone(run.pid()), "the workload must keep running");
     fs::remove_file(filler).unwrap();
     run.wait_for_output("lines dropped, the disk was full]");
     let before = run.lines().len();
-    until("lines are kept again", || {
+    until("lines are written again", || {
         print();
         (run.lines().len() > before).then_some(())
     });

@@ -185,13 +185,13 @@ impl Client {
     }
 }
 
-pub fn until<T>(what: &str, mut poll: impl FnMut() -> Option<T>) -> T {
+pub fn until<T>(description: &str, mut poll: impl FnMut() -> Option<T>) -> T {
     let deadline = Instant::now() + DEADLINE;
     loop {
         if let Some(found) = poll() {
             return found;
         }
-        assert!(Instant::now() < deadline, "never: {what}");
+        assert!(Instant::now() < deadline, "never: {description}");
         std::thread::sleep(Duration::from_millis(2));
     }
 }

@@ -206,7 +206,7 @@ impl Machine {
         match &self.state {
             State::Starting { deadline, .. } | State::Ending { deadline, .. } => Some(*deadline),
             State::Backoff { until, .. } => Some(*until),
-            State::Running { since, .. } => self.policy.timeout.map(|most| *since + most.as_duration()),
+            State::Running { since, .. } => self.policy.timeout.map(|timeout| *since + timeout.as_duration()),
             State::Pending | State::Stopped { .. } | State::Failed { .. } => None,
         }
     }
@@ -255,7 +255,9 @@ impl Machine {
             (Running { attempt, since }, Event::LivenessFailed { attempt: failed, reason }) if attempt == failed => {
                 self.begin_stop(attempt, Some(since), self.goal_after_failure(reason), now)
             }
-            (Running { attempt, since }, Event::Tick) if self.policy.timeout.is_some_and(|most| now.mono >= since + most.as_duration()) => {
+            (Running { attempt, since }, Event::Tick)
+                if self.policy.timeout.is_some_and(|timeout| now.mono >= since + timeout.as_duration()) =>
+            {
                 let after = self.policy.timeout.unwrap_or_default();
                 self.begin_stop(attempt, Some(since), Goal::Fail(Reason::TimedOut { after }), now)
             }
@@ -324,7 +326,7 @@ impl Machine {
     }
 
     fn on_run_ended(&mut self, attempt: u32, up: Duration, reason: Reason, jitter: f64, now: Now) -> (State, Vec<Action>) {
-        let (up, done) = match &reason {
+        let (up, succeeded) = match &reason {
             // Prefer the uptime in the exit record: the run may have ended while the agent was down.
             Reason::Exited { exit } | Reason::OutOfMemory { exit, .. } | Reason::LeaseEnded { exit } => {
                 (exit.ran_for.as_duration(), exit.code == Some(0))
@@ -332,7 +334,7 @@ impl Machine {
             _ => (up, false),
         };
         if self.policy.run_once {
-            return (if done { State::Stopped { reason } } else { State::Failed { reason } }, vec![]);
+            return (if succeeded { State::Stopped { reason } } else { State::Failed { reason } }, vec![]);
         }
         self.reset_streak_if_stable(up);
         self.back_off(attempt, reason, jitter, now)
@@ -340,18 +342,22 @@ impl Machine {
 
     /// Counts the restart and enters backoff, or starts immediately if the delay is zero.
     fn back_off(&mut self, attempt: u32, reason: Reason, jitter: f64, now: Now) -> (State, Vec<Action>) {
-        let pause = backoff::delay(&self.policy.restart, self.restart_streak, jitter);
+        let restart_delay = backoff::delay(&self.policy.restart, self.restart_streak, jitter);
         self.restart_streak = self.restart_streak.saturating_add(1);
         let attempt = attempt.saturating_add(1);
-        if pause.is_zero() {
+        if restart_delay.is_zero() {
             return self.start(attempt, now);
         }
         let reason = if self.restart_streak > CRASH_LOOP_THRESHOLD {
-            Reason::CrashLoop { restarts: self.restart_streak - 1, next_start: now.wall + Span::from(pause), last: Box::new(reason) }
+            Reason::CrashLoop {
+                restarts: self.restart_streak - 1,
+                next_start: now.wall + Span::from(restart_delay),
+                last: Box::new(reason),
+            }
         } else {
             reason
         };
-        (State::Backoff { attempt, until: now.mono + pause, reason }, vec![])
+        (State::Backoff { attempt, until: now.mono + restart_delay, reason }, vec![])
     }
 }
 

@@ -34,11 +34,11 @@ fn first_restart_is_immediate_and_later_ones_back_off() {
     let mut m = Machine::new(policy(), 0);
     assert_eq!(m.handle(Event::Launch { attempt: 1 }, at(0)).unwrap(), [Action::Start { attempt: 1 }]);
     m.handle(Event::Started { attempt: 1 }, at(1)).unwrap();
-    assert_eq!(m.handle(ended(1, 1), at(2)).unwrap(), [Action::Start { attempt: 2 }], "the first restart is at once");
+    assert_eq!(m.handle(ended(1, 1), at(2)).unwrap(), [Action::Start { attempt: 2 }], "the first restart must be immediate");
     m.handle(Event::Started { attempt: 2 }, at(3)).unwrap();
     assert_eq!(m.handle(ended(2, 1), at(4)).unwrap(), []);
     assert_eq!(m.deadline(), Some(Duration::from_millis(1004)));
-    assert_eq!(m.handle(Event::Tick, at(1003)).unwrap(), [], "too early");
+    assert_eq!(m.handle(Event::Tick, at(1003)).unwrap(), [], "a tick before the deadline must do nothing");
     assert_eq!(m.handle(Event::Tick, at(1004)).unwrap(), [Action::Start { attempt: 3 }]);
     m.handle(Event::Started { attempt: 3 }, at(1005)).unwrap();
     m.handle(ended(3, 1), at(1006)).unwrap();
@@ -76,22 +76,22 @@ fn long_uptime_resets_backoff() {
 /// The bound holds for any restart policy and any uptime.
 #[test]
 fn crash_loop_restarts_at_most_twelve_times_a_minute() {
-    let hasty = Restart { delay: Span(0), delay_max: Span(0), reset_after: Span(0) };
-    for lives in [0, 10, 4_999, 5_000] {
-        let mut m = Machine::new(Policy { restart: hasty, ..policy() }, 0);
+    let no_delay = Restart { delay: Span(0), delay_max: Span(0), reset_after: Span(0) };
+    for uptime_ms in [0, 10, 4_999, 5_000] {
+        let mut m = Machine::new(Policy { restart: no_delay, ..policy() }, 0);
         m.handle(Event::Launch { attempt: 1 }, at(0)).unwrap();
         let (mut now, mut attempt) = (0, 1);
         while now < 3_600_000 {
             m.handle(Event::Started { attempt }, at(now)).unwrap();
-            now += lives;
-            let ended = Event::Ended { attempt, reason: exited(1, Span(lives)), jitter: 0.0 };
+            now += uptime_ms;
+            let ended = Event::Ended { attempt, reason: exited(1, Span(uptime_ms)), jitter: 0.0 };
             if m.handle(ended, at(now)).unwrap().is_empty() {
                 now = m.deadline().unwrap().as_millis() as u64;
                 m.handle(Event::Tick, at(now)).unwrap();
             }
             attempt += 1;
         }
-        assert!(attempt <= 720 + 22, "{attempt} in an hour, when it lives for {lives} ms");
+        assert!(attempt <= 720 + 22, "{attempt} starts in an hour, with an uptime of {uptime_ms} ms");
     }
 }
 
@@ -102,7 +102,7 @@ fn a_stop_while_starting_waits_for_the_start_and_ends_it() {
     assert_eq!(m.handle(Event::StopRequested, at(1)).unwrap(), []);
     assert_eq!(m.handle(Event::Started { attempt: 1 }, at(2)).unwrap(), [Action::Stop { attempt: 1 }]);
     assert_eq!(m.handle(Event::Tick, at(15_002)).unwrap(), [Action::Kill { attempt: 1 }], "grace and margin have passed");
-    assert_eq!(m.handle(Event::Tick, at(20_002)).unwrap(), [Action::Kill { attempt: 1 }], "and again");
+    assert_eq!(m.handle(Event::Tick, at(20_002)).unwrap(), [Action::Kill { attempt: 1 }], "the kill must be retried");
     m.handle(ended(1, 0), at(20_003)).unwrap();
     assert_eq!(*m.state(), State::Stopped { reason: Reason::StopRequested });
 }

@@ -32,12 +32,12 @@ pub(super) struct HealthState {
 pub(super) struct Probes {
     pub(super) readiness: Option<mpsc::Receiver<ProbeOutcome>>,
     pub(super) liveness: Option<mpsc::Receiver<ProbeOutcome>>,
-    end: CancellationToken,
+    cancel: CancellationToken,
 }
 
 impl Drop for Probes {
     fn drop(&mut self) {
-        self.end.cancel();
+        self.cancel.cancel();
     }
 }
 
@@ -45,10 +45,10 @@ impl Worker {
     /// Starts the probes of a run. `ready` is its last known readiness.
     pub(super) fn start_probes(&self, run: &Arc<dyn Run>, ready: bool) -> Probes {
         let health = &self.spec.health;
-        let (end, started) = (CancellationToken::new(), self.ctx.runtime.env.clock.monotonic().saturating_sub(run.uptime()));
-        let readiness = health.readiness.as_ref().and_then(|p| self.spawn_probe(run, p, started, true, ready, &end));
-        let liveness = health.liveness.as_ref().and_then(|p| self.spawn_probe(run, p, started, false, false, &end));
-        Probes { readiness, liveness, end }
+        let (cancel_probes, started) = (CancellationToken::new(), self.ctx.runtime.env.clock.monotonic().saturating_sub(run.uptime()));
+        let readiness = health.readiness.as_ref().and_then(|p| self.spawn_probe(run, p, started, true, ready, &cancel_probes));
+        let liveness = health.liveness.as_ref().and_then(|p| self.spawn_probe(run, p, started, false, false, &cancel_probes));
+        Probes { readiness, liveness, cancel: cancel_probes }
     }
 
     fn spawn_probe(
@@ -56,9 +56,9 @@ impl Worker {
         run: &Arc<dyn Run>,
         probe: &Probe,
         started: Duration,
-        eager: bool,
+        is_readiness: bool,
         resumed_good: bool,
-        end: &CancellationToken,
+        cancel_probes: &CancellationToken,
     ) -> Option<mpsc::Receiver<ProbeOutcome>> {
         let port = match (&probe.check, &probe.port) {
             (Check::Command { .. }, _) => Some(0),
@@ -69,18 +69,23 @@ impl Worker {
             tracing::error!(alloc = %self.alloc.id, workload = %self.alloc.key, port = ?probe.port, "a health check refers to a port that the workload does not have");
             return None;
         };
-        let by_engine = matches!(&self.spec.driver, Driver::Container(container) if container.network != ContainerNetwork::Host);
+        let is_port_mapped = matches!(&self.spec.driver, Driver::Container(container) if container.network != ContainerNetwork::Host);
         let mapping = self.alloc.ports.iter().find(|(_, host)| *host == port);
-        let inner_port = mapping.filter(|_| by_engine && matches!(probe.check, Check::Tcp)).map(|mapping| self.inner_port(mapping));
+        let inner_port = mapping.filter(|_| is_port_mapped && matches!(probe.check, Check::Tcp)).map(|mapping| self.inner_port(mapping));
         let (out, outcomes) = mpsc::channel(OUTCOME_QUEUE_MAX);
-        let sink =
-            ResultSink { alloc: self.alloc.id, check: if eager { "readiness" } else { "liveness" }, to: Arc::clone(&self.ctx.checks) };
-        let config = ProberConfig { probe: probe.clone(), port, inner_port, run: Arc::clone(run), started, eager, resumed_good, sink };
-        let (end, detach, clock) = (end.clone(), self.ctx.runtime.detach.clone(), Arc::clone(&self.ctx.runtime.env.clock));
+        let sink = ResultSink {
+            alloc: self.alloc.id,
+            check: if is_readiness { "readiness" } else { "liveness" },
+            history: Arc::clone(&self.ctx.checks),
+        };
+        let config =
+            ProberConfig { probe: probe.clone(), port, inner_port, run: Arc::clone(run), started, eager: is_readiness, resumed_good, sink };
+        let (cancel_probes, detach, clock) =
+            (cancel_probes.clone(), self.ctx.runtime.detach.clone(), Arc::clone(&self.ctx.runtime.env.clock));
         self.ctx.runtime.spawn("probe", async move {
             tokio::select! {
                 () = prober::run(config, clock, out) => {}
-                () = end.cancelled() => {}
+                () = cancel_probes.cancelled() => {}
                 () = detach.cancelled() => {}
             }
         });
@@ -127,7 +132,7 @@ impl Worker {
                 let reason = Reason::LivenessFailed { probe, last };
                 tracing::warn!(alloc = %self.alloc.id, workload = %self.alloc.key, %reason, "restarting the replica");
                 self.status.last_lines = self.last_lines(self.attempt).await;
-                self.feed(Event::LivenessFailed { attempt: self.attempt, reason }).await;
+                self.dispatch(Event::LivenessFailed { attempt: self.attempt, reason }).await;
             }
             Some(ProbeOutcome::Good | ProbeOutcome::Failing { .. }) => {}
             None => self.health.probes.as_mut().into_iter().for_each(|p| p.liveness = None),

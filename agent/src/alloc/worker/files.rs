@@ -91,6 +91,6 @@ impl Worker {
         let Some((_, files)) = self.files.pending_restart.take() else { return };
         let reason = Reason::FilesChanged { files };
         tracing::info!(alloc = %self.alloc.id, workload = %self.alloc.key, %reason, "restarting the replica");
-        self.feed(Event::LivenessFailed { attempt: self.attempt, reason }).await;
+        self.dispatch(Event::LivenessFailed { attempt: self.attempt, reason }).await;
     }
 }

@@ -86,7 +86,7 @@ pub struct Worker {
     /// `None` unless the allocation is exclusive.
     lease: Option<LeaseState>,
     /// Keeps continuous backup of the allocation's databases active while it runs.
-    followed: Option<Arc<FollowGuard>>,
+    follow_guard: Option<Arc<FollowGuard>>,
 }
 
 /// The reason the worker woke up.
@@ -125,21 +125,21 @@ impl Worker {
     ) -> Self {
         let record = checkpoint.lock().unwrap_or_else(PoisonError::into_inner).clone();
         let end = |phase, status: &AllocStatus| status::final_state(phase, status.reason.clone());
-        let over = record.as_ref().and_then(|record| Some((end(record.over?, &record.status), spec.after_stop_spec()?)));
-        let (over, spec) = match over {
-            Some((over, after_stop)) => (Some(over), after_stop),
+        let ended_state = record.as_ref().and_then(|record| Some((end(record.over?, &record.status), spec.after_stop_spec()?)));
+        let (ended_state, spec) = match ended_state {
+            Some((ended_state, after_stop)) => (Some(ended_state), after_stop),
             None => (None, spec),
         };
         let policy = Policy::from_spec(&spec);
         let (machine, status, attempt, skipped) = match record {
             // A terminal allocation stays terminal and is reported unchanged.
-            Some(AllocRecord { attempt, row, skipped, over: _, status }) if status.phase.is_terminal() => {
-                (Machine::ended(policy, end(status.phase, &status), row), status, attempt, skipped)
+            Some(AllocRecord { attempt, row: streak, skipped, over: _, status }) if status.phase.is_terminal() => {
+                (Machine::ended(policy, end(status.phase, &status), streak), status, attempt, skipped)
             }
-            Some(AllocRecord { attempt, row, skipped, over: _, status }) => {
+            Some(AllocRecord { attempt, row: streak, skipped, over: _, status }) => {
                 // A pending restart is counted again when its cause is re-read, so undo the first count.
-                let row = if status.phase == Phase::Backoff { row.saturating_sub(1) } else { row };
-                (Machine::new(policy, row), status, attempt, skipped)
+                let streak = if status.phase == Phase::Backoff { streak.saturating_sub(1) } else { streak };
+                (Machine::new(policy, streak), status, attempt, skipped)
             }
             None => (Machine::new(policy, 0), AllocStatus::unknown(alloc.id), 0, 0),
         };
@@ -155,7 +155,7 @@ impl Worker {
             checkpoint,
             resize_error: None,
             machine,
-            final_state: over,
+            final_state: ended_state,
             has_run: false,
             status,
             run: None,
@@ -168,7 +168,7 @@ impl Worker {
             health: HealthState::default(),
             polling: PollState::default(),
             lease,
-            followed: None,
+            follow_guard: None,
         }
     }
 
@@ -186,13 +186,13 @@ impl Worker {
                 Wakeup::Detach => return self.detached().await,
                 Wakeup::Stop => {
                     stop_seen = true;
-                    self.feed(Event::StopRequested).await;
+                    self.dispatch(Event::StopRequested).await;
                 }
                 Wakeup::Started(result) => self.on_started(result).await,
                 Wakeup::Ended(ended) => self.on_ended(ended).await,
-                Wakeup::Readiness(finding) => self.on_readiness(finding).await,
-                Wakeup::Liveness(finding) => self.on_liveness(finding).await,
-                Wakeup::Deadline => self.feed(Event::Tick).await,
+                Wakeup::Readiness(outcome) => self.on_readiness(outcome).await,
+                Wakeup::Liveness(outcome) => self.on_liveness(outcome).await,
+                Wakeup::Deadline => self.dispatch(Event::Tick).await,
                 Wakeup::Poll => self.poll_run().await,
                 Wakeup::Update => self.update().await,
                 Wakeup::Lease => self.renew_lease().await,
@@ -218,9 +218,9 @@ impl Worker {
             None => (None, None),
         };
         let clock = &self.ctx.runtime.env.clock;
-        let pause = self.machine.deadline().map(|at| at.saturating_sub(clock.monotonic()));
-        let outdated = self.files.pending_restart.as_ref().map(|(at, _)| at.saturating_sub(clock.monotonic()));
-        let names_services = !self.spec.referenced_services().is_empty();
+        let until_deadline = self.machine.deadline().map(|at| at.saturating_sub(clock.monotonic()));
+        let until_restart = self.files.pending_restart.as_ref().map(|(at, _)| at.saturating_sub(clock.monotonic()));
+        let references_services = !self.spec.referenced_services().is_empty();
         let until_poll = self.polling.next_at.saturating_sub(clock.monotonic());
         let may_stop = !stop_seen && self.final_state.is_none();
         tokio::select! {
@@ -230,13 +230,13 @@ impl Worker {
             () = self.stop.cancelled(), if may_stop => Wakeup::Stop,
             () = self.ctx.runtime.leave.cancelled(), if may_stop => Wakeup::Stop,
             () = self.ctx.runtime.detach.cancelled(), if self.starting.is_none() || fetching => Wakeup::Detach,
-            finding = async { readiness.as_mut().expect("guarded").recv().await }, if readiness.is_some() && running => Wakeup::Readiness(finding),
-            finding = async { liveness.as_mut().expect("guarded").recv().await }, if liveness.is_some() && running => Wakeup::Liveness(finding),
-            () = clock.sleep(pause.unwrap_or_default()), if pause.is_some() => Wakeup::Deadline,
+            outcome = async { readiness.as_mut().expect("guarded").recv().await }, if readiness.is_some() && running => Wakeup::Readiness(outcome),
+            outcome = async { liveness.as_mut().expect("guarded").recv().await }, if liveness.is_some() && running => Wakeup::Liveness(outcome),
+            () = clock.sleep(until_deadline.unwrap_or_default()), if until_deadline.is_some() => Wakeup::Deadline,
             Some(()) = self.cleaning.next(), if !self.cleaning.is_empty() => Wakeup::Cleaned,
             Ok(()) = self.updates.changed() => Wakeup::Update,
-            Ok(()) = self.files.services.changed(), if running && names_services && !self.files.refresh_deferred => Wakeup::Services,
-            () = clock.sleep(outdated.unwrap_or_default()), if running && outdated.is_some() => Wakeup::RestartDue,
+            Ok(()) = self.files.services.changed(), if running && references_services && !self.files.refresh_deferred => Wakeup::Services,
+            () = clock.sleep(until_restart.unwrap_or_default()), if running && until_restart.is_some() => Wakeup::RestartDue,
             Ok(()) = async { lease.as_mut().expect("guarded").changed().await }, if lease.is_some() => Wakeup::Lease,
             () = clock.sleep(until_poll), if running => Wakeup::Poll,
             () = clock.sleep(FETCH_PROGRESS_INTERVAL), if self.starting.is_some() && self.spec.artifact.is_some() => Wakeup::Fetching,
@@ -245,7 +245,7 @@ impl Worker {
 
     /// Recovers the run left by a previous agent, or starts a new one.
     async fn recover_or_start(&mut self) {
-        let now_ready = self.status.phase == Phase::Running && self.status.ready;
+        let was_ready = self.status.phase == Phase::Running && self.status.ready;
         let found = self.driver.recover(self.alloc.id).await.filter(|found| match found {
             // Ignore the ended run if the `after_stop` hook never started, or was interrupted by a host restart.
             RecoveredRun::Ended { attempt, ended, .. } if self.final_state.is_some() => *attempt == self.attempt && ended.exit().is_some(),
@@ -255,9 +255,9 @@ impl Worker {
         match found {
             Some(RecoveredRun::Alive(run)) => {
                 let (attempt, up) = (run.attempt(), run.uptime());
-                let ready = now_ready && attempt == self.attempt;
+                let ready = was_ready && attempt == self.attempt;
                 tracing::info!(alloc = %self.alloc.id, workload = %self.alloc.key, attempt, pid = run.pid(), "recovered a running replica");
-                self.feed(Event::Recovered { attempt, up }).await;
+                self.dispatch(Event::Recovered { attempt, up }).await;
                 self.adopt_run(run, ready);
                 self.apply_limits().await;
                 self.refresh_files().await;
@@ -269,36 +269,36 @@ impl Worker {
                 if may_stop {
                     self.record_exit(attempt, &ended).await;
                     self.clean_up(attempt);
-                    self.feed(Event::StopRequested).await;
+                    self.dispatch(Event::StopRequested).await;
                 } else {
                     self.finish_run(attempt, newest, ended).await;
                 }
             }
-            None if may_stop => self.feed(Event::StopRequested).await,
+            None if may_stop => self.dispatch(Event::StopRequested).await,
             // The run vanished, for example in a host reboot. Only the control plane may decide to rerun a job.
             None if self.spec.kind == Kind::Job
                 && self.final_state.is_none()
                 && matches!(self.status.phase, Phase::Running | Phase::Stopping) =>
             {
                 let reason = Reason::ExitUnknown { what: "no trace of the run was found".to_owned() };
-                self.feed(Event::Ended { attempt: self.attempt, reason, jitter: 0.0 }).await;
+                self.dispatch(Event::Ended { attempt: self.attempt, reason, jitter: 0.0 }).await;
             }
             None => {
-                let kept = logs::segments::attempts(&self.alloc_dir()).unwrap_or_default();
-                let attempt = kept.last().copied().unwrap_or(0).max(self.attempt) + 1;
+                let existing_attempts = logs::segments::attempts(&self.alloc_dir()).unwrap_or_default();
+                let attempt = existing_attempts.last().copied().unwrap_or(0).max(self.attempt) + 1;
                 // A failed start counts as a restart. An interrupted start is repeated without being counted.
                 let restarts = match self.status.phase {
                     Phase::Backoff => self.status.restarts + 1,
                     _ => self.status.restarts,
                 };
                 self.skipped = (attempt - 1).saturating_sub(restarts);
-                self.feed(Event::Launch { attempt }).await;
+                self.dispatch(Event::Launch { attempt }).await;
             }
         }
     }
 
     /// Feeds an event to the machine and performs the resulting actions until no events remain.
-    async fn feed(&mut self, event: Event) {
+    async fn dispatch(&mut self, event: Event) {
         let mut events = VecDeque::from([event]);
         while let Some(event) = events.pop_front() {
             let actions = match self.machine.handle(event, self.ctx.now()) {
@@ -343,10 +343,10 @@ impl Worker {
             // The next agent finds the ended run and starts it again.
             return self.ctx.ledger.record(self.alloc.id, None);
         }
-        let lacking = || self.resize_error.clone().or_else(|| self.files.render_error.clone());
+        let degraded_reason = || self.resize_error.clone().or_else(|| self.files.render_error.clone());
         let state = self.final_state.as_ref().unwrap_or(self.machine.state());
-        let stops = matches!(state, State::Ending { goal: Goal::Stop, .. } | State::Stopped { .. });
-        let (phase, reason) = match status::describe(state, self.health.running_reason.clone().or_else(lacking)) {
+        let is_stopping = matches!(state, State::Ending { goal: Goal::Stop, .. } | State::Stopped { .. });
+        let (phase, reason) = match status::describe(state, self.health.running_reason.clone().or_else(degraded_reason)) {
             (_, Some(last)) if self.final_state.is_some() && !self.machine.is_final() => {
                 (Phase::Stopping, Some(Reason::AfterStopRuns { last: Box::new(last) }))
             }
@@ -367,7 +367,7 @@ impl Worker {
             self.status.pid = None;
             self.status.started_at = None;
         }
-        if !self.health.failed_since_ready && stops {
+        if !self.health.failed_since_ready && is_stopping {
             self.status.last_lines = vec![];
         }
         if self.ctx.reports.publish(&mut self.status) {

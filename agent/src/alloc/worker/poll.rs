@@ -54,7 +54,7 @@ impl Worker {
         }
         let Some(run) = self.run.clone() else { return };
         match run.degraded_reason() {
-            Some(trouble) => self.health.running_reason = Some(trouble),
+            Some(degraded) => self.health.running_reason = Some(degraded),
             // The next readiness result restores the readiness reason.
             None if matches!(self.health.running_reason, Some(Reason::EngineDown { .. })) => {
                 self.health.running_reason = (!self.status.ready).then_some(Reason::Starting);
@@ -72,7 +72,7 @@ impl Worker {
             let why = "the process was moved out of its cgroup".to_owned();
             let reason = Reason::LimitNotEnforceable { what: "resource limits".to_owned(), why };
             tracing::warn!(alloc = %self.alloc.id, workload = %self.alloc.key, %reason, "restarting the replica");
-            return self.feed(Event::LivenessFailed { attempt: run.attempt(), reason }).await;
+            return self.dispatch(Event::LivenessFailed { attempt: run.attempt(), reason }).await;
         }
         if self.polling.count.is_multiple_of(POLLS_PER_LIMIT_CHECK)
             && let Some(limits) = self.status.limits.filter(|_| self.resize_error.is_none())
@@ -138,7 +138,7 @@ impl Worker {
         let reported = matches!(self.health.running_reason, Some(Reason::OverDisk { .. }));
         if used > limit {
             tracing::warn!(alloc = %self.alloc.id, workload = %self.alloc.key, %reason, "restarting the replica");
-            self.feed(Event::LivenessFailed { attempt, reason }).await;
+            self.dispatch(Event::LivenessFailed { attempt, reason }).await;
         } else if used.0 / 9 >= limit.0 / 10 {
             if self.health.running_reason.is_none() || reported {
                 self.health.running_reason = Some(reason);
@@ -151,11 +151,11 @@ impl Worker {
     /// Measures volume usage. A full volume is only reported, because a restart would not help.
     async fn check_volume_usage(&mut self) {
         let (dir, alloc, spec) = (self.ctx.allocs_dir.clone(), Arc::clone(&self.alloc), Arc::clone(&self.spec));
-        let began = self.ctx.runtime.env.clock.monotonic();
-        let Some((all, full)) = run_blocking(move || volumes::measure(&dir, &alloc, &spec)).await else { return };
+        let started_at = self.ctx.runtime.env.clock.monotonic();
+        let Some((usage, full)) = run_blocking(move || volumes::measure(&dir, &alloc, &spec)).await else { return };
         let now = self.ctx.runtime.env.clock.monotonic();
-        self.polling.next_volume_check_at = now + VOLUME_CHECK_INTERVAL.max(now.saturating_sub(began) * VOLUME_CHECK_BACKOFF_FACTOR);
-        self.status.volumes = all;
+        self.polling.next_volume_check_at = now + VOLUME_CHECK_INTERVAL.max(now.saturating_sub(started_at) * VOLUME_CHECK_BACKOFF_FACTOR);
+        self.status.volumes = usage;
         let reported = matches!(self.health.running_reason, Some(Reason::VolumeFull { .. }));
         if self.health.running_reason.is_none() || reported {
             self.health.running_reason = full

@@ -94,8 +94,9 @@ impl Worker {
         let stop = if self.final_state.is_none() { self.stop.clone() } else { CancellationToken::new() };
         let renewals = self.lease.as_ref().map(|lease| lease.renewals.clone());
         Box::pin(async move {
-            let needed = async {
-                let made = files.render_for_start(&request.alloc, &request.spec, attempt, &*clock).await.map_err(StartError::retryable)?;
+            let prerequisites = async {
+                let rendered =
+                    files.render_for_start(&request.alloc, &request.spec, attempt, &*clock).await.map_err(StartError::retryable)?;
                 let lease = match renewals {
                     Some(renewals) => {
                         Leases::wait_until_startable(renewals.clone(), &*clock).await?;
@@ -103,12 +104,12 @@ impl Worker {
                     }
                     None => None,
                 };
-                Ok((made.map(Arc::new), lease))
+                Ok((rendered.map(Arc::new), lease))
             };
             let (files, lease) = tokio::select! {
                 biased; // a stop request wins: the replica now runs elsewhere
                 () = stop.cancelled() => Err(StartError::retryable(Reason::StopRequested)),
-                needed = needed => needed,
+                prerequisites = prerequisites => prerequisites,
             }?;
             driver.start(StartRequest { files, lease, ..request }).await
         })
@@ -122,7 +123,7 @@ impl Worker {
                 tracing::info!(alloc = %self.alloc.id, workload = %self.alloc.key, attempt, pid = run.pid(), "started");
                 self.adopt_run(run, false);
                 failpoint::hit("agent.running");
-                self.feed(Event::Started { attempt }).await;
+                self.dispatch(Event::Started { attempt }).await;
                 self.apply_limits().await; // the limits may have changed during the start
                 self.refresh_files().await;
             }
@@ -134,7 +135,7 @@ impl Worker {
                     self.health.failed_since_ready = true;
                     self.status.last_lines = self.last_lines(attempt).await;
                 }
-                self.feed(Event::StartFailed { attempt, reason, elsewhere, jitter }).await;
+                self.dispatch(Event::StartFailed { attempt, reason, elsewhere, jitter }).await;
             }
         }
     }
@@ -144,8 +145,8 @@ impl Worker {
         self.attempt = run.attempt();
         self.has_run = true;
         // The status describes the workload, not its `after_stop` hook.
-        let copy = self.final_state.is_none().then_some(&run);
-        (self.status.pid, self.status.started_at) = (copy.map(|run| run.pid()), copy.map(|run| run.started_at()));
+        let replica_run = self.final_state.is_none().then_some(&run);
+        (self.status.pid, self.status.started_at) = (replica_run.map(|run| run.pid()), replica_run.map(|run| run.started_at()));
         self.status.unenforced = run.unenforced();
         self.polling.dropped_lines = 0;
         let ready = ready || self.spec.health.readiness.is_none();
@@ -157,7 +158,7 @@ impl Worker {
             metrics.watch(self.alloc.id, files);
         }
         self.ctx.run_registry.insert(self.alloc.id, &self.alloc.key, Arc::clone(&run));
-        self.followed = self.ctx.backups.follow(&self.alloc.key, &self.spec, &self.ctx.runtime);
+        self.follow_guard = self.ctx.backups.follow(&self.alloc.key, &self.spec, &self.ctx.runtime);
         self.run = Some(run);
     }
 
@@ -166,7 +167,7 @@ impl Worker {
         let attempt = self.attempt;
         let ended = ended.with_limit(self.status.limits.map(|limits| limits.memory_limit));
         self.run = None;
-        self.followed = None;
+        self.follow_guard = None;
         self.ctx.run_registry.remove(self.alloc.id);
         self.health.probes = None;
         if let Some(metrics) = &self.ctx.metrics {
@@ -181,7 +182,7 @@ impl Worker {
         self.record_exit(attempt, &ended).await;
         self.health.failed_since_ready |= !matches!(self.machine.state(), State::Ending { goal: Goal::Stop, .. });
         let jitter = self.ctx.runtime.env.random_fraction();
-        self.feed(Event::Ended { attempt: newest, reason: ended.reason, jitter }).await;
+        self.dispatch(Event::Ended { attempt: newest, reason: ended.reason, jitter }).await;
         failpoint::hit("agent.stopped");
         self.clean_up(attempt);
     }

@@ -29,10 +29,10 @@ const IMPORTED_REPOSITORY: &str = "optimus-lent";
 /// Streams a file in chunks, as a request body.
 fn file_chunks(file: tokio::fs::File) -> impl Stream<Item = io::Result<bytes::Bytes>> + Send + 'static {
     stream::try_unfold(file, |mut file| async move {
-        let mut part = vec![0; READ_CHUNK_SIZE];
-        let n = file.read(&mut part).await?;
-        part.truncate(n);
-        Ok((n > 0).then(|| (part.into(), file)))
+        let mut chunk = vec![0; READ_CHUNK_SIZE];
+        let n = file.read(&mut chunk).await?;
+        chunk.truncate(n);
+        Ok((n > 0).then(|| (chunk.into(), file)))
     })
 }
 
@@ -47,7 +47,7 @@ pub async fn build_image(
     network: &str,
     log: impl Fn(&str),
 ) -> Result<(), BuildError> {
-    let up = engine.connection()?;
+    let connection = engine.connection()?;
     // This limit only lets programs see how much memory they may use; the cgroup around all steps enforces it. The API
     // accepts at most 2 GiB, so larger values become 0, which leaves only the cgroup's limit.
     let memory = if plan.memory > Bytes::mib(2048) { 0 } else { i32::try_from(plan.memory.0).unwrap_or(i32::MAX) };
@@ -63,7 +63,7 @@ pub async fn build_image(
         .cpuquota(i32::try_from(u64::from(plan.cpu.0) * PERIOD_USEC as u64 / 1000).unwrap_or(i32::MAX))
         .build();
     let file = tokio::fs::File::open(context).await?;
-    let mut steps = std::pin::pin!(up.docker.build_image(options, None, Some(body_try_stream(file_chunks(file)))));
+    let mut steps = std::pin::pin!(connection.docker.build_image(options, None, Some(body_try_stream(file_chunks(file)))));
     while let Some(step) = steps.next().await {
         let BuildInfo { stream, status, error_detail, .. } = step.map_err(|error| match engine.classify_error(error) {
             EngineError::Refused { message, .. } => BuildError::Failed(message),
@@ -82,25 +82,25 @@ pub async fn build_image(
 
 /// Exports an image to a file. Fails if it exceeds `size_max`.
 pub async fn save_image(engine: &Engine, image: &str, to: &Path, size_max: Bytes) -> Result<(), BuildError> {
-    let up = engine.connection()?;
+    let connection = engine.connection()?;
     let mut file = tokio::fs::File::create(to).await?;
-    let mut parts = std::pin::pin!(up.docker.export_image(image));
+    let mut chunks = std::pin::pin!(connection.docker.export_image(image));
     let mut size = 0;
-    while let Some(part) = parts.next().await {
-        let part = part.map_err(|error| engine.classify_error(error))?;
-        size += part.len() as u64;
+    while let Some(chunk) = chunks.next().await {
+        let chunk = chunk.map_err(|error| engine.classify_error(error))?;
+        size += chunk.len() as u64;
         if size > size_max.0 {
             return Err(BuildError::Failed(format!("the image is larger than {size_max}")));
         }
-        file.write_all(&part).await?;
+        file.write_all(&chunk).await?;
     }
     Ok(file.flush().await?)
 }
 
 /// Loads an image from a tar stream and returns the engine's name for it.
 async fn load(engine: &Engine, tar: impl Stream<Item = io::Result<bytes::Bytes>> + Send + 'static) -> Result<String, BuildError> {
-    let up = engine.connection()?;
-    let mut steps = std::pin::pin!(up.docker.import_image(ImportImageOptions::default(), body_try_stream(tar), None));
+    let connection = engine.connection()?;
+    let mut steps = std::pin::pin!(connection.docker.import_image(ImportImageOptions::default(), body_try_stream(tar), None));
     let mut image = String::new();
     while let Some(step) = steps.next().await {
         let BuildInfo { stream, error_detail, .. } = step.map_err(|error| engine.classify_error(error))?;
@@ -118,12 +118,12 @@ async fn load(engine: &Engine, tar: impl Stream<Item = io::Result<bytes::Bytes>>
 /// Starts an idle container that holds an empty network namespace for the build steps to join. It mounts the host's
 /// binaries to get `sleep`. Returns its name and pid.
 pub async fn start_network_holder(engine: &Engine, resolver: &str, hosts: Vec<String>) -> Result<(&'static str, u32), BuildError> {
-    let up = engine.connection()?;
+    let connection = engine.connection()?;
     // A killed engine leaves its stopped holder container behind.
     engine.call(CALL_TIMEOUT, |docker| async move { docker.prune_containers(None).await }).await?;
     let empty = CreateImageOptionsBuilder::default().from_src("-").repo(NETWORK_HOLDER).tag("1").build();
     let archive = bollard::body_full(vec![0; 1024].into());
-    let mut steps = std::pin::pin!(up.docker.create_image(Some(empty), Some(archive), None));
+    let mut steps = std::pin::pin!(connection.docker.create_image(Some(empty), Some(archive), None));
     while let Some(step) = steps.next().await {
         step.map_err(|error| engine.classify_error(error))?;
     }
@@ -155,7 +155,7 @@ impl ContainerDriver {
     /// Copies an image from this node's engine to the engine `to`, as `name`. Pulls the image first if necessary.
     pub async fn copy_image_to(&self, image: &str, name: &str, to: &Engine) -> Result<(), BuildError> {
         let (engine, images) = (&self.shared.engine, &self.shared.images);
-        let up = engine.connection()?;
+        let connection = engine.connection()?;
         images.ensure(&Container::from_image(image)).await.map_err(|error| BuildError::Failed(error.reason.to_string()))?;
         let id =
             images.id_of(image).await?.ok_or_else(|| BuildError::Failed(format!("image {image} was removed before it could be used")))?;
@@ -164,8 +164,8 @@ impl ContainerDriver {
         match to.call(CALL_TIMEOUT, |docker| async move { docker.inspect_image(&wanted).await }).await {
             Ok(_) => {}
             Err(error) if error.is_not_found() => {
-                let parts = up.docker.export_image(image).map(|part| part.map_err(io::Error::other));
-                let loaded = load(to, parts).await?;
+                let chunks = connection.docker.export_image(image).map(|chunk| chunk.map_err(io::Error::other));
+                let loaded = load(to, chunks).await?;
                 tag(to, loaded, &imported).await?;
             }
             Err(error) => return Err(error.into()),

@@ -81,8 +81,8 @@ pub fn body(
     let mut environment = environment(alloc, spec, container, context.node);
     environment.extend(context.devices.env.clone());
     environment.extend(job_run_variables(spec, Path::new(PAYLOAD_MOUNT)));
-    environment.extend(context.files.into_iter().flat_map(|made| made.variables(Path::new(FILES_MOUNT))));
-    environment.extend(context.volumes.iter().filter(|used| used.target.is_some()).map(AllocVolume::variable));
+    environment.extend(context.files.into_iter().flat_map(|rendered| rendered.variables(Path::new(FILES_MOUNT))));
+    environment.extend(context.volumes.iter().filter(|alloc_volume| alloc_volume.target.is_some()).map(AllocVolume::variable));
     if context.inbox.is_some() {
         environment.insert(INBOX_VARIABLE.to_owned(), INBOX_IN_CONTAINER.to_owned());
     }
@@ -142,7 +142,7 @@ fn host_config(alloc: &DesiredAlloc, spec: &WorkloadSpec, container: &Container,
         mounts: Some({
             let mounts = container.mounts.iter().map(|m| mount(alloc, m, context)).chain(context.volumes.iter().filter_map(volume_mount));
             let mounts = mounts
-                .chain(context.files.iter().flat_map(|made| config_file_mounts(made)))
+                .chain(context.files.iter().flat_map(|rendered| config_file_mounts(rendered)))
                 .chain(context.inbox.as_deref().map(wal_inbox_mount));
             let mounts = mounts.chain(context.payload.as_deref().map(|payload| read_only(payload, PAYLOAD_MOUNT.to_owned())));
             mounts.chain(context.gate.as_deref().map(|gate| read_only(gate, GATE_MOUNT.to_owned()))).collect()
@@ -237,10 +237,10 @@ fn mount(alloc: &DesiredAlloc, mount: &Mount, context: &CreateContext<'_>) -> En
 }
 
 /// Returns the bind mount for a node volume, or `None` if the spec gives it no mount path.
-fn volume_mount(used: &AllocVolume) -> Option<EngineMount> {
+fn volume_mount(alloc_volume: &AllocVolume) -> Option<EngineMount> {
     Some(EngineMount {
-        target: Some(used.target.as_ref()?.display().to_string()),
-        source: Some(used.dir.display().to_string()),
+        target: Some(alloc_volume.target.as_ref()?.display().to_string()),
+        source: Some(alloc_volume.dir.display().to_string()),
         typ: Some(MountType::BIND),
         ..EngineMount::default()
     })
@@ -257,10 +257,10 @@ fn read_only(source: &Path, target: String) -> EngineMount {
 }
 
 /// Mounts the config file directory, in which updates replace files, and each file that has its own target path.
-fn config_file_mounts(made: &RenderedFiles) -> Vec<EngineMount> {
-    let elsewhere =
-        made.files.iter().filter_map(|file| Some(read_only(&made.dir.join(&file.name), file.at.as_ref()?.display().to_string())));
-    std::iter::once(read_only(&made.dir, FILES_MOUNT.to_owned())).chain(elsewhere).collect()
+fn config_file_mounts(rendered: &RenderedFiles) -> Vec<EngineMount> {
+    let individual_mounts =
+        rendered.files.iter().filter_map(|file| Some(read_only(&rendered.dir.join(&file.name), file.at.as_ref()?.display().to_string())));
+    std::iter::once(read_only(&rendered.dir, FILES_MOUNT.to_owned())).chain(individual_mounts).collect()
 }
 
 fn wal_inbox_mount(dir: &Path) -> EngineMount {
@@ -329,7 +329,7 @@ mod tests {
         change(&mut spec, &mut container);
         let mut alloc = desired(7, &spec);
         alloc.ports = vec![("http".into(), 20_001), ("admin-ui".into(), 20_002)];
-        let share = DeviceAccess {
+        let device_access = DeviceAccess {
             paths: spec.placement.given.iter().map(|given| format!("/dev/{}", given.id)).collect(),
             env: BTreeMap::from([("OPTIMUS_DEVICE_GPU".to_owned(), "/dev/g0".to_owned())]),
             ..DeviceAccess::default()
@@ -339,7 +339,7 @@ mod tests {
             owner: "me",
             node: "n1",
             cgroup_parent: Some("/optimus-containers/a.1".into()),
-            devices: share,
+            devices: device_access,
             volumes,
             files: None,
             payload: None,

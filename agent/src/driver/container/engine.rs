@@ -160,7 +160,7 @@ impl Engine {
     {
         let up = self.connection()?;
         match self.with_timeout(timeout, work(up.docker)).await {
-            Some(Ok(answer)) => Ok(answer),
+            Some(Ok(response)) => Ok(response),
             Some(Err(error)) => Err(self.classify_error(error)),
             None => {
                 self.probe_now.notify_one();
@@ -175,7 +175,7 @@ impl Engine {
         let inspect = |docker: Docker| async move {
             match docker.inspect_container(&name, None).await {
                 Err(Error::JsonDataError { contents, .. }) => parse_podman_inspect(&contents),
-                answer => answer,
+                response => response,
             }
         };
         self.call(CALL_TIMEOUT, inspect).await
@@ -274,8 +274,8 @@ async fn connect(socket: &Path) -> Result<EngineConnection, Error> {
         root_dir: PathBuf::from(info.docker_root_dir.unwrap_or_else(|| "/var/lib/docker".to_owned())),
         unenforced: limits
             .iter()
-            .filter(|(_, can)| *can == Some(false))
-            .map(|(what, _)| format!("{what}: the container engine does not support this limit"))
+            .filter(|(_, supported)| *supported == Some(false))
+            .map(|(limit, _)| format!("{limit}: the container engine does not support this limit"))
             .collect(),
     };
     Ok(EngineConnection { docker, facts: Arc::new(facts) })
@@ -285,13 +285,13 @@ async fn connect(socket: &Path) -> Result<EngineConnection, Error> {
 fn parse_podman_inspect(json: &str) -> Result<ContainerInspectResponse, Error> {
     let mut found: serde_json::Value = serde_json::from_str(json)?;
     if let Some(status) = found.pointer_mut("/State/Status") {
-        let word = match status.as_str() {
+        let state_name = match status.as_str() {
             Some("stopped") => Some("exited"),
             Some("configured" | "initialized") => Some("created"),
             _ => None,
         };
-        if let Some(word) = word {
-            *status = word.into();
+        if let Some(state_name) = state_name {
+            *status = state_name.into();
         }
     }
     Ok(serde_json::from_value(found)?)
@@ -339,8 +339,8 @@ mod tests {
         let mut lines = BufReader::new(stream).lines();
         while lines.next_line().await?.is_some_and(|line| !line.is_empty()) {}
         clock.sleep(STARTUP_CONNECT_TIMEOUT / 2).await;
-        let answer = "HTTP/1.1 200 OK\r\nconnection: close\r\n\r\n{\"Version\":\"4.3.1\",\"ApiVersion\":\"1.41\"}";
-        lines.get_mut().write_all(answer.as_bytes()).await
+        let response = "HTTP/1.1 200 OK\r\nconnection: close\r\n\r\n{\"Version\":\"4.3.1\",\"ApiVersion\":\"1.41\"}";
+        lines.get_mut().write_all(response.as_bytes()).await
     }
 
     #[tokio::test]
@@ -361,13 +361,13 @@ mod tests {
             up = engine.with_timeout(10 * CONNECT_TIMEOUT, engine.until_up()) => up,
             () = engine.watch(CancellationToken::new()) => None,
         };
-        assert_eq!(up.expect("it is found").facts.version, "4.3.1");
+        assert_eq!(up.expect("the slow engine must be detected eventually").facts.version, "4.3.1");
     }
 
     #[test]
     fn podman_states_are_mapped_to_docker_states() {
-        for (word, status) in [("stopped", Status::EXITED), ("configured", Status::CREATED), ("running", Status::RUNNING)] {
-            let json = format!(r#"{{"Id":"x","State":{{"Status":"{word}","ExitCode":3}}}}"#);
+        for (state_name, status) in [("stopped", Status::EXITED), ("configured", Status::CREATED), ("running", Status::RUNNING)] {
+            let json = format!(r#"{{"Id":"x","State":{{"Status":"{state_name}","ExitCode":3}}}}"#);
             let state = parse_podman_inspect(&json).unwrap().state.unwrap();
             assert_eq!((state.status, state.exit_code), (Some(status), Some(3)));
         }

@@ -60,7 +60,7 @@ impl Exec {
     /// Kills the command. Polls for a while, because the caller may have cancelled while the engine was still starting
     /// it.
     async fn kill(&self) {
-        let (mut pause, mut waited) = (POLL_INTERVAL_MIN, Duration::ZERO);
+        let (mut delay, mut waited) = (POLL_INTERVAL_MIN, Duration::ZERO);
         while waited < CALL_TIMEOUT {
             let id = self.id.clone();
             let found = self.run.engine.call(CALL_TIMEOUT, |docker| async move { docker.inspect_exec(&id).await }).await;
@@ -69,14 +69,14 @@ impl Exec {
                 Ok(found) if found.exit_code.is_none() => {}
                 Ok(_) | Err(_) => return, // the command or its container has exited
             }
-            self.run.env.clock.sleep(pause).await;
-            waited += pause;
-            pause = (2 * pause).min(POLL_INTERVAL_MAX);
+            self.run.env.clock.sleep(delay).await;
+            waited += delay;
+            delay = (2 * delay).min(POLL_INTERVAL_MAX);
         }
     }
 
     async fn wait_for_exit(&mut self) -> Result<CommandExit, String> {
-        let mut pause = POLL_INTERVAL_MIN;
+        let mut delay = POLL_INTERVAL_MIN;
         loop {
             let id = self.id.clone();
             let found = self.run.engine.call(CALL_TIMEOUT, |docker| async move { docker.inspect_exec(&id).await }).await;
@@ -86,8 +86,8 @@ impl Exec {
                 let code = found.exit_code.and_then(|code| i32::try_from(code).ok());
                 return code.map(CommandExit::Code).ok_or_else(|| "the container engine did not report the command's exit code".to_owned());
             }
-            self.run.env.clock.sleep(pause).await;
-            pause = (2 * pause).min(POLL_INTERVAL_MAX);
+            self.run.env.clock.sleep(delay).await;
+            delay = (2 * delay).min(POLL_INTERVAL_MAX);
         }
     }
 }
@@ -117,10 +117,10 @@ pub(super) async fn run_command(run: &Arc<ContainerRun>, command: Command) -> Re
     }
     tokio::select! {
         () = forward_output(chunks, output) => {}
-        () = exec.feed(to_command, &mut input, terminal.is_some()) => return Err("the client disconnected".to_owned()),
+        () = exec.forward_input(to_command, &mut input, terminal.is_some()) => return Err("the client disconnected".to_owned()),
     }
     tokio::select! {
-        left = exec.wait_for_exit() => left,
+        exit = exec.wait_for_exit() => exit,
         () = async { while input.recv().await.is_some() {} } => Err("the client disconnected".to_owned()),
     }
 }
@@ -134,7 +134,7 @@ impl Exec {
         }
     }
 
-    async fn feed(&self, to_command: Pin<Box<dyn AsyncWrite + Send>>, input: &mut mpsc::Receiver<Input>, terminal: bool) {
+    async fn forward_input(&self, to_command: Pin<Box<dyn AsyncWrite + Send>>, input: &mut mpsc::Receiver<Input>, terminal: bool) {
         let mut to_command = Some(to_command);
         while let Some(chunk) = input.recv().await {
             match (chunk, &mut to_command) {

@@ -75,7 +75,10 @@ mod tests {
             let Some(Reason::OutOfMemory { oom, .. }) = ended(137, flag, kills) else { panic!("{flag} {kills:?}") };
             assert_eq!(oom, Oom { limit: Bytes::mib(32), peak: Bytes::mib(32), kills: 1 });
         }
-        assert!(matches!(ended(0, true, None), Some(Reason::Exited { exit }) if exit.oom.is_some()), "only a child");
+        assert!(
+            matches!(ended(0, true, None), Some(Reason::Exited { exit }) if exit.oom.is_some()),
+            "an OOM-killed child must not override exit code 0"
+        );
     }
 
     #[test]

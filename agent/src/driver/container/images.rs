@@ -108,7 +108,7 @@ impl Images {
             all.retain(|_, lock| Arc::strong_count(lock) > 1); // drop locks that no one holds or waits for
             Arc::clone(all.entry(image.clone()).or_default())
         };
-        let _one = lock.lock().await;
+        let _pull_guard = lock.lock().await;
         let before = self.id_of(image).await.map_err(|e| StartError::step(&format!("look up image {image}"), e))?;
         match (container.pull, &before) {
             (PullPolicy::Missing | PullPolicy::Never, Some(id)) => {
@@ -177,8 +177,8 @@ impl Images {
                 {
                     layers.insert(id, (current, total));
                 }
-                let (got, of) = layers.values().fold((0, 0), |sum, layer| (sum.0 + layer.0, sum.1 + layer.1));
-                let now = format!("{} of {} MB in {} layers", got >> 20, of >> 20, layers.len());
+                let (downloaded, total_size) = layers.values().fold((0, 0), |sum, layer| (sum.0 + layer.0, sum.1 + layer.1));
+                let now = format!("{} of {} MB in {} layers", downloaded >> 20, total_size >> 20, layers.len());
                 if self.env.clock.monotonic().saturating_sub(logged_at) >= PROGRESS_LOG_INTERVAL {
                     logged_at = self.env.clock.monotonic();
                     tracing::info!(image, progress = now, "still pulling image");
@@ -191,8 +191,8 @@ impl Images {
         match self.engine.with_timeout(timeout, work).await {
             Some(done) => done,
             None => {
-                let so_far = progress.lock().unwrap_or_else(PoisonError::into_inner).clone();
-                Err(format!("timed out after {pull_timeout} (`container.pull_timeout`); {so_far}"))
+                let last_progress = progress.lock().unwrap_or_else(PoisonError::into_inner).clone();
+                Err(format!("timed out after {pull_timeout} (`container.pull_timeout`); {last_progress}"))
             }
         }
     }
@@ -241,26 +241,26 @@ impl Images {
 
     /// If the engine's disk usage is above the high watermark, deletes managed images, least recently used first, until
     /// it is below the low watermark. Returns the number deleted.
-    pub async fn collect(&self, marks: ImageGcWatermarks) -> usize {
+    pub async fn collect(&self, watermarks: ImageGcWatermarks) -> usize {
         let Ok(up) = self.engine.connection() else { return 0 };
         let root = up.facts.root_dir.clone();
-        if used_percent(&root).is_none_or(|used| used < marks.high) {
+        if used_percent(&root).is_none_or(|used| used < watermarks.high) {
             return 0;
         }
         let mut images = self.ledger().images.clone();
         images.sort_by_key(|i| i.used_at);
         let now = self.env.clock.now();
-        let mut gone = 0;
+        let mut deleted_count = 0;
         for image in images {
-            if used_percent(&root).is_none_or(|used| used < marks.low) {
+            if used_percent(&root).is_none_or(|used| used < watermarks.low) {
                 break;
             }
-            if u128::from(now.0.saturating_sub(image.used_at.0)) < marks.unused_for.as_millis() {
+            if u128::from(now.0.saturating_sub(image.used_at.0)) < watermarks.unused_for.as_millis() {
                 continue;
             }
             match self.delete(&image).await {
                 Ok(deleted) => {
-                    gone += usize::from(deleted);
+                    deleted_count += usize::from(deleted);
                     let mut ledger = self.ledger();
                     ledger.images.retain(|i| *i != image);
                     self.save(&ledger);
@@ -274,7 +274,7 @@ impl Images {
                 }
             }
         }
-        gone
+        deleted_count
     }
 
     /// Deletes an image. Returns false if the agent no longer manages it.

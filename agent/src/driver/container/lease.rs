@@ -90,10 +90,10 @@ impl Shared {
         let (alloc, attempt) = (request.alloc.id, request.attempt);
         let start = StartFile { alloc: alloc.to_string(), attempt, container: Some(id.to_owned()), ..StartFile::default() };
         let dir = self.run_dir(alloc, attempt).join(DIR);
-        let (at, runner, clock) = (dir.clone(), self.config.runner.clone(), Arc::clone(&self.env.clock));
+        let (watchdog_dir, runner, clock) = (dir.clone(), self.config.runner.clone(), Arc::clone(&self.env.clock));
         let launched = run_blocking(move || {
             let lease_until_ms = Some(supervisor::since_boot(*lease.borrow(), &*clock));
-            Ok(supervisor::launch(&runner, &at, &StartFile { lease_until_ms, ..start }))
+            Ok(supervisor::launch(&runner, &watchdog_dir, &StartFile { lease_until_ms, ..start }))
         });
         let supervised = launched.await.map_err(|error| StartError::step(STEP, error))??;
         let run = process::adopt_runner(self.env.clone(), None, dir, attempt, supervised).map_err(|error| StartError::step(STEP, error))?;
@@ -118,14 +118,14 @@ impl Shared {
     /// Whether the watchdog can find the processes of a started container. Also true if the container has already
     /// exited, which the engine may report slightly later.
     pub(super) async fn watchdog_can_reach(&self, name: &str, id: &str, pid: u32) -> bool {
-        let until = self.env.clock.monotonic() + EXIT_NOTICE_TIMEOUT;
+        let deadline = self.env.clock.monotonic() + EXIT_NOTICE_TIMEOUT;
         loop {
             if optimus_runner::is_in_container(pid, id)
                 || self.inspect(name).await.is_ok_and(|found| found.state.is_some_and(|state| state.running == Some(false)))
             {
                 return true;
             }
-            if self.env.clock.monotonic() >= until {
+            if self.env.clock.monotonic() >= deadline {
                 return false;
             }
             self.env.clock.sleep(EXIT_POLL_INTERVAL).await;
@@ -135,8 +135,8 @@ impl Shared {
     /// Recovers the watchdog of an existing attempt. Returns `None` if the attempt had no lease.
     pub(super) async fn recover_watchdog(&self, alloc: AllocId, attempt: u32) -> Option<LeaseWatchdog> {
         let dir = self.run_dir(alloc, attempt).join(DIR);
-        let at = dir.clone();
-        let found = run_blocking(move || Ok(at.exists().then(|| supervisor::find(&at)))).await;
+        let watchdog_dir = dir.clone();
+        let found = run_blocking(move || Ok(watchdog_dir.exists().then(|| supervisor::find(&watchdog_dir)))).await;
         let lost = |what: String| LeaseWatchdog::Exited(Reason::ExitUnknown { what });
         Some(match found {
             Ok(None) => return None,
@@ -166,7 +166,11 @@ mod tests {
         let reported =
             |code: i32, watchdog: Reason| attribute_exit(RunEnd { reason: Reason::Exited { exit: exit(code) } }, &watchdog).reason;
         assert_eq!(reported(137, Reason::LeaseEnded { exit: exit(0) }), Reason::LeaseEnded { exit: exit(137) });
-        assert_eq!(reported(3, Reason::LeaseEnded { exit: exit(0) }), Reason::Exited { exit: exit(3) }, "it had left by itself");
+        assert_eq!(
+            reported(3, Reason::LeaseEnded { exit: exit(0) }),
+            Reason::Exited { exit: exit(3) },
+            "a container that exited on its own keeps its exit reason"
+        );
         assert_eq!(reported(137, Reason::Exited { exit: exit(0) }), Reason::Exited { exit: exit(137) });
     }
 }

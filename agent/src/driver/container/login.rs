@@ -28,8 +28,8 @@ pub fn read(dir: &Path, name: &str, image: &str) -> Result<DockerCredentials, St
     let opened = fs::OpenOptions::new().read(true).custom_flags(libc::O_NOFOLLOW).open(&path);
     let file = opened.map_err(|e| format!("cannot read registry credentials {display_path}: {e}"))?;
     let meta = file.metadata().map_err(|e| format!("cannot read registry credentials {display_path}: {e}"))?;
-    let own = rustix::process::geteuid().as_raw();
-    if meta.mode() & 0o077 != 0 || (meta.uid() != own && meta.uid() != 0) {
+    let agent_uid = rustix::process::geteuid().as_raw();
+    if meta.mode() & 0o077 != 0 || (meta.uid() != agent_uid && meta.uid() != 0) {
         return Err(format!(
             "registry credentials {display_path} must be owned by the agent's user or root, and accessible only to the owner (chmod 600)"
         ));

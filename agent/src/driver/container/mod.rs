@@ -162,8 +162,8 @@ impl ContainerDriver {
     }
 
     /// Deletes images that the agent pulled, according to the watermarks. Returns the number deleted.
-    pub async fn collect_images(&self, marks: ImageGcWatermarks) -> usize {
-        self.shared.images.collect(marks).await
+    pub async fn collect_images(&self, watermarks: ImageGcWatermarks) -> usize {
+        self.shared.images.collect(watermarks).await
     }
 
     /// Stops the driver's tasks and leaves the containers running.
@@ -218,8 +218,8 @@ impl Shared {
         name: &'static str,
         run: impl Fn(Arc<Self>) -> F + Send + 'static,
     ) {
-        let (shared, with) = (Arc::clone(self), Arc::clone(self));
-        let begin = move || run(Arc::clone(&with));
+        let (shared, task_shared) = (Arc::clone(self), Arc::clone(self));
+        let begin = move || run(Arc::clone(&task_shared));
         self.spawn(name, async move { restart_on_panic(name, &*shared.env.clock, &shared.close, begin).await });
     }
     fn leftovers(&self) -> MutexGuard<'_, sweep::Leftovers> {
@@ -241,7 +241,7 @@ impl Shared {
 
     /// Starts supervising a running container.
     fn supervise(self: &Arc<Self>, run: RunParts, store: OutputStore) -> Arc<dyn Run> {
-        let RunParts { alloc, attempt, record, group, memory_limit, up, volume_locks: held, watchdog: keeper } = run;
+        let RunParts { alloc, attempt, record, group, memory_limit, up, volume_locks: locks, watchdog: lease_watchdog } = run;
         let started = self.env.clock.monotonic().saturating_sub(up);
         let run = Arc::new(ContainerRun {
             env: self.env.clone(),
@@ -260,8 +260,8 @@ impl Shared {
             dropped: AtomicU64::new(0),
             degraded: Mutex::new(None),
             close: self.close.child_token(),
-            volume_locks: Mutex::new(held),
-            watchdog: keeper,
+            volume_locks: Mutex::new(locks),
+            watchdog: lease_watchdog,
         });
         if run.watchdog.is_some() {
             self.spawn("container-keeper", Arc::clone(&run).kill_if_watchdog_dies());
@@ -350,22 +350,22 @@ impl Shared {
         let lock_paths = record.alone.clone();
         let opened = run_blocking(move || {
             // A killed agent may hold the volume locks a moment longer.
-            let mut held = optimus_runner::acquire_locks(&lock_paths);
+            let mut locks = optimus_runner::acquire_locks(&lock_paths);
             for _ in 0..100 {
-                if !matches!(&held, Err(error) if error.kind() == std::io::ErrorKind::WouldBlock) {
+                if !matches!(&locks, Err(error) if error.kind() == std::io::ErrorKind::WouldBlock) {
                     break;
                 }
                 std::thread::sleep(Duration::from_millis(20));
-                held = optimus_runner::acquire_locks(&lock_paths);
+                locks = optimus_runner::acquire_locks(&lock_paths);
             }
             // The container is running regardless of who holds the locks.
-            let held = held.unwrap_or_else(|error| {
+            let locks = locks.unwrap_or_else(|error| {
                 tracing::error!(%alloc, %error, "failed to lock a container's volumes for exclusive use");
                 vec![]
             });
-            Ok((OutputStore::open(&run_dir, logs)?, held))
+            Ok((OutputStore::open(&run_dir, logs)?, locks))
         });
-        let (store, held) = match opened.await {
+        let (store, locks) = match opened.await {
             Ok(opened) => opened,
             Err(error) => {
                 tracing::error!(%alloc, %error, "failed to resume collecting a container's logs");
@@ -377,8 +377,9 @@ impl Shared {
         };
         let (group, memory_limit) = (self.group(alloc, attempt, record.pid), record.memory_limit);
         let up = Duration::from_millis(self.env.clock.now().0.saturating_sub(record.started_at.0));
-        let keeper = self.recover_watchdog(alloc, attempt).await;
-        let run = self.supervise(RunParts { alloc, attempt, record, group, memory_limit, up, volume_locks: held, watchdog: keeper }, store);
+        let lease_watchdog = self.recover_watchdog(alloc, attempt).await;
+        let run = self
+            .supervise(RunParts { alloc, attempt, record, group, memory_limit, up, volume_locks: locks, watchdog: lease_watchdog }, store);
         // The engine can usually report right away whether the container has exited.
         let mut ended = None;
         if matches!(self.inspect(&container_name(alloc, attempt)).await, Ok(found) if exit_status::exit_reason(&found, None, memory_limit).is_some())

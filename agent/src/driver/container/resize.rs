@@ -24,10 +24,10 @@ impl Shared {
         let name = container_name(alloc, attempt);
         let found = self.inspect(&name).await.map_err(|e| failed(e.to_string()))?;
         let quota = found.host_config.and_then(|host| host.cpu_quota).filter(|quota| *quota > 0);
-        let widest = quota.map_or(wanted.cpu, |quota| create::cores(quota).max(wanted.cpu));
+        let max_cpu = quota.map_or(wanted.cpu, |quota| create::cores(quota).max(wanted.cpu));
         let pid = found.state.and_then(|state| u32::try_from(state.pid?).ok()).unwrap_or(0);
         self.limit_io(pid, wanted.io).await?;
-        self.resize_group(alloc, attempt, Resources { cpu: widest, ..wanted }).await?;
+        self.resize_group(alloc, attempt, Resources { cpu: max_cpu, ..wanted }).await?;
         let body = create::update(&wanted);
         match self.engine.call(CALL_TIMEOUT, |docker| async move { docker.update_container(&name, body).await }).await {
             Ok(_) => {}
@@ -55,7 +55,7 @@ impl Shared {
             let mut last = None;
             for disk in [root, volumes].iter().map(|path| Disk::from_path(path)) {
                 match &disk {
-                    Ok(known) if last.as_ref() != Some(known) => group.limit_io(known, &limits).map_err(io::Error::other)?,
+                    Ok(found_disk) if last.as_ref() != Some(found_disk) => group.limit_io(found_disk, &limits).map_err(io::Error::other)?,
                     Err(why) if !limits.is_unlimited() => return Err(io::Error::other(why.clone())),
                     _ => {}
                 }

@@ -148,7 +148,7 @@ impl ContainerRun {
     async fn follow_and_wait(&self, store: OutputStore) -> Option<OutputStore> {
         let Ok(up) = self.engine.connection() else { return Some(store) };
         let stop = self.close.child_token();
-        let over = async {
+        let wait_for_end = async {
             let options = WaitContainerOptionsBuilder::default().condition("not-running").build();
             let mut wait = std::pin::pin!(up.docker.wait_container(&self.name, Some(options)));
             tokio::select! {
@@ -168,22 +168,22 @@ impl ContainerRun {
                 }
             }
         };
-        let ((), store) = tokio::join!(over, follow);
+        let ((), store) = tokio::join!(wait_for_end, follow);
         store.filter(|_| !self.close.is_cancelled())
     }
 
     /// Collects the remaining logs of an exited container.
     async fn drain_output(&self, store: OutputStore) -> Option<OutputStore> {
         let stop = self.close.child_token();
-        let taken = self.copy_output(store, false, &stop);
-        let late = async {
+        let copied = self.copy_output(store, false, &stop);
+        let time_out = async {
             self.env.clock.sleep(DRAIN_TIMEOUT).await;
             stop.cancel();
             std::future::pending::<()>().await;
         };
         tokio::select! {
-            store = taken => store,
-            () = late => None, // unreachable: `taken` finishes first
+            store = copied => store,
+            () = time_out => None, // unreachable: `copied` finishes first
         }
     }
 
@@ -201,7 +201,7 @@ impl ContainerRun {
                 first = messages.next() => first,
             };
             let Some(first) = first else { return Some(store) };
-            let (mut batch, mut over) = (vec![first], self.env.clock.sleep(BATCH_WINDOW));
+            let (mut batch, mut batch_timeout) = (vec![first], self.env.clock.sleep(BATCH_WINDOW));
             while batch.len() < BATCH_MAX {
                 tokio::select! {
                     biased;
@@ -209,7 +209,7 @@ impl ContainerRun {
                         Some(message) => batch.push(message),
                         None => break, // the next read sees the end of the stream again
                     },
-                    () = &mut over => break,
+                    () = &mut batch_timeout => break,
                 }
             }
             let mut broken = false;
@@ -238,8 +238,8 @@ impl ContainerRun {
                 let result = store.flush();
                 Ok((store, result))
             });
-            let (back, result) = written.await.ok()?;
-            store = back;
+            let (returned_store, result) = written.await.ok()?;
+            store = returned_store;
             let Err(error) = result else {
                 if full {
                     tracing::info!(alloc = %self.alloc, "resumed writing container logs");
@@ -298,13 +298,13 @@ impl ContainerRun {
 
     async fn is_empty(&self) -> bool {
         let (group, pid) = (self.group.clone(), self.pid);
-        let looked = run_blocking(move || {
+        let checked = run_blocking(move || {
             Ok(match group {
                 Some(group) => group.pids().is_empty(),
                 None => !std::path::Path::new(&format!("/proc/{pid}")).exists(),
             })
         });
-        looked.await.unwrap_or(false)
+        checked.await.unwrap_or(false)
     }
 
     fn set_degraded(&self, reason: Option<Reason>) {
@@ -349,7 +349,7 @@ pub(super) async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> io::R
     match tokio::task::spawn_blocking(work).await {
         Ok(done) => done,
         // The runtime is shutting down with the agent. That says nothing about the run, so never resolve.
-        Err(cut_off) if cut_off.is_cancelled() => std::future::pending().await,
+        Err(join_error) if join_error.is_cancelled() => std::future::pending().await,
         Err(panicked) => Err(io::Error::other(panicked)),
     }
 }
@@ -384,8 +384,8 @@ impl Run for ContainerHandle {
     }
     fn stop(&self, signal: i32, grace: Span) -> BoxFuture<'_, Result<(), RunError>> {
         Box::pin(async move {
-            let asked = self.0.signal(signal).await;
-            asked.map_err(|e| RunError { step: "stop the container", source: io::Error::other(e) })?;
+            let signalled = self.0.signal(signal).await;
+            signalled.map_err(|e| RunError { step: "stop the container", source: io::Error::other(e) })?;
             let (run, mut ended) = (Arc::clone(&self.0), self.0.ended.subscribe());
             let env = self.0.env.clone();
             env.spawn.spawn(

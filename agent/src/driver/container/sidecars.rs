@@ -35,12 +35,13 @@ pub fn command(spec: &WorkloadSpec, container: &Container, image: Option<&ImageC
 /// Returns the argv that the engine would run without the wrapper script.
 fn program_argv(spec: &WorkloadSpec, container: &Container, image: Option<&ImageConfig>) -> Vec<String> {
     let CommandLine::Argv(argv) = &spec.run else { return spec.run.argv() };
-    let of_image = |words: fn(&ImageConfig) -> &Option<Vec<String>>| image.and_then(|image| words(image).clone()).unwrap_or_default();
-    let (entrypoint, usual) = match &container.entrypoint {
+    let from_image_config =
+        |words: fn(&ImageConfig) -> &Option<Vec<String>>| image.and_then(|image| words(image).clone()).unwrap_or_default();
+    let (entrypoint, default_cmd) = match &container.entrypoint {
         Some(entrypoint) => (entrypoint.clone(), vec![]),
-        None => (of_image(|image| &image.entrypoint), of_image(|image| &image.cmd)),
+        None => (from_image_config(|image| &image.entrypoint), from_image_config(|image| &image.cmd)),
     };
-    entrypoint.into_iter().chain(if argv.is_empty() { usual } else { argv.clone() }).collect()
+    entrypoint.into_iter().chain(if argv.is_empty() { default_cmd } else { argv.clone() }).collect()
 }
 
 #[cfg(test)]
@@ -80,13 +81,13 @@ mod tests {
     fn program_argv_matches_what_the_engine_would_run() {
         let list = |words: &[&str]| words.iter().map(|w| (*w).to_owned()).collect::<Vec<_>>();
         let image = ImageConfig { entrypoint: Some(list(&["/entry"])), cmd: Some(list(&["serve"])), ..ImageConfig::default() };
-        let of = |argv: &[&str], entrypoint: Option<&[&str]>| {
+        let argv_for = |argv: &[&str], entrypoint: Option<&[&str]>| {
             let container = Container { entrypoint: entrypoint.map(list), ..Container::from_image("app:1") };
             program_argv(&spec(argv), &container, Some(&image))
         };
-        assert_eq!(of(&[], None), ["/entry", "serve"]);
-        assert_eq!(of(&["migrate"], None), ["/entry", "migrate"]);
-        assert_eq!(of(&[], Some(&["/other"])), ["/other"]);
+        assert_eq!(argv_for(&[], None), ["/entry", "serve"]);
+        assert_eq!(argv_for(&["migrate"], None), ["/entry", "migrate"]);
+        assert_eq!(argv_for(&[], Some(&["/other"])), ["/other"]);
         assert_eq!(
             program_argv(&WorkloadSpec { run: CommandLine::Shell("a | b".into()), ..spec(&[]) }, &Container::from_image("x"), Some(&image)),
             ["/bin/sh", "-c", "a | b"]

@@ -94,8 +94,8 @@ impl Shared {
     async fn start_steps(self: &Arc<Self>, request: &StartRequest, container: &Container) -> Result<Arc<dyn Run>, StartError> {
         let (alloc, attempt, spec) = (request.alloc.id, request.attempt, &request.spec);
         let facts = self.engine.connection().map_err(engine_start_error)?.facts;
-        let share = self.config.devices.access_for(&spec.placement.given);
-        let share = share.map_err(|why| StartError::step("assign devices", why))?;
+        let device_access = self.config.devices.access_for(&spec.placement.given);
+        let device_access = device_access.map_err(|why| StartError::step("assign devices", why))?;
         if let (Some(first), false) = (facts.unenforced.first(), self.config.allow_unenforced) {
             let (what, why) = first.split_once(": ").unwrap_or(("limits", first));
             return Err(StartError::retryable(Reason::LimitNotEnforceable { what: what.to_owned(), why: why.to_owned() }));
@@ -107,15 +107,16 @@ impl Shared {
             false => None,
         };
         // Only root can change file ownership.
-        let of_image = image.as_ref().filter(|_| rustix::process::geteuid().is_root());
-        let (owner, volume_ids, made) = (numeric_user(spec.user.as_deref()), volume_owner(spec, of_image), volumes.clone());
+        let from_image = image.as_ref().filter(|_| rustix::process::geteuid().is_root());
+        let (owner, volume_ids, volumes_to_prepare) = (numeric_user(spec.user.as_deref()), volume_owner(spec, from_image), volumes.clone());
         let in_our_group = facts.cgroupfs;
         let prepared = tokio::task::spawn_blocking(move || {
             check_ports_free(&start_request.alloc, &start_request.spec)?;
-            let alone = volumes::locks(&this.config.volumes_dir, &start_request.alloc, &start_request.spec);
-            for used in &made {
-                let failed = |error| StartError::step(&format!("prepare volume {}", used.name), error);
-                volumes::prepare(&used.dir, volume_ids.filter(|_| should_chown(used, &alone, &start_request.spec))).map_err(failed)?;
+            let lock_paths = volumes::locks(&this.config.volumes_dir, &start_request.alloc, &start_request.spec);
+            for volume in &volumes_to_prepare {
+                let failed = |error| StartError::step(&format!("prepare volume {}", volume.name), error);
+                volumes::prepare(&volume.dir, volume_ids.filter(|_| should_chown(volume, &lock_paths, &start_request.spec)))
+                    .map_err(failed)?;
             }
             for mount in &mounts {
                 if let MountSource::Path(path) = &mount.source {
@@ -132,14 +133,14 @@ impl Shared {
             let inbox = inbox.map_err(|e| StartError::step("create the WAL directory", e))?;
             let (record, enforced, store) = this.prepare(&start_request, in_our_group)?;
             match optimus_runner::acquire_locks(&record.alone) {
-                Ok(held) => Ok((record, enforced, store, held, inbox)),
+                Ok(volume_lock_files) => Ok((record, enforced, store, volume_lock_files, inbox)),
                 Err(error) => Err(StartError::step("mount volumes", error)),
             }
         });
-        let (record, enforced, store, held, inbox) = match prepared.await {
+        let (record, enforced, store, volume_lock_files, inbox) = match prepared.await {
             Ok(prepared) => prepared?,
             // The runtime is shutting down with the agent. That is not a failed start, so never resolve.
-            Err(cut_off) if cut_off.is_cancelled() => std::future::pending().await,
+            Err(join_error) if join_error.is_cancelled() => std::future::pending().await,
             Err(panicked) => return Err(StartError::step("prepare the container", panicked)),
         };
         let cgroup_parent = enforced.group.as_ref().map(|g| format!("/{}", g.path().trim_start_matches('/')));
@@ -147,13 +148,13 @@ impl Shared {
         let payload = environment::payload(spec).map(|_| self.run_dir(alloc, attempt).join(environment::PAYLOAD));
         let (owner, node) = (&self.owner, &self.config.node);
         let gate = request.lease.as_ref().map(|_| lease::gate(&self.run_dir(alloc, attempt)));
-        let around = CreateContext { owner, node, cgroup_parent, devices: share, volumes, files, payload, inbox, gate, image };
-        let body = create::body(&request.alloc, spec, container, attempt, &around);
+        let context = CreateContext { owner, node, cgroup_parent, devices: device_access, volumes, files, payload, inbox, gate, image };
+        let body = create::body(&request.alloc, spec, container, attempt, &context);
         let id = Box::pin(self.create(&record.name, body)).await?;
-        let keeper = self.start_watchdog(request, &id).await?;
+        let lease_watchdog = self.start_watchdog(request, &id).await?;
         let name = record.name.clone();
         let started = self.engine.call(2 * CALL_TIMEOUT, |docker| async move { docker.start_container(&name, None).await }).await;
-        started.map_err(|error| match &around.gate {
+        started.map_err(|error| match &context.gate {
             Some(gate) if !gate.exists() => StartError::step("start the container", "the lease expired before the container started"),
             _ => classify_start_error(error, request, container),
         })?;
@@ -161,7 +162,7 @@ impl Shared {
         let state = found.state.unwrap_or_default();
         let now = self.env.clock.now();
         let pid = state.pid.and_then(|p| u32::try_from(p).ok()).unwrap_or(0);
-        if keeper.is_some() && !self.watchdog_can_reach(&record.name, &id, pid).await {
+        if lease_watchdog.is_some() && !self.watchdog_can_reach(&record.name, &id, pid).await {
             return Err(StartError::step(lease::STEP, "the container's processes are not visible to the agent"));
         }
         let mut unenforced = record.unenforced.clone();
@@ -180,14 +181,17 @@ impl Shared {
             started_at: exit_status::parse_time(state.started_at.as_deref()).unwrap_or(now),
             ..record
         };
-        let (run_dir, kept) = (self.run_dir(alloc, attempt), record.clone());
-        run_blocking(move || record::write(&run_dir, CONTAINER_FILE, &kept))
+        let (run_dir, saved_record) = (self.run_dir(alloc, attempt), record.clone());
+        run_blocking(move || record::write(&run_dir, CONTAINER_FILE, &saved_record))
             .await
             .map_err(|e| StartError::step("record the container", e))?;
         let group = enforced.group.or_else(|| self.group(alloc, attempt, record.pid));
         let memory_limit = spec.resources.memory_limit;
         let up = Duration::from_millis(now.0.saturating_sub(record.started_at.0));
-        Ok(self.supervise(RunParts { alloc, attempt, record, group, memory_limit, up, volume_locks: held, watchdog: keeper }, store))
+        Ok(self.supervise(
+            RunParts { alloc, attempt, record, group, memory_limit, up, volume_locks: volume_lock_files, watchdog: lease_watchdog },
+            store,
+        ))
     }
 
     /// Creates the run directory, its record, the cgroup and the log store. Blocking.
@@ -250,22 +254,23 @@ impl Shared {
 
     /// Creates the container and returns its engine id.
     async fn create(&self, name: &str, body: bollard::models::ContainerCreateBody) -> Result<String, StartError> {
-        for last in [false, true] {
+        for is_last_attempt in [false, true] {
             let (options, body) = (CreateContainerOptionsBuilder::default().name(name).build(), body.clone());
             self.leftovers().create_sent(name);
-            let made = self.engine.call(2 * CALL_TIMEOUT, |docker| async move { docker.create_container(Some(options), body).await }).await;
-            if !made.as_ref().is_err_and(EngineError::is_unavailable) {
+            let created =
+                self.engine.call(2 * CALL_TIMEOUT, |docker| async move { docker.create_container(Some(options), body).await }).await;
+            if !created.as_ref().is_err_and(EngineError::is_unavailable) {
                 self.leftovers().create_answered(name);
             }
-            match made {
-                Ok(made) => {
-                    for warning in made.warnings {
+            match created {
+                Ok(created) => {
+                    for warning in created.warnings {
                         tracing::warn!(container = name, warning, "the container engine returned a warning for a new container");
                     }
-                    return Ok(made.id);
+                    return Ok(created.id);
                 }
                 // Name conflict with a container left by an interrupted start.
-                Err(EngineError::Refused { status: 409, .. }) if !last => {
+                Err(EngineError::Refused { status: 409, .. }) if !is_last_attempt => {
                     self.remove(name).await.map_err(engine_start_error)?;
                 }
                 Err(error) if error.is_unavailable() => return Err(engine_start_error(error)),
@@ -290,9 +295,9 @@ fn classify_start_error(error: EngineError, request: &StartRequest, container: &
         return engine_start_error(error);
     }
     let text = error.to_string();
-    let taken = ["address already in use", "port is already allocated"].iter().any(|t| text.contains(t));
+    let is_port_taken = ["address already in use", "port is already allocated"].iter().any(|t| text.contains(t));
     let port = request.alloc.ports.iter().find(|(_, port)| text.contains(&format!(":{port}")));
-    if let (true, Some((name, port))) = (taken, port) {
+    if let (true, Some((name, port))) = (is_port_taken, port) {
         let fixed = request.spec.ports.iter().any(|p| p.name.as_str() == name && p.fixed.is_some());
         let holder = crate::network::ports::holder(*port);
         return StartError { reason: Reason::PortTaken { port: *port, holder }, elsewhere: !fixed };
@@ -316,14 +321,14 @@ fn classify_start_error(error: EngineError, request: &StartRequest, container: &
 /// Returns the owner of the volumes: the numeric user from the spec or else the image. Without one, volumes stay owned
 /// by root, and a container that starts as root can change that itself.
 fn volume_owner(spec: &WorkloadSpec, image: Option<&ImageConfig>) -> Option<(u32, u32)> {
-    let of_image = || numeric_user(image?.user.as_deref()).filter(|(uid, _)| *uid != 0);
-    if spec.user.is_some() { numeric_user(spec.user.as_deref()) } else { of_image() }
+    let from_image = || numeric_user(image?.user.as_deref()).filter(|(uid, _)| *uid != 0);
+    if spec.user.is_some() { numeric_user(spec.user.as_deref()) } else { from_image() }
 }
 
 /// Whether to change the owner of a volume. A user that comes only from the image must not take over a volume that may
 /// be in use, as when a job runs beside the service that owns it.
-fn should_chown(used: &AllocVolume, alone: &[PathBuf], spec: &WorkloadSpec) -> bool {
-    spec.user.is_some() || alone.contains(&used.dir.with_extension("lock")) || !used.dir.exists()
+fn should_chown(volume: &AllocVolume, lock_paths: &[PathBuf], spec: &WorkloadSpec) -> bool {
+    spec.user.is_some() || lock_paths.contains(&volume.dir.with_extension("lock")) || !volume.dir.exists()
 }
 
 /// Parses `1000` or `1000:1000`. Only numeric users have a meaning outside the image.
@@ -343,14 +348,17 @@ mod tests {
 
     #[test]
     fn volumes_are_owned_by_numeric_run_user() {
-        let of = |user: Option<&str>, image: Option<&str>| {
+        let owner_for = |user: Option<&str>, image: Option<&str>| {
             let image = ImageConfig { user: image.map(str::to_owned), ..ImageConfig::default() };
             volume_owner(&WorkloadSpec { user: user.map(str::to_owned), ..spec(&[]) }, Some(&image))
         };
-        assert_eq!(of(None, Some("1001")), Some((1001, 1001)));
-        assert_eq!(of(Some("7:8"), Some("1001")), Some((7, 8)));
-        assert_eq!(of(Some("app"), Some("1001")), None, "the image alone knows who that is");
-        assert_eq!([of(None, Some("node")), of(None, Some("")), of(None, Some("0:0")), of(None, None)], [None; 4]);
+        assert_eq!(owner_for(None, Some("1001")), Some((1001, 1001)));
+        assert_eq!(owner_for(Some("7:8"), Some("1001")), Some((7, 8)));
+        assert_eq!(owner_for(Some("app"), Some("1001")), None, "a user name can only be resolved inside the image");
+        assert_eq!(
+            [owner_for(None, Some("node")), owner_for(None, Some("")), owner_for(None, Some("0:0")), owner_for(None, None)],
+            [None; 4]
+        );
     }
 
     #[test]
@@ -360,12 +368,12 @@ mod tests {
         service.placement.volumes = vec!["data".parse().unwrap()];
         let job = WorkloadSpec { kind: Kind::Job, ..service.clone() };
         let named = WorkloadSpec { user: Some("7".to_owned()), ..job.clone() };
-        let takes = |spec: &WorkloadSpec| {
+        let chowns = |spec: &WorkloadSpec| {
             let alloc = desired(1, spec);
             should_chown(&volumes::for_alloc(dir.path(), &alloc, spec)[0], &volumes::locks(dir.path(), &alloc, spec), spec)
         };
-        assert!(takes(&job), "nobody has used it yet");
+        assert!(chowns(&job), "a volume that does not exist yet must be chowned");
         fs::create_dir_all(dir.path().join("p/dev/data")).unwrap();
-        assert_eq!((takes(&service), takes(&job), takes(&named)), (true, false, true));
+        assert_eq!((chowns(&service), chowns(&job), chowns(&named)), (true, false, true));
     }
 }

@@ -165,9 +165,9 @@ impl Shared {
             let attempt = *segments::attempts(&alloc_dir(&allocs_dir, *id)).ok()?.last()?;
             Some(container_name(*id, attempt))
         };
-        let kept: BTreeSet<String> = keep.iter().filter_map(newest).collect();
+        let names_to_keep: BTreeSet<String> = keep.iter().filter_map(newest).collect();
         for name in names {
-            if kept.contains(&name) || self.leftovers().known.contains(&name) {
+            if names_to_keep.contains(&name) || self.leftovers().known.contains(&name) {
                 continue;
             }
             match self.remove(&name).await {
@@ -230,8 +230,8 @@ pub(crate) fn remove_cgroup_dirs(group: &str) {
 fn remove_tree(dir: &Path, depth: u32) {
     let Ok(entries) = fs::read_dir(dir) else { return };
     if depth > 0 {
-        let below = entries.filter_map(Result::ok).filter(|e| e.file_type().is_ok_and(|t| t.is_dir()));
-        below.for_each(|e| remove_tree(&e.path(), depth - 1));
+        let children = entries.filter_map(Result::ok).filter(|e| e.file_type().is_ok_and(|t| t.is_dir()));
+        children.for_each(|e| remove_tree(&e.path(), depth - 1));
     }
     if let Err(error) = fs::remove_dir(dir) {
         tracing::debug!(dir = %dir.display(), %error, "failed to remove a container's cgroup directory");

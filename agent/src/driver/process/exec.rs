@@ -133,7 +133,7 @@ async fn relay_io(
         }
         Err(io::Error::other("the command ended because the replica stopped"))
     };
-    let feed = async {
+    let forward_input = async {
         let mut to_command = Some(to_command);
         while let Some(item) = input.recv().await {
             match (item, &to_command) {
@@ -161,7 +161,7 @@ async fn relay_io(
     let ended = async {
         tokio::select! {
             exit = exit => exit,
-            gone = feed => gone,
+            disconnected = forward_input => disconnected,
         }
     };
     tokio::pin!(ended);
@@ -192,10 +192,10 @@ async fn write_all(fd: &AsyncFd<OwnedFd>, mut bytes: &[u8]) -> io::Result<()> {
 }
 
 /// Forwards output until EOF, which a terminal reports as an error, or until the receiver is dropped.
-async fn forward_output(fd: &AsyncFd<OwnedFd>, errors: bool, output: &tokio::sync::mpsc::Sender<Output>) {
+async fn forward_output(fd: &AsyncFd<OwnedFd>, is_error_output: bool, output: &tokio::sync::mpsc::Sender<Output>) {
     let mut buffer = vec![0; STREAM_CHUNK_MAX];
     while let Ok(n @ 1..) = fd.async_io(Interest::READABLE, |fd| Ok(rustix::io::read(fd, &mut buffer[..])?)).await {
-        if output.send(Output { is_stderr: errors, bytes: buffer[..n].to_vec() }).await.is_err() {
+        if output.send(Output { is_stderr: is_error_output, bytes: buffer[..n].to_vec() }).await.is_err() {
             return;
         }
     }

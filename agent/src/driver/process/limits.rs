@@ -133,8 +133,8 @@ impl Enforcer {
                 Ok(Enforcement { group: Some(Arc::new(group)), unenforced })
             }
             Err(error) => {
-                if let Some(half_made) = root.open_group(&name) {
-                    destroy(&half_made);
+                if let Some(partial) = root.open_group(&name) {
+                    destroy(&partial);
                 }
                 Err(Reason::LimitNotEnforceable { what: error.limit_name(), why: error_chain(&error) })
             }

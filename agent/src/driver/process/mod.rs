@@ -113,9 +113,9 @@ impl ProcessDriver {
         alloc_dir(&self.config.allocs_dir, alloc).join(attempt.to_string())
     }
 
-    fn make_run(&self, alloc: AllocId, attempt: u32, supervised: RunnerHandle, enforced: Enforcement) -> io::Result<Arc<dyn Run>> {
+    fn make_run(&self, alloc: AllocId, attempt: u32, runner_handle: RunnerHandle, enforced: Enforcement) -> io::Result<Arc<dyn Run>> {
         let Enforcement { group, unenforced } = enforced;
-        let run = ProcessRun::new(self.env.clone(), group, self.run_dir(alloc, attempt), attempt, supervised, unenforced)?;
+        let run = ProcessRun::new(self.env.clone(), group, self.run_dir(alloc, attempt), attempt, runner_handle, unenforced)?;
         Ok(Arc::new(run))
     }
 
@@ -128,24 +128,24 @@ impl ProcessDriver {
         let cancel = request.cancel.clone();
         let started = tokio::task::spawn_blocking(move || {
             let tree = tree; // hold the cache entry until it is copied
-            let (supervised, enforced) = this.start_blocking(&request, tree.as_ref().map(ArtifactTree::path))?;
+            let (runner_handle, enforced) = this.start_blocking(&request, tree.as_ref().map(ArtifactTree::path))?;
             // If the start is cancelled just after this check, the canceller finds the run alive and kills it.
             if cancel.is_cancelled() {
-                supervisor::kill_and_reap_runner(supervised.pidfd.as_fd());
+                supervisor::kill_and_reap_runner(runner_handle.pidfd.as_fd());
                 enforced.group.iter().for_each(|group| limits::destroy(group));
                 return Err(StartError::step("start the process", "the start was aborted"));
             }
-            Ok((supervised, enforced))
+            Ok((runner_handle, enforced))
         });
         let started = started.await;
-        let (supervised, enforced) = match started {
+        let (runner_handle, enforced) = match started {
             Ok(started) => started?,
             // The runtime is shutting down with the agent. That is not a failed start, so never resolve.
-            Err(cut_off) if cut_off.is_cancelled() => std::future::pending().await,
+            Err(join_error) if join_error.is_cancelled() => std::future::pending().await,
             Err(panicked) => return Err(StartError::step("start the process", panicked)),
         };
         let group = enforced.group.clone();
-        self.make_run(alloc, attempt, supervised, enforced).map_err(|error| {
+        self.make_run(alloc, attempt, runner_handle, enforced).map_err(|error| {
             // A run that cannot be supervised must not stay alive.
             if let Some(group) = group {
                 group.kill_all();
@@ -163,13 +163,13 @@ impl ProcessDriver {
             failpoint::hit("agent.prepared");
             let mut enforced =
                 self.enforcer.create(alloc.id, *attempt, &spec.resources, &prepared.denied_devices).map_err(StartError::retryable)?;
-            enforced.unenforced.extend(prepared.unmounted.iter().cloned());
+            enforced.unenforced.extend(prepared.unenforced.iter().cloned());
             failpoint::hit("agent.grouped");
             let start = start_file(request, &prepared, enforced.group.as_deref(), &*self.env.clock);
-            let alone = volumes::locks(&self.config.volumes_dir, alloc, spec);
-            let start = StartFile { cgroup_enter: self.enforcer.shared_cgroup_files().to_vec(), lock_files: alone, ..start };
+            let lock_paths = volumes::locks(&self.config.volumes_dir, alloc, spec);
+            let start = StartFile { cgroup_enter: self.enforcer.shared_cgroup_files().to_vec(), lock_files: lock_paths, ..start };
             match supervisor::launch(&self.config.runner, &prepared.run_dir, &start) {
-                Ok(supervised) => Ok((supervised, enforced)),
+                Ok(runner_handle) => Ok((runner_handle, enforced)),
                 Err(error) => {
                     enforced.group.iter().for_each(|g| limits::destroy(g));
                     Err(error)
@@ -220,10 +220,10 @@ impl ProcessDriver {
             }
         };
         let reason = match found {
-            RunDirState::Alive(supervised) => {
+            RunDirState::Alive(runner_handle) => {
                 let group = self.enforcer.group_of_run(alloc, attempt);
                 let enforced = Enforcement { group, unenforced: self.enforcer.unenforced() };
-                match self.make_run(alloc, attempt, supervised, enforced) {
+                match self.make_run(alloc, attempt, runner_handle, enforced) {
                     Ok(run) => return Some(RecoveredRun::Alive(run)),
                     Err(error) => {
                         self.reap_run(alloc, attempt).await;
@@ -241,8 +241,8 @@ impl ProcessDriver {
     async fn reap_run(&self, alloc: AllocId, attempt: u32) {
         let (this, run_dir) = (self.clone(), self.run_dir(alloc, attempt));
         self.blocking(move || {
-            if let RunDirState::Alive(supervised) = supervisor::find(&run_dir) {
-                supervisor::kill_and_reap_runner(supervised.pidfd.as_fd());
+            if let RunDirState::Alive(runner_handle) = supervisor::find(&run_dir) {
+                supervisor::kill_and_reap_runner(runner_handle.pidfd.as_fd());
             }
             if let Some(group) = this.enforcer.group(alloc, attempt) {
                 limits::destroy(&group);
@@ -258,15 +258,15 @@ pub(crate) fn adopt_runner(
     group: Option<Arc<ControlGroup>>,
     run_dir: PathBuf,
     attempt: u32,
-    supervised: RunnerHandle,
+    runner_handle: RunnerHandle,
 ) -> io::Result<Arc<dyn Run>> {
-    Ok(Arc::new(ProcessRun::new(env, group, run_dir, attempt, supervised, vec![])?))
+    Ok(Arc::new(ProcessRun::new(env, group, run_dir, attempt, runner_handle, vec![])?))
 }
 
 fn start_file(request: &StartRequest, prepared: &PreparedStart, group: Option<&ControlGroup>, clock: &dyn Clock) -> StartFile {
     let StartRequest { alloc, spec, attempt, files: _, lease, cancel: _ } = request;
-    let PreparedStart { run_dir: _, argv, dir, env, denied_devices: _, binds, unmounted: _, sandbox_policy: fence, user } = prepared;
-    let SandboxPolicy { seccomp, writable, capabilities } = fence.clone();
+    let PreparedStart { run_dir: _, argv, dir, env, denied_devices: _, binds, unenforced: _, sandbox_policy: policy, user } = prepared;
+    let SandboxPolicy { seccomp, writable, capabilities } = policy.clone();
     let budget = retention::attempt_budget(spec.logs.size);
     let sidecars = &spec.inside.sidecars;
     let ready = sidecars.iter().filter_map(|sidecar| sidecar.ready.as_ref());
@@ -389,8 +389,8 @@ mod tests {
     fn slow_start_uses_latest_lease() {
         let (env, spec) = (test_env(), spec(&["true"]));
         let (renew, lease) = watch::channel(Duration::from_secs(10));
-        let (alloc, spec, given_up) = (Arc::new(desired(1, &spec)), Arc::new(spec), CancellationToken::new());
-        let request = StartRequest { alloc, spec, attempt: 1, files: None, lease: Some(lease), cancel: given_up };
+        let (alloc, spec, cancel_token) = (Arc::new(desired(1, &spec)), Arc::new(spec), CancellationToken::new());
+        let request = StartRequest { alloc, spec, attempt: 1, files: None, lease: Some(lease), cancel: cancel_token };
         let prepared = PreparedStart {
             run_dir: PathBuf::new(),
             argv: vec!["true".into()],
@@ -398,7 +398,7 @@ mod tests {
             env: Default::default(),
             denied_devices: vec![],
             binds: vec![],
-            unmounted: vec![],
+            unenforced: vec![],
             sandbox_policy: SandboxPolicy::default(),
             user: None,
         };

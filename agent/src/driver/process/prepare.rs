@@ -43,7 +43,7 @@ pub struct PreparedStart {
     /// Bind mounts, as (source, target).
     pub binds: Vec<(PathBuf, PathBuf)>,
     /// Mounts and sandboxing that were skipped because `allow_unenforced` is set.
-    pub unmounted: Vec<String>,
+    pub unenforced: Vec<String>,
     pub sandbox_policy: SandboxPolicy,
     /// User to switch to. `None` keeps the agent's own user.
     pub user: Option<User>,
@@ -61,14 +61,14 @@ const USERS: &str = "users";
 pub fn prepare(request: &StartRequest, config: &ProcessConfig, tree: Option<&Path>) -> Result<PreparedStart, StartError> {
     let StartRequest { alloc, spec, attempt, files, lease: _, cancel: _ } = request;
     check_ports_free(alloc, spec)?;
-    let ChosenUser { user, switch_user: change, is_dynamic: own } = choose_user(request, config)?;
-    let share = config.devices.access_for(&spec.placement.given).map_err(|why| StartError::step("assign devices", why))?;
-    check_device_permissions(&share.paths, &user)?;
+    let ChosenUser { user, switch_user: switches_user, is_dynamic: uses_dynamic_user } = choose_user(request, config)?;
+    let device_access = config.devices.access_for(&spec.placement.given).map_err(|why| StartError::step("assign devices", why))?;
+    check_device_permissions(&device_access.paths, &user)?;
     let dir = match tree {
         None => PathBuf::from(spec.dir.as_deref().unwrap_or("/")),
         Some(tree) => {
-            let app = copy_artifact(request, config, tree, change.then_some((user.uid, user.gid)))?;
-            spec.dir.as_deref().map_or_else(|| app.clone(), |below| app.join(below))
+            let app = copy_artifact(request, config, tree, switches_user.then_some((user.uid, user.gid)))?;
+            spec.dir.as_deref().map_or_else(|| app.clone(), |subdir| app.join(subdir))
         }
     };
     match fs::metadata(&dir) {
@@ -81,8 +81,8 @@ pub fn prepare(request: &StartRequest, config: &ProcessConfig, tree: Option<&Pat
     }
     let argv = spec.run.argv();
     // A built workload uses the same PATH as its build steps.
-    let usual = environment::default_path();
-    let path = spec.build.as_ref().map_or_else(|| usual.to_owned(), |plan| toolchains::path(plan, &dir, usual));
+    let base_path = environment::default_path();
+    let path = spec.build.as_ref().map_or_else(|| base_path.to_owned(), |plan| toolchains::path(plan, &dir, base_path));
     let path = spec.env.get("PATH").cloned().unwrap_or(path);
     find_program(argv.first().map_or("", String::as_str), &dir, &path, &user).map_err(StartError::retryable)?;
 
@@ -93,13 +93,13 @@ pub fn prepare(request: &StartRequest, config: &ProcessConfig, tree: Option<&Pat
     }
     let run_dir = alloc_dir.join(attempt.to_string());
     make_dir(&run_dir).map_err(|e| StartError::step("create the run directory", e))?;
-    let tmp = make_tmp(&run_dir, &user, change)?;
+    let tmp = make_tmp(&run_dir, &user, switches_user)?;
     if let Some(payload) = environment::payload(spec) {
-        write_payload(&tmp.join(environment::PAYLOAD), payload, change.then_some(&user))
+        write_payload(&tmp.join(environment::PAYLOAD), payload, switches_user.then_some(&user))
             .map_err(|e| StartError::step("write the run's payload", e))?;
     }
     let host = ["LANG", "TZ"].into_iter().filter_map(|key| Some((key.to_owned(), std::env::var(key).ok()?))).collect();
-    let PreparedVolumes { mut binds, mut unmounted, env: volumes } = prepare_volumes(request, config, &user, change)?;
+    let PreparedVolumes { mut binds, mut unmounted, env: volumes } = prepare_volumes(request, config, &user, switches_user)?;
     let sandbox = spec.inside.sandbox.unwrap_or_default();
     // Mount a private /tmp, unless it would hide a path that the workload needs.
     let in_tmp = |path: &Path| path.starts_with("/tmp");
@@ -115,25 +115,25 @@ pub fn prepare(request: &StartRequest, config: &ProcessConfig, tree: Option<&Pat
     let app = tree.map(|_| run_dir.join(APP));
     let writes =
         [tmp.clone()].into_iter().chain(app).chain(volumes.values().map(PathBuf::from)).chain(binds.iter().map(|(_, to)| to.clone()));
-    let fence = match sandbox::build_policy(sandbox, writes) {
-        Ok(fence) => fence,
+    let sandbox_settings = match sandbox::build_policy(sandbox, writes) {
+        Ok(sandbox_settings) => sandbox_settings,
         Err(why) if config.allow_unenforced => {
             unmounted.push(format!("sandbox: {why}"));
             SandboxPolicy::default()
         }
         Err(why) => return Err(StartError::retryable(Reason::LimitNotEnforceable { what: "the sandbox".to_owned(), why })),
     };
-    if own {
-        let lists = dynamic_user::write_user_databases(&run_dir.join(ETC), &user)
+    if uses_dynamic_user {
+        let user_databases = dynamic_user::write_user_databases(&run_dir.join(ETC), &user)
             .map_err(|e| StartError::step("write the passwd and group files", e))?;
-        binds.extend(lists);
+        binds.extend(user_databases);
     }
     let continuous = spec.backup.as_ref().is_some_and(|policy| policy.continuous == Some(ContinuousDatabase::Postgres));
     let socket = config.allocs_dir.with_file_name(WAL_SOCKET).display().to_string();
     let agent = continuous.then(|| (SOCKET_VARIABLE.to_owned(), socket));
-    let mut extra_env: BTreeMap<String, String> = share.env.into_iter().chain(volumes).chain(agent).collect();
+    let mut extra_env: BTreeMap<String, String> = device_access.env.into_iter().chain(volumes).chain(agent).collect();
     if let Some(rendered) = files {
-        let reader = if change { FileReader::User { uid: user.uid, gid: user.gid } } else { FileReader::Agent };
+        let reader = if switches_user { FileReader::User { uid: user.uid, gid: user.gid } } else { FileReader::Agent };
         rendered.write(reader).map_err(|e| StartError::step("write the config files", e))?;
         extra_env.extend(rendered.variables(&rendered.dir));
         bind_config_files(rendered, config, &mut binds, &mut unmounted)?;
@@ -142,17 +142,17 @@ pub fn prepare(request: &StartRequest, config: &ProcessConfig, tree: Option<&Pat
     if !spec.secrets.iter().any(|name| name == "PATH") && !extra_env.contains_key("PATH") {
         env.insert("PATH".to_owned(), path);
     }
-    let kept_from = share.denied.into_iter().collect();
+    let denied_nodes = device_access.denied.into_iter().collect();
     Ok(PreparedStart {
         run_dir,
         argv,
         dir,
         env,
-        denied_devices: kept_from,
+        denied_devices: denied_nodes,
         binds,
-        unmounted,
-        sandbox_policy: fence,
-        user: change.then_some(user),
+        unenforced: unmounted,
+        sandbox_policy: sandbox_settings,
+        user: switches_user.then_some(user),
     })
 }
 
@@ -164,17 +164,17 @@ fn bind_config_files(
     unmounted: &mut Vec<String>,
 ) -> Result<(), StartError> {
     for file in &rendered.files {
-        let Some(at) = &file.at else { continue };
+        let Some(target) = &file.at else { continue };
         if users::current().uid != 0 {
-            let why = format!("file {}: cannot be mounted at {} because the agent is not running as root", file.name, at.display());
+            let why = format!("file {}: cannot be mounted at {} because the agent is not running as root", file.name, target.display());
             if !config.allow_unenforced {
                 return Err(StartError::step("mount the config files", why));
             }
             unmounted.push(why);
             continue;
         }
-        volumes::create_mount_file(at).map_err(|e| StartError::step(&format!("create {}", at.display()), e))?;
-        binds.push((rendered.dir.join(&file.name), at.clone()));
+        volumes::create_mount_file(target).map_err(|e| StartError::step(&format!("create {}", target.display()), e))?;
+        binds.push((rendered.dir.join(&file.name), target.clone()));
     }
     Ok(())
 }
@@ -203,38 +203,38 @@ struct PreparedVolumes {
 
 /// Creates the allocation's volumes, owned by the user it runs as.
 fn prepare_volumes(request: &StartRequest, config: &ProcessConfig, user: &User, switch_user: bool) -> Result<PreparedVolumes, StartError> {
-    let mut found = PreparedVolumes::default();
-    for mut used in volumes::for_alloc(&config.volumes_dir, &request.alloc, &request.spec) {
-        let failed = |error: io::Error| StartError::step(&format!("prepare volume {}", used.name), error);
-        volumes::prepare(&used.dir, switch_user.then_some((user.uid, user.gid))).map_err(failed)?;
+    let mut prepared = PreparedVolumes::default();
+    for mut volume in volumes::for_alloc(&config.volumes_dir, &request.alloc, &request.spec) {
+        let failed = |error: io::Error| StartError::step(&format!("prepare volume {}", volume.name), error);
+        volumes::prepare(&volume.dir, switch_user.then_some((user.uid, user.gid))).map_err(failed)?;
         // Mounting requires root.
         if users::current().uid != 0
-            && let Some(target) = used.target.take()
+            && let Some(target) = volume.target.take()
         {
-            let why = format!("volume {}: cannot be mounted at {} because the agent is not running as root", used.name, target.display());
+            let why = format!("volume {}: cannot be mounted at {} because the agent is not running as root", volume.name, target.display());
             if !config.allow_unenforced {
                 return Err(StartError::step("mount volumes", why));
             }
-            found.unmounted.push(why);
+            prepared.unmounted.push(why);
         }
-        match &used.target {
+        match &volume.target {
             Some(target) => {
                 volumes::create_mount_dir(target).map_err(|e| StartError::step(&format!("create {}", target.display()), e))?;
-                found.binds.push((used.dir.clone(), target.clone()));
+                prepared.binds.push((volume.dir.clone(), target.clone()));
             }
             // The volume is used at its host path, so the user must be able to traverse to it.
             None => {
-                for above in used.dir.ancestors().filter(|_| switch_user) {
-                    if !may_enter(&fs::metadata(above).map_err(failed)?, user) {
-                        let why = format!("user {} has no permission to traverse {}; set its mode to 711", user.name, above.display());
-                        return Err(StartError::step(&format!("prepare volume {}", used.name), why));
+                for ancestor in volume.dir.ancestors().filter(|_| switch_user) {
+                    if !may_enter(&fs::metadata(ancestor).map_err(failed)?, user) {
+                        let why = format!("user {} has no permission to traverse {}; set its mode to 711", user.name, ancestor.display());
+                        return Err(StartError::step(&format!("prepare volume {}", volume.name), why));
                     }
                 }
             }
         }
-        found.env.extend([used.variable()]);
+        prepared.env.extend([volume.variable()]);
     }
-    Ok(found)
+    Ok(prepared)
 }
 
 /// Checks that the user can access the device files. Assigning a device does not change its owner or mode.
@@ -323,7 +323,7 @@ fn execute_bit(meta: &fs::Metadata, user: &User) -> u32 {
 fn find_program(command: &str, dir: &Path, path: &str, user: &User) -> Result<PathBuf, Reason> {
     let candidates: Vec<PathBuf> =
         if command.contains('/') { vec![dir.join(command)] } else { path.split(':').map(|part| dir.join(part).join(command)).collect() };
-    let mut refused = false;
+    let mut found_non_executable = false;
     if !command.is_empty() {
         for candidate in candidates {
             let Ok(meta) = fs::metadata(&candidate) else { continue };
@@ -331,11 +331,11 @@ fn find_program(command: &str, dir: &Path, path: &str, user: &User) -> Result<Pa
             if meta.is_file() && meta.permissions().mode() & bits != 0 {
                 return Ok(candidate);
             }
-            refused = true;
+            found_non_executable = true;
         }
     }
     let command = command.to_owned();
-    Err(if refused { Reason::NotExecutable { command } } else { Reason::CommandNotFound { command } })
+    Err(if found_non_executable { Reason::NotExecutable { command } } else { Reason::CommandNotFound { command } })
 }
 
 /// Creates the private tmp directory, which is removed with the attempt.
@@ -344,15 +344,15 @@ fn make_tmp(run_dir: &Path, user: &User, switch_user: bool) -> Result<PathBuf, S
     let tmp = run_dir.join(TMP);
     match fs::DirBuilder::new().mode(0o700).create(&tmp) {
         Err(e) if e.kind() == io::ErrorKind::AlreadyExists => {}
-        rendered => rendered.map_err(failed)?,
+        created => created.map_err(failed)?,
     }
     if switch_user {
         chown(&tmp, Some(user.uid), Some(user.gid)).map_err(failed)?;
         // The user must be able to traverse to the directory.
-        for above in run_dir.ancestors() {
-            let meta = fs::metadata(above).map_err(failed)?;
+        for ancestor in run_dir.ancestors() {
+            let meta = fs::metadata(ancestor).map_err(failed)?;
             if !may_enter(&meta, user) {
-                let why = format!("user {} has no permission to traverse {}; set its mode to 711", user.name, above.display());
+                let why = format!("user {} has no permission to traverse {}; set its mode to 711", user.name, ancestor.display());
                 return Err(StartError::step("create the private tmp directory", why));
             }
         }
@@ -406,7 +406,7 @@ mod tests {
         file(&at("here"), 0o755);
         let path = format!("{}:{}", at("a").display(), at("b").display());
         let find = |command: &str| find_program(command, dir.path(), &path, &users::current());
-        assert_eq!(find("tool"), Ok(at("b/tool")), "one that may not be executed is passed over");
+        assert_eq!(find("tool"), Ok(at("b/tool")), "a non-executable match must be skipped");
         assert_eq!(find("./here"), Ok(dir.path().join("./here")), "relative to the workload's directory");
         assert_eq!(find(at("here").to_str().unwrap()), Ok(at("here")));
         assert_eq!(find("here"), Err(Reason::CommandNotFound { command: "here".into() }));

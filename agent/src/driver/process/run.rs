@@ -43,10 +43,10 @@ impl ProcessRun {
         group: Option<Arc<ControlGroup>>,
         run_dir: PathBuf,
         attempt: u32,
-        supervised: RunnerHandle,
+        runner_handle: RunnerHandle,
         unenforced: Vec<String>,
     ) -> io::Result<Self> {
-        let RunnerHandle { pidfd, pid, started_at, up } = supervised;
+        let RunnerHandle { pidfd, pid, started_at, up } = runner_handle;
         let started = env.clock.monotonic().saturating_sub(up);
         // SAFETY: the `OwnedFd` is moved in, so the descriptor stays open and nothing else closes it.
         let pidfd = unsafe { AsyncFd::register_with_interest(pidfd, Interest::READABLE) }.map_err(io::Error::from)?;
@@ -92,7 +92,7 @@ pub(super) async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> io::R
     match tokio::task::spawn_blocking(work).await {
         Ok(done) => done,
         // The runtime is shutting down with the agent. That says nothing about the run, so never resolve.
-        Err(cut_off) if cut_off.is_cancelled() => std::future::pending().await,
+        Err(join_error) if join_error.is_cancelled() => std::future::pending().await,
         Err(panicked) => Err(io::Error::other(panicked)),
     }
 }

@@ -72,9 +72,9 @@ pub struct SandboxPolicy {
     pub capabilities: Option<u64>,
 }
 
-/// Builds the policy for a sandbox level. `own` lists the directories that are always writable. The error names the
-/// missing kernel feature.
-pub fn build_policy(sandbox: SandboxProfile, own: impl IntoIterator<Item = PathBuf>) -> Result<SandboxPolicy, String> {
+/// Builds the policy for a sandbox level. `writable_dirs` lists the directories that are always writable. The error
+/// names the missing kernel feature.
+pub fn build_policy(sandbox: SandboxProfile, writable_dirs: impl IntoIterator<Item = PathBuf>) -> Result<SandboxPolicy, String> {
     let capabilities = match sandbox {
         SandboxProfile::None => return Ok(SandboxPolicy::default()),
         SandboxProfile::Default => DEFAULT_CAPABILITIES.iter().map(|capability| 1 << capability).sum(),
@@ -100,20 +100,24 @@ pub fn build_policy(sandbox: SandboxProfile, own: impl IntoIterator<Item = PathB
     static STRICT: OnceLock<Result<Vec<Vec<u64>>, String>> = OnceLock::new();
     let seccomp = if strict { &STRICT } else { &PLAIN }.get_or_init(|| filters(strict).map_err(|error| error.to_string())).clone()?;
     let devices = WRITABLE_DEVICES.iter().map(PathBuf::from).filter(|path| path.exists());
-    Ok(SandboxPolicy { seccomp, writable: strict.then(|| own.into_iter().chain(devices).collect()), capabilities: Some(capabilities) })
+    Ok(SandboxPolicy {
+        seccomp,
+        writable: strict.then(|| writable_dirs.into_iter().chain(devices).collect()),
+        capabilities: Some(capabilities),
+    })
 }
 
 fn filters(strict: bool) -> Result<Vec<Vec<u64>>, seccompiler::BackendError> {
-    let refused = DENIED_SYSCALLS.iter().chain(REFUSED_HERE).chain(if strict { DENIED_STRICT_SYSCALLS } else { &[] });
-    let mut rules: BTreeMap<i64, Vec<SeccompRule>> = refused.map(|call| (*call, vec![])).collect();
+    let denied = DENIED_SYSCALLS.iter().chain(REFUSED_HERE).chain(if strict { DENIED_STRICT_SYSCALLS } else { &[] });
+    let mut rules: BTreeMap<i64, Vec<SeccompRule>> = denied.map(|call| (*call, vec![])).collect();
     // Deny new user namespaces, in which the workload would be root and could reach root-only kernel code.
-    let new_users = |argument| {
+    let user_namespace_rule = |argument| {
         let flag = libc::CLONE_NEWUSER as u64;
         let condition = SeccompCondition::new(argument, SeccompCmpArgLen::Dword, SeccompCmpOp::MaskedEq(flag), flag)?;
         SeccompRule::new(vec![condition])
     };
-    rules.insert(libc::SYS_unshare, vec![new_users(0)?]);
-    rules.insert(libc::SYS_clone, vec![new_users(0)?]);
+    rules.insert(libc::SYS_unshare, vec![user_namespace_rule(0)?]);
+    rules.insert(libc::SYS_clone, vec![user_namespace_rule(0)?]);
     let program = |rules, errno: i32| -> Result<Vec<u64>, seccompiler::BackendError> {
         let arch = std::env::consts::ARCH.try_into()?;
         let filter = SeccompFilter::new(rules, SeccompAction::Allow, SeccompAction::Errno(errno as u32), arch)?;

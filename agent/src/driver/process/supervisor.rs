@@ -98,10 +98,10 @@ pub fn launch(runner: &Path, run_dir: &Path, start: &StartFile) -> Result<Runner
                 Err(error) => StartError::step("read the runner's record", error),
             })
         }
-        broken => {
+        unexpected => {
             let _ = child.kill();
             let _ = child.wait();
-            let message = match broken {
+            let message = match unexpected {
                 Ok(other) => format!("unexpected output from the runner: {other:?}"),
                 Err(error) => error.to_string(),
             };
@@ -112,8 +112,8 @@ pub fn launch(runner: &Path, run_dir: &Path, start: &StartFile) -> Result<Runner
 
 fn find_started(run_dir: &Path, child: &Child) -> io::Result<RunnerHandle> {
     let run = RunRecord::read(run_dir)?.ok_or(io::ErrorKind::NotFound)?;
-    if let Some(supervised) = open_runner(&run) {
-        return Ok(supervised);
+    if let Some(handle) = open_runner(&run) {
+        return Ok(handle);
     }
     // The program and its runner exited immediately. The runner is still an unreaped child, so its pid is valid.
     let pidfd = rustix::process::pidfd_open(Pid::from_child(child), PidfdFlags::empty())?;
@@ -147,8 +147,8 @@ fn read_status_line(child: &mut Child) -> io::Result<String> {
 
 fn readable(fd: BorrowedFd<'_>, deadline: Instant) -> io::Result<bool> {
     loop {
-        let left = deadline.saturating_duration_since(Instant::now());
-        let timeout = rustix::event::Timespec::try_from(left).map_err(io::Error::other)?;
+        let remaining = deadline.saturating_duration_since(Instant::now());
+        let timeout = rustix::event::Timespec::try_from(remaining).map_err(io::Error::other)?;
         match rustix::event::poll(&mut [PollFd::from_borrowed_fd(fd, PollFlags::IN)], Some(&timeout)) {
             Ok(n) => return Ok(n > 0),
             Err(rustix::io::Errno::INTR) => {}
@@ -365,7 +365,7 @@ mod tests {
         let found = open_runner(&run).unwrap();
         assert!(found.up < Duration::from_secs(3600));
         run.runner_start_time -= 1;
-        assert!(open_runner(&run).is_none(), "another process of that number");
+        assert!(open_runner(&run).is_none(), "a reused pid must not match");
         run.runner_start_time += 1;
         run.boot_id = "an earlier boot".into();
         assert!(open_runner(&run).is_none());
@@ -373,18 +373,18 @@ mod tests {
 
     #[test]
     fn abandoned_runner_is_reaped() {
-        let begin = || {
+        let spawn_sleeper = || {
             let child = Command::new("sleep").arg("100").spawn().unwrap();
             let pidfd = rustix::process::pidfd_open(Pid::from_child(&child), PidfdFlags::empty()).unwrap();
             (child, pidfd)
         };
-        let ((left, left_fd), (given_up, given_up_fd)) = (begin(), begin());
-        reap(left_fd.as_fd());
-        assert!(start_time(left.id()).is_some());
-        kill_runner(left_fd.as_fd());
-        assert!(readable(left_fd.as_fd(), Instant::now() + LAUNCH_TIMEOUT).unwrap());
-        kill_and_reap_runner(given_up_fd.as_fd());
-        assert_eq!((start_time(left.id()), start_time(given_up.id())), (None, None), "not even a zombie");
+        let ((abandoned, abandoned_fd), (killed, killed_fd)) = (spawn_sleeper(), spawn_sleeper());
+        reap(abandoned_fd.as_fd());
+        assert!(start_time(abandoned.id()).is_some());
+        kill_runner(abandoned_fd.as_fd());
+        assert!(readable(abandoned_fd.as_fd(), Instant::now() + LAUNCH_TIMEOUT).unwrap());
+        kill_and_reap_runner(killed_fd.as_fd());
+        assert_eq!((start_time(abandoned.id()), start_time(killed.id())), (None, None), "no zombie may remain");
     }
 
     #[test]
@@ -408,6 +408,6 @@ mod tests {
         assert!(matches!(find(dir.path()), RunDirState::Lost(why) if why.contains("rebooted")));
         fs::write(dir.path().join(optimus_runner::RUN_FILE), "garbage").unwrap();
         assert!(matches!(find(dir.path()), RunDirState::Lost(_)));
-        assert!(send_request(dir.path(), Request::Kill).is_ok(), "one that has gone needs no asking");
+        assert!(send_request(dir.path(), Request::Kill).is_ok(), "a request to an exited runner must succeed");
     }
 }

@@ -72,11 +72,11 @@ impl LogReader {
     pub fn search(alloc_dir: &Path, since: Option<Timestamp>, tail: Option<u32>, grep: Regex) -> io::Result<Self> {
         let begin = |skip| Ok::<_, io::Error>(LogReader { grep: Some(grep.clone()), skip, ..LogReader::new(alloc_dir, since, None)? });
         let Some(tail) = tail else { return begin(0) };
-        let (mut counting, mut all) = (begin(0)?.stop_at_current_segment()?, 0u64);
+        let (mut counting, mut total) = (begin(0)?.stop_at_current_segment()?, 0u64);
         loop {
             match counting.next_chunk()?.len() as u64 {
-                0 => return begin(all.saturating_sub(u64::from(tail))),
-                found => all += found,
+                0 => return begin(total.saturating_sub(u64::from(tail))),
+                found => total += found,
             }
         }
     }
@@ -171,34 +171,34 @@ fn open_tail(segment: &Segment, wanted: u64) -> io::Result<Option<(BufReader<Seg
             file.seek(SeekFrom::Start(offset))?;
             Ok(Some((reader(SegmentSource::Plain(file)), found)))
         }
-        Some(packed) => {
+        Some(compressed) => {
             // A compressed segment never changes, so it can be read twice.
-            let all = skip_lines(&mut reader(packed), u64::MAX)?;
-            let Some(again) = segments::open(segment)? else { return Ok(None) };
-            let mut again = reader(again);
-            skip_lines(&mut again, all.saturating_sub(wanted))?;
-            Ok(Some((again, all.min(wanted))))
+            let total = skip_lines(&mut reader(compressed), u64::MAX)?;
+            let Some(reopened) = segments::open(segment)? else { return Ok(None) };
+            let mut reopened = reader(reopened);
+            skip_lines(&mut reopened, total.saturating_sub(wanted))?;
+            Ok(Some((reopened, total.min(wanted))))
         }
     }
 }
 
 /// Skips up to `limit` lines and returns the number skipped.
 fn skip_lines(file: &mut BufReader<SegmentSource>, limit: u64) -> io::Result<u64> {
-    let mut passed = 0;
-    while passed < limit {
+    let mut skipped = 0;
+    while skipped < limit {
         let buffer = file.fill_buf()?;
         let Some(end) = buffer.iter().position(|b| *b == b'\n') else {
             if buffer.is_empty() {
                 break;
             }
-            let all = buffer.len();
-            file.consume(all);
+            let buffered = buffer.len();
+            file.consume(buffered);
             continue;
         };
         file.consume(end + 1);
-        passed += 1;
+        skipped += 1;
     }
-    Ok(passed)
+    Ok(skipped)
 }
 
 /// Returns the offset at which the last `wanted` lines begin, and the number of lines after it.
@@ -235,14 +235,14 @@ fn read_line(file: &mut BufReader<SegmentSource>, partial: &mut Vec<u8>) -> io::
         if buffer.is_empty() {
             return Ok(None);
         }
-        let (part, used, whole) = match buffer.iter().position(|b| *b == b'\n') {
+        let (part, used, complete) = match buffer.iter().position(|b| *b == b'\n') {
             Some(end) => (&buffer[..end], end + 1, true),
             None => (buffer, buffer.len(), false),
         };
         let remaining = LINE_MAX.saturating_sub(partial.len());
         partial.extend_from_slice(&part[..part.len().min(remaining)]);
         file.consume(used);
-        if whole {
+        if complete {
             return Ok(Some(std::mem::take(partial)));
         }
     }
@@ -284,12 +284,12 @@ pub async fn stream(
     })
     .await?;
     loop {
-        let (lines, back) = run_blocking(move || {
+        let (lines, returned_reader) = run_blocking(move || {
             let lines = reader.next_chunk()?;
             Ok((lines, reader))
         })
         .await?;
-        reader = back;
+        reader = returned_reader;
         if !lines.is_empty() {
             if out.send(LogChunk { lines }).await.is_err() {
                 return Ok(());
@@ -319,8 +319,8 @@ pub fn last_lines(alloc_dir: &Path, attempt: u32) -> io::Result<Vec<String>> {
         let Some((file, _)) = open_tail(&segment, (LAST_LINES_MAX - lines.len()) as u64)? else { continue };
         let mut text = Vec::new();
         file.take((LAST_LINES_MAX * LINE_MAX) as u64).read_to_end(&mut text)?;
-        let here = text.split(|b| *b == b'\n').filter_map(parse).map(|line| truncate_text(line.text));
-        lines.splice(..0, here);
+        let segment_lines = text.split(|b| *b == b'\n').filter_map(parse).map(|line| truncate_text(line.text));
+        lines.splice(..0, segment_lines);
         if lines.len() >= LAST_LINES_MAX {
             break;
         }

@@ -26,7 +26,7 @@ fn read_all(reader: &mut LogReader) -> Vec<String> {
 }
 
 #[test]
-fn attempts_and_segments_come_in_the_order_they_were_written() {
+fn attempts_and_segments_are_read_in_write_order() {
     let dir = tempfile::tempdir().unwrap();
     write(dir.path(), 2, 9, 30..32);
     write(dir.path(), 2, 10, 32..33); // 10 after 9, not after 1
@@ -36,7 +36,7 @@ fn attempts_and_segments_come_in_the_order_they_were_written() {
 }
 
 #[test]
-fn the_tail_reaches_over_segments_and_attempts() {
+fn tail_spans_segments_and_attempts() {
     let dir = tempfile::tempdir().unwrap();
     write(dir.path(), 1, 1, 0..5000);
     write(dir.path(), 1, 2, 5000..5003);
@@ -62,14 +62,14 @@ fn fast_writer_does_not_keep_reader_going() {
 }
 
 #[test]
-fn since_leaves_out_what_came_before() {
+fn since_skips_earlier_lines() {
     let dir = tempfile::tempdir().unwrap();
     write(dir.path(), 1, 1, 0..10);
     assert_eq!(read_all(&mut LogReader::new(dir.path(), Some(Timestamp(8)), None).unwrap()), ["line 8", "line 9"]);
 }
 
 #[test]
-fn a_damaged_file_is_read_as_far_as_it_goes() {
+fn valid_lines_of_a_damaged_file_are_read() {
     let dir = tempfile::tempdir().unwrap();
     let run = dir.path().join("1");
     fs::create_dir_all(&run).unwrap();
@@ -90,7 +90,7 @@ fn a_damaged_file_is_read_as_far_as_it_goes() {
 }
 
 #[test]
-fn last_lines_are_bounded_and_of_one_attempt() {
+fn last_lines_are_bounded_and_limited_to_one_attempt() {
     let dir = tempfile::tempdir().unwrap();
     write(dir.path(), 1, 1, 0..100);
     write(dir.path(), 2, 1, 100..110);
@@ -109,7 +109,7 @@ fn reader_continues_across_rotation_and_restart() {
     assert_eq!(read_all(&mut reader), ["line 0", "line 1"]);
     let mut file = fs::OpenOptions::new().append(true).open(dir.path().join("1/log.1")).unwrap();
     write!(file, "2 O li").unwrap();
-    assert!(read_all(&mut reader).is_empty(), "half a line");
+    assert!(read_all(&mut reader).is_empty(), "an incomplete line must not be returned");
     writeln!(file, "ne 2").unwrap();
     write(dir.path(), 1, 2, 3..4);
     fs::remove_file(dir.path().join("1/log.1")).unwrap(); // rotated away while it is read
@@ -125,10 +125,11 @@ fn compressed_segments_are_readable_and_expire_by_size_and_age() {
         write(dir.path(), 1, n, n * 1000..(n + 1) * 1000);
     }
     let mut reader = LogReader::new(dir.path(), None, None).unwrap();
-    assert_eq!(reader.next_chunk().unwrap().len(), CHUNK_LINES_MAX, "it is being read meanwhile");
+    assert_eq!(reader.next_chunk().unwrap().len(), CHUNK_LINES_MAX, "the reader must be partway through a segment before compaction");
     super::super::compress::compact(&run, optimus_common::Bytes::mib(1), None).unwrap();
-    let names = |run: &Path| segments::list_run_dir(run).unwrap().iter().map(|(_, p)| segments::is_compressed(p)).collect::<Vec<_>>();
-    assert_eq!(names(&run), [true, true, true, false]);
+    let compressed_flags =
+        |run: &Path| segments::list_run_dir(run).unwrap().iter().map(|(_, p)| segments::is_compressed(p)).collect::<Vec<_>>();
+    assert_eq!(compressed_flags(&run), [true, true, true, false]);
     assert_eq!(read_all(&mut reader).len(), 4000 - CHUNK_LINES_MAX);
     assert_eq!(read_all(&mut LogReader::new(dir.path(), None, None).unwrap()).len(), 4000);
     let got = read_all(&mut LogReader::new(dir.path(), None, Some(1500)).unwrap());
@@ -138,9 +139,9 @@ fn compressed_segments_are_readable_and_expire_by_size_and_age() {
 
     // The size budget deletes the oldest segments. The age limit deletes all but the newest.
     super::super::compress::compact(&run, optimus_common::Bytes(10), None).unwrap();
-    assert_eq!(names(&run), [true, true]);
+    assert_eq!(compressed_flags(&run), [true, true]);
     super::super::compress::compact(&run, optimus_common::Bytes::mib(1), Some(std::time::Duration::ZERO)).unwrap();
-    assert_eq!(names(&run), [true]);
+    assert_eq!(compressed_flags(&run), [true]);
 }
 
 #[test]

@@ -13,7 +13,7 @@ pub type Owner = (u32, u32);
 /// `from` is a tree that this agent unpacked. The kernel clones its files where it can (btrfs, XFS), so the copy takes
 /// no space.
 pub fn copy_tree(from: &Path, to: &Path, owner: Option<Owner>) -> io::Result<()> {
-    let own = |path: &Path| owner.map_or(Ok(()), |(user, group)| lchown(path, Some(user), Some(group)));
+    let set_owner = |path: &Path| owner.map_or(Ok(()), |(user, group)| lchown(path, Some(user), Some(group)));
     fs::DirBuilder::new().mode(0o755).create(to)?;
     for entry in fs::read_dir(from)? {
         let entry = entry?;
@@ -27,9 +27,9 @@ pub fn copy_tree(from: &Path, to: &Path, owner: Option<Owner>) -> io::Result<()>
         } else {
             fs::copy(entry.path(), &target)?;
         }
-        own(&target)?;
+        set_owner(&target)?;
     }
-    own(to)
+    set_owner(to)
 }
 
 /// Returns the total size of the files below `dir`. Unreadable ones count as 0. Blocking.
@@ -66,7 +66,7 @@ mod tests {
             assert_eq!((meta.uid(), meta.gid()), owner, "{}", path.display());
         }
         assert_eq!(fs::metadata(to.join("bin/run")).unwrap().mode() & 0o777, 0o755);
-        assert_eq!(fs::metadata("/etc/passwd").unwrap().uid(), 0, "what a link leads to is not touched");
+        assert_eq!(fs::metadata("/etc/passwd").unwrap().uid(), 0, "the symlink target must not be modified");
         assert_eq!(dir_size(&from), 9 + "/etc/passwd".len() as u64);
     }
 }

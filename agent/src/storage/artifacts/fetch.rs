@@ -62,11 +62,11 @@ impl Artifacts {
         if server.version < VERSION_ARTIFACTS {
             return Err("the server is too old to serve artifacts".into());
         }
-        let text = |error: &(dyn std::error::Error + 'static)| ErrorChain(error).to_string();
-        let unwritten = |error: io::Error| format!("failed to write the artifact on this node: {error}");
+        let describe = |error: &(dyn std::error::Error + 'static)| ErrorChain(error).to_string();
+        let write_error = |error: io::Error| format!("failed to write the artifact on this node: {error}");
         let path = self.partial_path(digest);
         let offset = fs::metadata(&path).map_or(0, |meta| meta.len());
-        let (send, receive) = server.connection.open_bi().await.map_err(|e| text(&e))?;
+        let (send, receive) = server.connection.open_bi().await.map_err(|e| describe(&e))?;
         let (mut writer, mut reader) = (FrameWriter::new(send), FrameReader::new(receive, HEAD_MAX));
         let response = async {
             writer.send(ArtifactRequest { digest, offset }).await?;
@@ -78,39 +78,39 @@ impl Artifacts {
             Ok(Some(Message::ArtifactHead(head))) => head,
             Ok(Some(Message::PeerRejection(PeerRejection { message, .. }))) => return Err(message),
             Ok(_) => return Err("unexpected response from the server".into()),
-            Err(error) => return Err(text(&error)),
+            Err(error) => return Err(describe(&error)),
         };
         let ArtifactHead { size, built } = head;
         let mut stream = reader.into_stream();
-        let mut file = tokio::fs::OpenOptions::new().append(true).create(true).open(&path).await.map_err(unwritten)?;
-        let mut have = offset;
-        self.set_progress(digest, Some((Bytes(have), size)));
+        let mut file = tokio::fs::OpenOptions::new().append(true).create(true).open(&path).await.map_err(write_error)?;
+        let mut received = offset;
+        self.set_progress(digest, Some((Bytes(received), size)));
         loop {
             let chunk = tokio::time::timeout(IDLE_TIMEOUT, stream.read_chunk(CHUNK_SIZE, true))
                 .await
                 .map_err(|_| "the server stopped responding")?;
-            let Some(chunk) = chunk.map_err(|e| text(&e))? else { break };
-            file.write_all(&chunk.bytes).await.map_err(unwritten)?;
-            have += chunk.bytes.len() as u64;
-            if have > size.0 {
+            let Some(chunk) = chunk.map_err(|e| describe(&e))? else { break };
+            file.write_all(&chunk.bytes).await.map_err(write_error)?;
+            received += chunk.bytes.len() as u64;
+            if received > size.0 {
                 break;
             }
-            self.set_progress(digest, Some((Bytes(have), size)));
+            self.set_progress(digest, Some((Bytes(received), size)));
         }
-        file.flush().await.map_err(unwritten)?;
+        file.flush().await.map_err(write_error)?;
         drop(file);
         let checked = tokio::task::spawn_blocking({
             let path = path.clone();
             move || fs::File::open(path).and_then(compute_digest)
         });
-        match checked.await.map_err(|e| text(&e))? {
+        match checked.await.map_err(|e| describe(&e))? {
             Ok(found) if found == (digest, size) => Ok(built),
             Ok((_, found)) if found < size => Err(format!("incomplete download: received {found} of {size}")),
             Ok(_) => {
-                fs::remove_file(&path).map_err(|e| text(&e))?;
+                fs::remove_file(&path).map_err(|e| describe(&e))?;
                 Err("the downloaded artifact does not match its digest".into())
             }
-            Err(error) => Err(text(&error)),
+            Err(error) => Err(describe(&error)),
         }
     }
 }

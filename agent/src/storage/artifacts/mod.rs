@@ -45,7 +45,7 @@ pub struct ArtifactError(String);
 #[derive(Debug, Default)]
 struct Entry {
     /// Held while fetching, so that other users wait.
-    work: Arc<tokio::sync::Mutex<()>>,
+    fetch_lock: Arc<tokio::sync::Mutex<()>>,
     /// Number of runs that are copying the artifact or waiting for it.
     users: usize,
     /// Bytes fetched and total bytes.
@@ -105,9 +105,9 @@ impl Artifacts {
     pub fn fetch_error(&self, digest: Digest) -> Option<String> {
         let entries = self.lock();
         let entry = entries.get(&digest)?;
-        let (reason, had) = entry.last_error.as_ref()?;
-        let (have, _) = entry.progress.unwrap_or_default();
-        (have <= *had).then(|| reason.clone())
+        let (reason, bytes_at_error) = entry.last_error.as_ref()?;
+        let (bytes_fetched, _) = entry.progress.unwrap_or_default();
+        (bytes_fetched <= *bytes_at_error).then(|| reason.clone())
     }
 
     /// Whether the artifact is being fetched or is waiting for a server. The start can still be abandoned safely then.
@@ -123,9 +123,9 @@ impl Artifacts {
 
     fn set_fetch_error(&self, digest: Digest, reason: Option<String>) {
         if let Some(entry) = self.lock().get_mut(&digest) {
-            let (have, _) = entry.progress.unwrap_or_default();
-            let had = entry.last_error.take().map_or(Bytes(0), |(_, had)| had);
-            entry.last_error = reason.map(|reason| (reason, have.max(had)));
+            let (bytes_fetched, _) = entry.progress.unwrap_or_default();
+            let bytes_at_error = entry.last_error.take().map_or(Bytes(0), |(_, bytes_at_error)| bytes_at_error);
+            entry.last_error = reason.map(|reason| (reason, bytes_fetched.max(bytes_at_error)));
         }
     }
 
@@ -133,13 +133,13 @@ impl Artifacts {
         let mut entries = self.lock();
         let entry = entries.entry(digest).or_default();
         entry.users += 1;
-        (ArtifactTree { artifacts: self.clone(), digest }, entry.work.clone())
+        (ArtifactTree { artifacts: self.clone(), digest }, entry.fetch_lock.clone())
     }
 
     /// Returns the unpacked artifact, fetching it if necessary.
     pub async fn tree(self: &Arc<Self>, digest: Digest) -> Result<ArtifactTree, ArtifactError> {
-        let (tree, work) = self.hold(digest);
-        let _one_at_a_time = work.lock().await;
+        let (tree, lock_handle) = self.hold(digest);
+        let _one_at_a_time = lock_handle.lock().await;
         if !tree.path().is_dir() {
             self.set_progress(digest, Some((Bytes(0), Bytes(0))));
             let fetched = self.fetch(digest).await;
@@ -159,8 +159,8 @@ impl Artifacts {
 
     /// Fetches an artifact that is not a tree, without unpacking it. The file is deleted when the result is dropped.
     pub async fn file(self: &Arc<Self>, digest: Digest) -> Result<ArtifactFile, ArtifactError> {
-        let (held, work) = self.hold(digest);
-        let one_at_a_time = work.lock_owned().await;
+        let (held, lock_handle) = self.hold(digest);
+        let one_at_a_time = lock_handle.lock_owned().await;
         self.fetch(digest).await.map_err(ArtifactError)?;
         Ok(ArtifactFile { path: self.partial_path(digest), _one_at_a_time: one_at_a_time, _held: held })
     }
@@ -175,7 +175,7 @@ impl Artifacts {
     /// Unpacks a fetched artifact into the cache. Blocking.
     fn unpack(&self, digest: Digest, built: bool) -> Result<(), ArtifactError> {
         let (partial, path) = (self.partial_path(digest), self.tree_path(digest));
-        let fresh = path.with_extension("new");
+        let staging_dir = path.with_extension("new");
         let failed =
             |error: &(dyn std::error::Error + 'static)| ArtifactError(format!("failed to unpack artifact {digest}: {}", ErrorChain(error)));
         let limits = if built { UnpackLimits::BUILT } else { UnpackLimits::SOURCE };
@@ -183,8 +183,8 @@ impl Artifacts {
             tracing::warn!(%error, "failed to delete unused artifacts");
         }
         let file = File::open(&partial).map_err(|e| failed(&e))?;
-        unpack(&file, &fresh, limits).map_err(|e| failed(&e))?;
-        fs::rename(&fresh, &path).map_err(|e| failed(&e))?;
+        unpack(&file, &staging_dir, limits).map_err(|e| failed(&e))?;
+        fs::rename(&staging_dir, &path).map_err(|e| failed(&e))?;
         if let Err(error) = fs::remove_file(&partial) {
             tracing::warn!(path = %partial.display(), %error, "failed to delete an artifact's archive after unpacking it");
         }
@@ -215,21 +215,21 @@ impl Artifacts {
             trees.push((entry.metadata()?.modified()?, digest));
         }
         trees.sort_unstable();
-        let mut kept = 0;
+        let mut total_bytes = 0;
         for (used_at, digest) in trees.into_iter().rev() {
             let path = self.tree_path(digest);
-            kept += copy::dir_size(&path);
+            total_bytes += copy::dir_size(&path);
             let unused = SystemTime::now().duration_since(used_at).unwrap_or_default();
-            if kept <= TREES_BYTES_MAX.0 && unused < TREE_TTL {
+            if total_bytes <= TREES_BYTES_MAX.0 && unused < TREE_TTL {
                 continue;
             }
             // Rename under the lock, so that no run starts to copy the tree.
-            let gone = path.with_extension("new");
+            let trash = path.with_extension("new");
             let entries = self.lock();
             if entries.get(&digest).is_none_or(|entry| entry.users == 0) {
-                fs::rename(&path, &gone)?;
+                fs::rename(&path, &trash)?;
                 drop(entries);
-                fs::remove_dir_all(&gone)?;
+                fs::remove_dir_all(&trash)?;
             }
         }
         Ok(())
@@ -293,19 +293,19 @@ mod tests {
     fn abandoned_partial_files_are_deleted_also_after_a_restart() {
         let dir = tempfile::tempdir().unwrap();
         let artifacts = Artifacts::open(dir.path(), test_env()).unwrap();
-        let (wanted, given_up) = (Digest([1; 32]), Digest([2; 32]));
-        let files = [wanted, given_up].map(|digest| artifacts.partial_path(digest));
+        let (wanted, abandoned) = (Digest([1; 32]), Digest([2; 32]));
+        let files = [wanted, abandoned].map(|digest| artifacts.partial_path(digest));
         let unpacked = files[1].with_extension("tar");
         for file in files.iter().chain([&unpacked]) {
             fs::write(file, "a half").unwrap();
         }
-        let there = || [&files[0], &files[1], &unpacked].map(|file| file.exists());
+        let existing = || [&files[0], &files[1], &unpacked].map(|file| file.exists());
         let held = artifacts.hold(wanted);
         artifacts.sweep_partial().unwrap();
-        assert_eq!(there(), [true, false, false]);
+        assert_eq!(existing(), [true, false, false]);
         drop((held, artifacts));
         Artifacts::open(dir.path(), test_env()).unwrap();
-        assert_eq!(there(), [false; 3]);
+        assert_eq!(existing(), [false; 3]);
     }
 
     #[test]
@@ -314,16 +314,16 @@ mod tests {
         let artifacts = Artifacts::open(dir.path(), test_env()).unwrap();
         let digest = Digest([1; 32]);
         let _held = artifacts.hold(digest);
-        let came = |done| artifacts.set_progress(digest, Some((Bytes(done), Bytes(100))));
-        came(40);
+        let set_fetched = |done| artifacts.set_progress(digest, Some((Bytes(done), Bytes(100))));
+        set_fetched(40);
         assert_eq!(artifacts.fetch_error(digest), None);
         artifacts.set_fetch_error(digest, Some("no space".to_owned()));
-        came(30); // restarted
+        set_fetched(30); // restarted
         assert_eq!(artifacts.fetch_error(digest).as_deref(), Some("no space"));
-        came(50);
-        assert_eq!(artifacts.fetch_error(digest), None, "there is room again");
+        set_fetched(50);
+        assert_eq!(artifacts.fetch_error(digest), None, "progress past the failure must clear the error");
         artifacts.set_fetch_error(digest, Some("no space".to_owned()));
         artifacts.set_fetch_error(digest, None);
-        assert_eq!(artifacts.fetch_error(digest), None, "all of it is here");
+        assert_eq!(artifacts.fetch_error(digest), None, "a completed fetch must clear the error");
     }
 }

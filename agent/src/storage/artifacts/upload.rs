@@ -25,7 +25,7 @@ impl Artifacts {
         let clock = &self.env.clock;
         let mut link = self.link.subscribe();
         let mut last_error = "not connected to a server".to_owned();
-        let taken = async {
+        let uploaded = async {
             loop {
                 let Ok(server) = link.wait_for(Option::is_some).await.map(|link| link.clone()) else { std::future::pending().await };
                 let Some(server) = server else { continue };
@@ -40,7 +40,7 @@ impl Artifacts {
             }
         };
         tokio::select! {
-            () = taken => return Ok(()),
+            () = uploaded => return Ok(()),
             () = clock.sleep(UPLOAD_TIMEOUT) => {}
         }
         Err(format!("the build artifact was not uploaded to the servers within {} minutes: {last_error}", UPLOAD_TIMEOUT.as_secs() / 60))
@@ -48,27 +48,27 @@ impl Artifacts {
 }
 
 async fn upload_to(server: &ServerLink, offer: &ArtifactOffer, file: &Path) -> Result<(), String> {
-    let text = |error: &(dyn std::error::Error + 'static)| ErrorChain(error).to_string();
-    let (send, receive) = server.connection.open_bi().await.map_err(|e| text(&e))?;
+    let describe = |error: &(dyn std::error::Error + 'static)| ErrorChain(error).to_string();
+    let (send, receive) = server.connection.open_bi().await.map_err(|e| describe(&e))?;
     let (mut writer, mut reader) = (FrameWriter::new(send), FrameReader::new(receive, RESPONSE_MAX));
-    writer.send(offer.clone()).await.map_err(|e| text(&e))?;
+    writer.send(offer.clone()).await.map_err(|e| describe(&e))?;
     let offset = match read_response(&mut reader).await? {
         Message::ArtifactAccept(ArtifactAccept { offset }) => offset,
         _ => return Err("unexpected response from the server".into()),
     };
-    let mut file = tokio::fs::File::open(file).await.map_err(|e| text(&e))?;
-    file.seek(std::io::SeekFrom::Start(offset)).await.map_err(|e| text(&e))?;
+    let mut file = tokio::fs::File::open(file).await.map_err(|e| describe(&e))?;
+    file.seek(std::io::SeekFrom::Start(offset)).await.map_err(|e| describe(&e))?;
     let mut stream = writer.into_stream();
     let mut buffer = vec![0; CHUNK_SIZE];
     loop {
-        let n = file.read(&mut buffer).await.map_err(|e| text(&e))?;
+        let n = file.read(&mut buffer).await.map_err(|e| describe(&e))?;
         if n == 0 {
             break;
         }
         let written = tokio::time::timeout(IDLE_TIMEOUT, stream.write_all(&buffer[..n])).await;
-        written.map_err(|_| "timed out sending data to the server")?.map_err(|e| text(&e))?;
+        written.map_err(|_| "timed out sending data to the server")?.map_err(|e| describe(&e))?;
     }
-    stream.finish().map_err(|e| text(&e))?;
+    stream.finish().map_err(|e| describe(&e))?;
     match read_response(&mut reader).await? {
         Message::ArtifactAck(_) => Ok(()),
         _ => Err("unexpected response from the server".into()),

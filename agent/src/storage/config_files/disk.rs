@@ -31,6 +31,7 @@ pub struct TmpfsRoot(Result<PathBuf, String>);
 pub struct RenderedFile {
     /// Relative path, which may include a subdirectory: `identity/vault`.
     pub name: String,
+    /// Path at which the file is bind-mounted for the workload, if any.
     pub at: Option<PathBuf>,
     pub on_change: OnChange,
     pub bytes: Zeroizing<Vec<u8>>,
@@ -102,8 +103,8 @@ impl TmpfsRoot {
     pub fn remove(&self, alloc: AllocId, attempt: u32) {
         let Ok(dir) = self.dir(alloc, attempt) else { return };
         remove(&dir);
-        for above in dir.ancestors().skip(1).take(2) {
-            let _ = fs::remove_dir(above); // usually not empty
+        for parent_dir in dir.ancestors().skip(1).take(2) {
+            let _ = fs::remove_dir(parent_dir); // usually not empty
         }
     }
 
@@ -146,9 +147,9 @@ impl RenderedFiles {
     /// Returns the environment for a process that sees the files in `dir`: the variables they define, and their paths.
     pub fn variables(&self, dir: &Path) -> BTreeMap<String, String> {
         let mut env = BTreeMap::from([("OPTIMUS_FILES".to_owned(), dir.display().to_string())]);
-        for RenderedFile { name, variables, path_variables: told_by, .. } in &self.files {
+        for RenderedFile { name, variables, path_variables: path_vars, .. } in &self.files {
             env.extend(variables.iter().map(|(name, value)| (name.clone(), String::clone(value))));
-            env.extend(told_by.iter().map(|variable| (variable.clone(), dir.join(name).display().to_string())));
+            env.extend(path_vars.iter().map(|variable| (variable.clone(), dir.join(name).display().to_string())));
         }
         env
     }
@@ -158,15 +159,15 @@ impl RenderedFiles {
     /// # Errors
     /// Fails if, for example, the tmpfs is full.
     pub fn write(&self, reader: FileReader) -> io::Result<()> {
-        let (Some(of_alloc), Some(root)) = (self.dir.parent(), self.dir.parent().and_then(Path::parent)) else {
+        let (Some(alloc_dir), Some(root)) = (self.dir.parent(), self.dir.parent().and_then(Path::parent)) else {
             return Err(io::ErrorKind::InvalidInput.into());
         };
         make_dir(root, 0o711)?;
-        match fs::remove_dir_all(of_alloc) {
+        match fs::remove_dir_all(alloc_dir) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             _ => {}
         }
-        make_dir(of_alloc, if reader == FileReader::Container { 0o700 } else { 0o711 })?;
+        make_dir(alloc_dir, if reader == FileReader::Container { 0o700 } else { 0o711 })?;
         make_dir(&self.dir, 0o755)?;
         let (owner, mode) = match reader {
             FileReader::Agent => (None, 0o400),
@@ -175,8 +176,8 @@ impl RenderedFiles {
         };
         self.files.iter().try_for_each(|file| {
             let path = self.dir.join(&file.name);
-            if let Some(below) = path.parent().filter(|above| *above != self.dir) {
-                make_dir(below, 0o755)?;
+            if let Some(subdir) = path.parent().filter(|parent_dir| *parent_dir != self.dir) {
+                make_dir(subdir, 0o755)?;
             }
             write_atomic(&path, &file.bytes, owner, mode)
         })
@@ -248,7 +249,7 @@ mod tests {
         let root = tempfile::tempdir().unwrap();
         let tmpfs = TmpfsRoot(Ok(root.path().join("optimus.files")));
         let (id, other) = (AllocId(Uuid::from_u128(1)), AllocId(Uuid::from_u128(2)));
-        let made = |text: &str| RenderedFiles {
+        let rendered = |text: &str| RenderedFiles {
             dir: tmpfs.dir(id, 1).unwrap(),
             files: vec![
                 file("anew", text, OnChange::Restart, None),
@@ -257,22 +258,22 @@ mod tests {
                 RenderedFile { path_variables: vec!["TOKEN".into()], ..file("identity/vault", text, OnChange::Nothing, None) },
             ],
         };
-        made("one").write(FileReader::Agent).unwrap();
+        rendered("one").write(FileReader::Agent).unwrap();
         let (dir, read) = (tmpfs.dir(id, 1).unwrap(), |name: &str| fs::read_to_string(tmpfs.dir(id, 1).unwrap().join(name)).unwrap());
         assert_eq!(fs::metadata(dir.join("key")).unwrap().mode() & 0o777, 0o400);
-        assert!(made("one").refresh().unwrap().is_empty());
+        assert!(rendered("one").refresh().unwrap().is_empty());
         let inode = fs::metadata(dir.join("seen")).unwrap().ino();
-        let changed: Vec<OnChange> = made("two").refresh().unwrap().into_iter().map(|(_, on_change)| on_change).collect();
+        let changed: Vec<OnChange> = rendered("two").refresh().unwrap().into_iter().map(|(_, on_change)| on_change).collect();
         assert_eq!(changed, [OnChange::Restart, OnChange::Hup, OnChange::Nothing, OnChange::Nothing]);
         assert_eq!([read("anew"), read("key"), read("seen"), read("identity/vault")], ["one", "two", "two", "two"]);
-        assert_eq!(made("two").variables(Path::new("/run/optimus"))["TOKEN"], "/run/optimus/identity/vault");
-        let seen = fs::metadata(dir.join("seen")).unwrap();
-        assert_eq!((seen.ino(), seen.mode() & 0o777), (inode, 0o400), "the same file, as it is mounted");
+        assert_eq!(rendered("two").variables(Path::new("/run/optimus"))["TOKEN"], "/run/optimus/identity/vault");
+        let mounted = fs::metadata(dir.join("seen")).unwrap();
+        assert_eq!((mounted.ino(), mounted.mode() & 0o777), (inode, 0o400), "a bind-mounted file must be updated in place");
         // A new run removes the files of the previous run, and the end of the allocation removes everything.
-        let next = RenderedFiles { dir: tmpfs.dir(id, 2).unwrap(), ..made("two") };
+        let next = RenderedFiles { dir: tmpfs.dir(id, 2).unwrap(), ..rendered("two") };
         next.write(FileReader::Agent).unwrap();
         assert!(!dir.exists());
-        RenderedFiles { dir: tmpfs.dir(other, 1).unwrap(), ..made("two") }.write(FileReader::Container).unwrap();
+        RenderedFiles { dir: tmpfs.dir(other, 1).unwrap(), ..rendered("two") }.write(FileReader::Container).unwrap();
         tmpfs.sweep(&BTreeSet::from([id]));
         assert!(tmpfs.dir(id, 2).unwrap().exists() && !tmpfs.dir(other, 1).unwrap().exists());
         tmpfs.remove(id, 2);
@@ -284,7 +285,7 @@ mod tests {
         let root = tempfile::tempdir().unwrap();
         std::os::unix::fs::symlink("/etc", root.path().join("optimus.files")).unwrap();
         let tmpfs = TmpfsRoot(Ok(root.path().join("optimus.files")));
-        let made = RenderedFiles { dir: tmpfs.dir(AllocId(Uuid::nil()), 1).unwrap(), files: vec![] };
-        assert!(made.write(FileReader::Agent).unwrap_err().to_string().contains("is not a directory owned by the agent"));
+        let rendered = RenderedFiles { dir: tmpfs.dir(AllocId(Uuid::nil()), 1).unwrap(), files: vec![] };
+        assert!(rendered.write(FileReader::Agent).unwrap_err().to_string().contains("is not a directory owned by the agent"));
     }
 }

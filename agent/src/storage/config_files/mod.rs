@@ -69,12 +69,12 @@ pub struct ConfigFileRenderer {
 
 impl ConfigFileRenderer {
     /// Creates the renderer. `owner` names the directory on the tmpfs, and must differ between agents on one host.
-    /// `cache` is the agent's data directory and the key for the endpoint cache.
-    pub fn new(owner: &str, kept: Option<(PathBuf, Sealer)>) -> Self {
-        let kept = kept.map(|(dir, sealer)| (dir.join(SERVICES_CACHE_FILE), sealer));
-        let known = kept.as_ref().and_then(|(path, sealer)| read_cache(path, sealer)).unwrap_or_default();
-        let (services, node) = (watch::Sender::new(Arc::new(known)), Mutex::default());
-        ConfigFileRenderer { root: TmpfsRoot::find(owner), cache: kept, writing: Mutex::default(), services, node }
+    /// `cache_location` is the agent's data directory and the key for the endpoint cache.
+    pub fn new(owner: &str, cache_location: Option<(PathBuf, Sealer)>) -> Self {
+        let cache_location = cache_location.map(|(dir, sealer)| (dir.join(SERVICES_CACHE_FILE), sealer));
+        let cached = cache_location.as_ref().and_then(|(path, sealer)| read_cache(path, sealer)).unwrap_or_default();
+        let (services, node) = (watch::Sender::new(Arc::new(cached)), Mutex::default());
+        ConfigFileRenderer { root: TmpfsRoot::find(owner), cache: cache_location, writing: Mutex::default(), services, node }
     }
 
     pub fn root(&self) -> &TmpfsRoot {
@@ -94,14 +94,14 @@ impl ConfigFileRenderer {
 
     /// Applies a server's update of all services that this node's allocations refer to.
     pub fn update_services(&self, services: &Blob) {
-        let told: Vec<Service> = match services.decode() {
-            Ok(told) => told,
+        let update: Vec<Service> = match services.decode() {
+            Ok(update) => update,
             Err(error) => return tracing::error!(%error, "failed to decode service endpoints"),
         };
-        self.services.send_if_modified(|known| {
-            let next = Arc::new(merge_services(known, told));
-            let changed = *known != next;
-            *known = next;
+        self.services.send_if_modified(|current| {
+            let next = Arc::new(merge_services(current, update));
+            let changed = *current != next;
+            *current = next;
             changed
         });
     }
@@ -111,7 +111,7 @@ impl ConfigFileRenderer {
         let Some((path, sealer)) = &self.cache else { return };
         let _one_at_a_time = self.writing.lock().unwrap_or_else(PoisonError::into_inner);
         let services: Vec<Service> =
-            self.services.borrow().iter().map(|(key, copies)| Service { key: key.clone(), copies: copies.clone() }).collect();
+            self.services.borrow().iter().map(|(key, replicas)| Service { key: key.clone(), copies: replicas.clone() }).collect();
         let sealed = sealer.seal(KIND_SERVICES, AllocId(Uuid::nil()), &services);
         if let Err(error) = files::write_private(path, &sealed) {
             tracing::warn!(path = %path.display(), %error, "failed to cache service endpoints");
@@ -127,7 +127,7 @@ impl ConfigFileRenderer {
         };
         let ports: Vec<(String, u16)> = alloc.ports.iter().map(port).collect();
         let name = format!("{}-{}", alloc.key.workload, alloc.index);
-        let mut view = TemplateContext {
+        let mut context = TemplateContext {
             project: alloc.key.project.to_string(),
             environment: alloc.key.environment.to_string(),
             workload: alloc.key.workload.to_string(),
@@ -139,12 +139,12 @@ impl ConfigFileRenderer {
             secret: spec.secret_values.clone(),
             services: BTreeMap::new(),
         };
-        let known = self.services.borrow().clone();
+        let endpoints = self.services.borrow().clone();
         for name in spec.referenced_services() {
             let key = WorkloadKey { workload: name.clone(), ..alloc.key.clone() };
-            view.add_service(name, known.get(&key).cloned().unwrap_or_default());
+            context.add_service(name, endpoints.get(&key).cloned().unwrap_or_default());
         }
-        view
+        context
     }
 
     /// Like [`ConfigFileRenderer::render`], for an allocation that is about to start. Waits briefly for missing
@@ -160,8 +160,8 @@ impl ConfigFileRenderer {
         clock: &dyn Clock,
     ) -> Result<Option<RenderedFiles>, Reason> {
         let mut changes = self.changes();
-        let late = clock.sleep(SERVICES_WAIT);
-        tokio::pin!(late);
+        let timeout = clock.sleep(SERVICES_WAIT);
+        tokio::pin!(timeout);
         loop {
             changes.borrow_and_update();
             let (rendered, failed) = self.render(alloc, spec, attempt);
@@ -171,7 +171,7 @@ impl ConfigFileRenderer {
             }
             tokio::select! {
                 changed = changes.changed() => if changed.is_err() { return Err(reason) },
-                () = &mut late => return Err(reason),
+                () = &mut timeout => return Err(reason),
             }
         }
     }
@@ -186,14 +186,14 @@ impl ConfigFileRenderer {
             Ok(dir) => dir,
             Err(error) => return (None, Some(Reason::StartFailed { step: "create the config files".to_owned(), error })),
         };
-        let view = self.template_context(alloc, spec);
+        let context = self.template_context(alloc, spec);
         // A missing token may arrive with the next desired set.
         let missing_token = spec.inside.identity.keys().find(|name| !spec.inside.identity_tokens.contains_key(*name));
         let mut failed =
             missing_token.map(|name| Reason::Missing { what: format!("the control plane has not issued a token for identity {name} yet") });
         let mut rendered = RenderedFiles { dir, files: token_files(spec).collect() };
         for (name, file) in &spec.inside.files {
-            match render_file(name, file, &view) {
+            match render_file(name, file, &context) {
                 Ok(file) => rendered.files.push(file),
                 Err(error) => failed = failed.or(Some(Reason::StartFailed { step: format!("render config file {name}"), error })),
             }
@@ -202,8 +202,8 @@ impl ConfigFileRenderer {
     }
 }
 
-fn render_file(name: &str, file: &ConfigFile, view: &TemplateContext) -> Result<RenderedFile, String> {
-    let bytes = config_template::render(&file.template, view)?;
+fn render_file(name: &str, file: &ConfigFile, context: &TemplateContext) -> Result<RenderedFile, String> {
+    let bytes = config_template::render(&file.template, context)?;
     let variables = if file.variables { config_template::parse_env_file(&bytes)? } else { vec![] };
     let at = file.at.as_ref().map(PathBuf::from);
     Ok(RenderedFile { name: name.to_owned(), at, on_change: file.on_change, bytes, variables, path_variables: vec![] })
@@ -211,9 +211,9 @@ fn render_file(name: &str, file: &ConfigFile, view: &TemplateContext) -> Result<
 
 /// Applies a service update. A service with no serving replica keeps its last endpoints: an empty list would break
 /// readers of the file, and the replicas may return at the same addresses.
-fn merge_services(known: &Services, told: Vec<Service>) -> Services {
-    let last = |key: &WorkloadKey| known.get(key).cloned().unwrap_or_default();
-    told.into_iter().map(|Service { key, copies }| if copies.is_empty() { (key.clone(), last(&key)) } else { (key, copies) }).collect()
+fn merge_services(current: &Services, update: Vec<Service>) -> Services {
+    let last = |key: &WorkloadKey| current.get(key).cloned().unwrap_or_default();
+    update.into_iter().map(|Service { key, copies }| if copies.is_empty() { (key.clone(), last(&key)) } else { (key, copies) }).collect()
 }
 
 fn read_cache(path: &std::path::Path, sealer: &Sealer) -> Option<Services> {
@@ -240,8 +240,8 @@ mod tests {
     use optimus_common::secret::SecretValue;
 
     fn endpoints(ports: &[u16]) -> Vec<ServiceReplica> {
-        let copy = |port: &u16| ServiceReplica { name: "db-0".into(), address: "10.0.0.7".into(), port: *port, ports: BTreeMap::new() };
-        ports.iter().map(copy).collect()
+        let replica = |port: &u16| ServiceReplica { name: "db-0".into(), address: "10.0.0.7".into(), port: *port, ports: BTreeMap::new() };
+        ports.iter().map(replica).collect()
     }
 
     fn services_update(ports: &[u16]) -> Blob {
@@ -279,8 +279,16 @@ mod tests {
         files.update_services(&services_update(&[5433]));
         files.persist_services();
         files.update_services(&services_update(&[]));
-        assert_eq!(render_template(&files, template).unwrap(), "hunter2@10.0.0.7:5433", "the last there were");
-        assert_eq!(render_template(&open(), template).unwrap(), "hunter2@10.0.0.7:5433", "kept by the next agent");
+        assert_eq!(
+            render_template(&files, template).unwrap(),
+            "hunter2@10.0.0.7:5433",
+            "a service with no replicas must keep its last endpoints"
+        );
+        assert_eq!(
+            render_template(&open(), template).unwrap(),
+            "hunter2@10.0.0.7:5433",
+            "the cached endpoints must survive an agent restart"
+        );
         assert!(!std::fs::read(dir.path().join(SERVICES_CACHE_FILE)).unwrap().windows(8).any(|w| w == b"10.0.0.7"));
     }
 
@@ -291,14 +299,14 @@ mod tests {
         spec.inside.identity.insert(vault.clone(), "https://vault".into());
         let (rendered, failed) = files.render(&desired(1, &spec), &spec, 1);
         assert!(failed.unwrap().to_string().contains("identity my-vault"));
-        assert!(rendered.unwrap().files.is_empty(), "nothing is changed by a set that came without");
+        assert!(rendered.unwrap().files.is_empty(), "no file must be rendered for a missing token");
         spec.inside.identity_tokens.insert(vault, SecretValue::new("t0ken".to_owned()).unwrap());
         let aws: optimus_common::Name = "aws".parse().unwrap();
         spec.inside.identity.insert(aws.clone(), AWS_IDENTITY.0.into());
         spec.inside.identity_tokens.insert(aws, SecretValue::new("t0ken".to_owned()).unwrap());
         let (rendered, failed) = files.render(&desired(1, &spec), &spec, 1);
-        let told = rendered.unwrap().variables(std::path::Path::new("/run/optimus"));
-        assert_eq!(told[AWS_IDENTITY.1], "/run/optimus/identity/aws");
-        assert_eq!((failed, told["OPTIMUS_IDENTITY_MY_VAULT"].as_str()), (None, "/run/optimus/identity/my-vault"));
+        let env = rendered.unwrap().variables(std::path::Path::new("/run/optimus"));
+        assert_eq!(env[AWS_IDENTITY.1], "/run/optimus/identity/aws");
+        assert_eq!((failed, env["OPTIMUS_IDENTITY_MY_VAULT"].as_str()), (None, "/run/optimus/identity/my-vault"));
     }
 }

@@ -46,12 +46,12 @@ impl AllocVolume {
 pub fn for_alloc(volumes_dir: &Path, alloc: &DesiredAlloc, spec: &WorkloadSpec) -> Vec<AllocVolume> {
     let placement = &spec.placement;
     let target = |name: &str| placement.mounts.iter().find(|mount| mount.volume.as_str() == name).map(|mount| PathBuf::from(&mount.path));
-    let used = |name: &Name| AllocVolume {
+    let to_volume = |name: &Name| AllocVolume {
         name: name.to_string(),
         dir: volume_dir(volumes_dir, &alloc.key.project, &alloc.key.environment, name),
         target: target(name.as_str()),
     };
-    placement.volumes.iter().map(used).collect()
+    placement.volumes.iter().map(to_volume).collect()
 }
 
 /// Returns a volume's directory. Names contain no slash or dot, so it cannot escape its environment's directory.
@@ -64,16 +64,16 @@ pub fn erase(volumes_dir: &Path, volume: &VolumeDeleteRequest) -> io::Result<()>
     let VolumeDeleteRequest { project, environment, name } = volume;
     let dir = volume_dir(volumes_dir, project, environment, name);
     let Some(env_dir) = dir.parent().filter(|env_dir| env_dir.exists()) else { return Ok(()) }; // no volume was ever used in this environment
-    let is_before = |entry: &fs::DirEntry| entry.file_name().as_encoded_bytes().starts_with(PRE_RESTORE_PREFIX.as_bytes());
-    let before = fs::read_dir(env_dir)?.flatten().filter(is_before);
-    let mut parts: Vec<PathBuf> = before.map(|entry| entry.path().join(name.as_str())).collect();
-    parts.push(dir.clone());
-    parts.retain(|part| part.exists());
-    if parts.is_empty() {
+    let is_pre_restore = |entry: &fs::DirEntry| entry.file_name().as_encoded_bytes().starts_with(PRE_RESTORE_PREFIX.as_bytes());
+    let pre_restore_dirs = fs::read_dir(env_dir)?.flatten().filter(is_pre_restore);
+    let mut paths: Vec<PathBuf> = pre_restore_dirs.map(|entry| entry.path().join(name.as_str())).collect();
+    paths.push(dir.clone());
+    paths.retain(|candidate| candidate.exists());
+    if paths.is_empty() {
         return Ok(());
     }
-    let _alone = optimus_runner::acquire_locks(&[dir.with_extension("lock")])?;
-    parts.iter().try_for_each(fs::remove_dir_all)
+    let _lock = optimus_runner::acquire_locks(&[dir.with_extension("lock")])?;
+    paths.iter().try_for_each(fs::remove_dir_all)
 }
 
 /// Returns the lock files that a run holds for its exclusive volumes. The next run thus starts only when the previous
@@ -83,15 +83,19 @@ pub fn locks(volumes_dir: &Path, alloc: &DesiredAlloc, spec: &WorkloadSpec) -> V
     if spec.kind == Kind::Job {
         return vec![]; // jobs run beside the volume's holder
     }
-    let is_exclusive = |used: &AllocVolume| !spec.placement.shared.iter().any(|name| name.as_str() == used.name);
-    for_alloc(volumes_dir, alloc, spec).into_iter().filter(is_exclusive).map(|used| used.dir.with_extension("lock")).collect()
+    let is_exclusive = |alloc_volume: &AllocVolume| !spec.placement.shared.iter().any(|name| name.as_str() == alloc_volume.name);
+    for_alloc(volumes_dir, alloc, spec)
+        .into_iter()
+        .filter(is_exclusive)
+        .map(|alloc_volume| alloc_volume.dir.with_extension("lock"))
+        .collect()
 }
 
 /// Creates a volume's directory if it is missing, and sets its owner.
 pub fn prepare(dir: &Path, owner: Option<(u32, u32)>) -> io::Result<()> {
-    if let Some(above) = dir.parent() {
+    if let Some(parent_dir) = dir.parent() {
         // Users can traverse to their own volume but cannot list others.
-        fs::DirBuilder::new().recursive(true).mode(0o711).create(above)?;
+        fs::DirBuilder::new().recursive(true).mode(0o711).create(parent_dir)?;
     }
     match fs::DirBuilder::new().mode(0o700).create(dir) {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists && dir.is_dir() => {}
@@ -112,24 +116,25 @@ pub fn prepare(dir: &Path, owner: Option<(u32, u32)>) -> io::Result<()> {
 /// Measures an allocation's volumes and reapplies their quotas. Returns the usage of each, and the first that is nearly
 /// full. Blocking: walks the files unless the kernel tracks usage.
 pub fn measure(allocs_dir: &Path, alloc: &DesiredAlloc, spec: &WorkloadSpec) -> (Vec<VolumeUsage>, Option<VolumeUsage>) {
-    let (mut all, mut full) = (Vec::new(), None);
+    let (mut usages, mut nearly_full) = (Vec::new(), None);
     for (name, used) in spec.placement.volumes.iter().zip(for_alloc(&allocs_dir.with_file_name(VOLUMES), alloc, spec)) {
         let size = spec.placement.sizes.get(name).copied();
-        let counted = quota::apply(&used.dir, size).unwrap_or_else(|error| {
+        let quota_usage = quota::apply(&used.dir, size).unwrap_or_else(|error| {
             tracing::warn!(volume = %name, %error, "failed to apply a volume's size limit");
             None
         });
-        let Some(bytes) = counted.or_else(|| ConfinedDir::open(&used.dir).and_then(|dir| dir.disk_usage(Path::new("."))).ok().map(Bytes))
+        let Some(bytes) =
+            quota_usage.or_else(|| ConfinedDir::open(&used.dir).and_then(|dir| dir.disk_usage(Path::new("."))).ok().map(Bytes))
         else {
             continue; // not created yet
         };
-        let usage = VolumeUsage { name: name.clone(), used: round_usage(bytes), size, enforced: size.is_some() && counted.is_some() };
+        let usage = VolumeUsage { name: name.clone(), used: round_usage(bytes), size, enforced: size.is_some() && quota_usage.is_some() };
         if size.is_some_and(|size| bytes.0 / 9 >= size.0 / 10) {
-            full.get_or_insert_with(|| usage.clone());
+            nearly_full.get_or_insert_with(|| usage.clone());
         }
-        all.push(usage);
+        usages.push(usage);
     }
-    (all, full)
+    (usages, nearly_full)
 }
 
 /// Rounds up in steps of at most an eighth of the value.
@@ -153,8 +158,8 @@ pub fn create_mount_file(target: &Path) -> io::Result<()> {
         Ok(meta) if meta.is_file() => Ok(()),
         Ok(_) => Err(io::Error::new(io::ErrorKind::IsADirectory, "not a regular file")),
         Err(_) => {
-            if let Some(above) = target.parent() {
-                create_mount_dir(above)?;
+            if let Some(parent_dir) = target.parent() {
+                create_mount_dir(parent_dir)?;
             }
             fs::File::create_new(target).map(drop)
         }
@@ -195,12 +200,12 @@ mod tests {
         let erase = || erase(root.path(), &VolumeDeleteRequest { project: name("p"), environment: name("dev"), name: name("data") });
         erase().unwrap();
         let all = ["data", ".before-db.1/data", ".before-db.1.undone/data", "data-2", ".before-db.1/cache", "cache/data"];
-        let there = || all.map(|dir| root.path().join("p/dev").join(dir).exists());
+        let existing = || all.map(|dir| root.path().join("p/dev").join(dir).exists());
         for dir in all {
             fs::create_dir_all(root.path().join("p/dev").join(dir)).unwrap();
         }
         erase().unwrap();
-        assert_eq!(there(), [false, false, false, true, true, true]);
+        assert_eq!(existing(), [false, false, false, true, true, true]);
         erase().unwrap();
     }
 
@@ -210,23 +215,23 @@ mod tests {
         let mut spec = spec(&["true"]);
         spec.placement.volumes = vec!["shop-data".parse().unwrap(), "cache".parse().unwrap()];
         spec.placement.mounts = vec![optimus_common::spec::VolumeMount { volume: "shop-data".parse().unwrap(), path: "/data".into() }];
-        let used = for_alloc(root.path(), &desired(1, &spec), &spec);
-        assert_eq!(used[0].dir, root.path().join("p/dev/shop-data"));
-        assert_eq!(used[0].variable(), ("OPTIMUS_VOLUME_SHOP_DATA".to_owned(), "/data".to_owned()));
-        assert_eq!(used[1].variable().1, root.path().join("p/dev/cache").display().to_string());
+        let mounted = for_alloc(root.path(), &desired(1, &spec), &spec);
+        assert_eq!(mounted[0].dir, root.path().join("p/dev/shop-data"));
+        assert_eq!(mounted[0].variable(), ("OPTIMUS_VOLUME_SHOP_DATA".to_owned(), "/data".to_owned()));
+        assert_eq!(mounted[1].variable().1, root.path().join("p/dev/cache").display().to_string());
         let locks = |spec: &WorkloadSpec| locks(root.path(), &desired(1, spec), spec);
         assert_eq!(locks(&spec), ["shop-data", "cache"].map(|name| root.path().join(format!("p/dev/{name}.lock"))));
         assert_eq!(locks(&WorkloadSpec { kind: Kind::Job, ..spec.clone() }), Vec::<PathBuf>::new());
         let mut sharing = spec.clone();
         sharing.placement.shared = vec!["cache".parse().unwrap()];
         assert_eq!(locks(&sharing), [root.path().join("p/dev/shop-data.lock")]);
-        prepare(&used[0].dir, None).unwrap();
-        fs::write(used[0].dir.join("kept"), "x").unwrap();
-        prepare(&used[0].dir, None).unwrap();
-        assert_eq!(fs::read(used[0].dir.join("kept")).unwrap(), b"x");
-        assert_eq!(fs::metadata(&used[0].dir).unwrap().mode() & 0o777, 0o700);
+        prepare(&mounted[0].dir, None).unwrap();
+        fs::write(mounted[0].dir.join("kept"), "x").unwrap();
+        prepare(&mounted[0].dir, None).unwrap();
+        assert_eq!(fs::read(mounted[0].dir.join("kept")).unwrap(), b"x");
+        assert_eq!(fs::metadata(&mounted[0].dir).unwrap().mode() & 0o777, 0o700);
         let (all, full) = measure(&root.path().join("allocs"), &desired(1, &spec), &spec);
-        assert!(all.is_empty() && full.is_none(), "they are elsewhere");
+        assert!(all.is_empty() && full.is_none(), "volumes outside the data directory must not be measured");
         let file = root.path().join("file");
         fs::write(&file, "").unwrap();
         assert!(create_mount_dir(&file).is_err() && prepare(&file, None).is_err());

@@ -18,8 +18,8 @@ use optimus_host::safe_tar::ConfinedDir;
 const FIRST_PROJECT_ID: u32 = 1 << 30;
 /// Flag that makes new entries in a directory inherit its project.
 const INHERIT: u32 = 0x200;
-const GET: libc::c_int = 0x0080_0007;
-const SET: libc::c_int = 0x0080_0008;
+const Q_GETQUOTA: libc::c_int = 0x0080_0007;
+const Q_SETQUOTA: libc::c_int = 0x0080_0008;
 const PROJECT_QUOTA: libc::c_int = 2;
 /// Marks only the block limits as valid in a request.
 const BLOCK_LIMITS: u32 = 1;
@@ -71,26 +71,26 @@ fn quotactl(dir: &File, command: libc::c_int, project: u32, block: &mut libc::dq
 /// Fails if the file system has project quotas and they cannot be set.
 pub fn apply(dir: &Path, size: Option<Bytes>) -> io::Result<Option<Bytes>> {
     let file = File::open(dir)?;
-    let Ok(mut own) = Attributes::read(file.as_fd()) else { return Ok(None) };
-    let is_new = own.project < FIRST_PROJECT_ID;
+    let Ok(mut attributes) = Attributes::read(file.as_fd()) else { return Ok(None) };
+    let is_new = attributes.project < FIRST_PROJECT_ID;
     if is_new && size.is_none() {
         return Ok(None);
     }
     // The project id comes from the inode number. A deleted directory takes its usage with it, so a reused id starts
     // empty.
-    let project = if is_new { FIRST_PROJECT_ID | (file.metadata()?.ino() as u32 & (FIRST_PROJECT_ID - 1)) } else { own.project };
+    let project = if is_new { FIRST_PROJECT_ID | (file.metadata()?.ino() as u32 & (FIRST_PROJECT_ID - 1)) } else { attributes.project };
     // SAFETY: all zero is a valid value of these numbers.
     let mut current: libc::dqblk = unsafe { std::mem::zeroed() };
-    if quotactl(&file, GET, project, &mut current).is_err() {
+    if quotactl(&file, Q_GETQUOTA, project, &mut current).is_err() {
         return Ok(None);
     }
     if is_new {
-        (own.project, own.flags) = (project, own.flags | INHERIT);
-        own.set(file.as_fd())?;
+        (attributes.project, attributes.flags) = (project, attributes.flags | INHERIT);
+        attributes.set(file.as_fd())?;
         ConfinedDir::open(dir)?.walk(|file, is_dir| {
-            let mut own = Attributes::read(file)?;
-            (own.project, own.flags) = (project, if is_dir { own.flags | INHERIT } else { own.flags });
-            own.set(file)
+            let mut attributes = Attributes::read(file)?;
+            (attributes.project, attributes.flags) = (project, if is_dir { attributes.flags | INHERIT } else { attributes.flags });
+            attributes.set(file)
         })?;
     }
     let blocks = size.map_or(0, |size| size.0.div_ceil(BLOCK)); // zero is no limit
@@ -98,8 +98,8 @@ pub fn apply(dir: &Path, size: Option<Bytes>) -> io::Result<Option<Bytes>> {
         // SAFETY: as above.
         let mut wanted: libc::dqblk = unsafe { std::mem::zeroed() };
         (wanted.dqb_bhardlimit, wanted.dqb_valid) = (blocks, BLOCK_LIMITS);
-        quotactl(&file, SET, project, &mut wanted)?;
+        quotactl(&file, Q_SETQUOTA, project, &mut wanted)?;
     }
-    quotactl(&file, GET, project, &mut current)?;
+    quotactl(&file, Q_GETQUOTA, project, &mut current)?;
     Ok(Some(Bytes(current.dqb_curspace)))
 }

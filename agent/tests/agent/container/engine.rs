@@ -31,7 +31,7 @@ runtime = "runc"
 default_ulimits = ["nofile=4096:4096", "nproc=4096:4096"]
 "#;
 /// Timeout for the engine to start. It normally takes a few seconds.
-const UP_MAX: Duration = Duration::from_secs(180);
+const START_TIMEOUT: Duration = Duration::from_secs(180);
 /// The message with which dockerd gives up on containerd after 15 s, which is too early on a busy machine.
 const CONTAINERD_TIMEOUT_MESSAGE: &str = "timeout waiting for containerd to start";
 
@@ -118,14 +118,17 @@ impl Engine {
         let pid_file = dir.join("pid");
         let mut spawn = || {
             let _ = fs::remove_file(&pid_file);
-            command.spawn().expect("an engine: scripts/setup test installs it")
+            command.spawn().expect("failed to start the container engine; run scripts/setup test to install it")
         };
         self.child = Some(spawn());
-        let deadline = Instant::now() + UP_MAX;
+        let deadline = Instant::now() + START_TIMEOUT;
         while !self.docker_try(&["info"]).status.success() {
             let ended = self.child.as_mut().unwrap().try_wait().unwrap().is_some();
             let log = fs::read_to_string(self.dir.path().join("dockerd.log")).unwrap_or_default();
-            assert!((!ended || log.contains(CONTAINERD_TIMEOUT_MESSAGE)) && Instant::now() < deadline, "dockerd does not come up: {log}");
+            assert!(
+                (!ended || log.contains(CONTAINERD_TIMEOUT_MESSAGE)) && Instant::now() < deadline,
+                "the container engine did not start: {log}"
+            );
             if ended {
                 self.child = Some(spawn());
             }
@@ -154,9 +157,9 @@ impl Engine {
         command.env("DOCKER_CONFIG", self.dir.path().join("client")).stdin(Stdio::null()).output().unwrap()
     }
     pub fn docker(&self, args: &[&str]) -> String {
-        let done = self.docker_try(args);
-        assert!(done.status.success(), "docker {args:?}: {}", String::from_utf8_lossy(&done.stderr));
-        String::from_utf8(done.stdout).unwrap().trim().to_owned()
+        let output = self.docker_try(args);
+        assert!(output.status.success(), "docker {args:?}: {}", String::from_utf8_lossy(&output.stderr));
+        String::from_utf8(output.stdout).unwrap().trim().to_owned()
     }
     /// Names of all containers.
     pub fn containers(&self) -> Vec<String> {
@@ -195,8 +198,8 @@ impl Drop for Engine {
         if self.child.is_none() {
             self.start();
         }
-        let left = self.containers();
-        for name in &left {
+        let remaining = self.containers();
+        for name in &remaining {
             self.docker_try(&["rm", "--force", "--volumes", name]);
         }
         self.stop();
@@ -236,10 +239,10 @@ fn remove_firewall_rules() {
     for table in ["nat", "filter"] {
         let rules = Command::new("iptables").args(["-t", table, "-S"]).output().unwrap();
         let rules = String::from_utf8(rules.stdout).unwrap();
-        let ours = |start: &str| {
+        let podman_rules = |start: &str| {
             rules.lines().filter_map(|rule| rule.strip_prefix(start)).filter(|rule| rule.contains("NETAVARK")).collect::<Vec<_>>()
         };
-        let (chains, jumps) = (ours("-N "), ours("-A "));
+        let (chains, jumps) = (podman_rules("-N "), podman_rules("-A "));
         for jump in jumps {
             run("sh", &["-c", &format!("iptables -t {table} -D {jump}")]);
         }
@@ -263,7 +266,7 @@ impl Registry {
     pub fn new(ip: &str) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let path = |name: &str| dir.path().join(name);
-        let (ca, ca_key) = authority();
+        let (ca, ca_key) = create_ca();
         let key = rcgen::KeyPair::generate().unwrap();
         let certificate = rcgen::CertificateParams::new([ip.to_owned()]).unwrap().signed_by(&key, &ca_key).unwrap();
         fs::write(path("ca.pem"), ca).unwrap();
@@ -309,7 +312,7 @@ impl Drop for Registry {
     }
 }
 
-fn authority() -> (String, rcgen::Issuer<'static, rcgen::KeyPair>) {
+fn create_ca() -> (String, rcgen::Issuer<'static, rcgen::KeyPair>) {
     let key = rcgen::KeyPair::generate().unwrap();
     let mut params = rcgen::CertificateParams::new(Vec::<String>::new()).unwrap();
     params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
@@ -319,12 +322,12 @@ fn authority() -> (String, rcgen::Issuer<'static, rcgen::KeyPair>) {
 }
 
 fn run(command: &str, args: &[&str]) {
-    let done = Command::new(command).args(args).output().unwrap();
-    assert!(done.status.success(), "{command} {args:?}: {}", String::from_utf8_lossy(&done.stderr));
+    let output = Command::new(command).args(args).output().unwrap();
+    assert!(output.status.success(), "{command} {args:?}: {}", String::from_utf8_lossy(&output.stderr));
 }
 
 fn find(program: &str) -> PathBuf {
     let path = std::env::var("PATH").unwrap();
     let found = path.split(':').map(|dir| Path::new(dir).join(program)).find(|p| p.exists());
-    found.unwrap_or_else(|| panic!("{program}: scripts/setup test installs it"))
+    found.unwrap_or_else(|| panic!("{program} not found; run scripts/setup test to install it"))
 }

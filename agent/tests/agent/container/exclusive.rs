@@ -37,7 +37,7 @@ impl Agent {
         kill_process(Pid::from_child(&self.0), signal).unwrap();
     }
     /// Shuts the agent down together with its allocation.
-    fn leave(mut self) {
+    fn shut_down(mut self) {
         drop(self.0.stdin.take());
         assert!(self.0.wait().unwrap().success());
     }
@@ -47,9 +47,9 @@ impl Drop for Agent {
     fn drop(&mut self) {
         let _ = self.0.kill();
         let _ = self.0.wait();
-        if let Some(mut told) = self.0.stdout.take().filter(|_| std::thread::panicking()) {
+        if let Some(mut output) = self.0.stdout.take().filter(|_| std::thread::panicking()) {
             let mut text = String::new();
-            let _ = told.read_to_string(&mut text);
+            let _ = output.read_to_string(&mut text);
             println!("what its agent told:\n{text}");
         }
     }
@@ -57,7 +57,7 @@ impl Drop for Agent {
 
 /// Waits until an attempt is running and returns its pid.
 fn wait_for_pid(engine: &Engine, attempt: u32) -> u32 {
-    until("it runs", || {
+    until("the container is running", || {
         let found = engine.docker_try(&["inspect", "--format", "{{.State.Pid}}", &container_name(exclusive().id, attempt)]);
         String::from_utf8(found.stdout).unwrap().trim().parse::<u32>().ok().filter(|&pid| pid != 0)
     })
@@ -69,14 +69,14 @@ fn is_alive(pid: u32) -> bool {
 
 /// Asserts that the container ends before a replacement could start, and that it cannot be restarted.
 fn assert_ends_with_lease(engine: &Engine, attempt: u32, pid: u32) {
-    let begun = Instant::now();
-    until("it is ended without its agent", || (!is_alive(pid)).then_some(()));
-    assert!(begun.elapsed() < LEASE + REPLACEMENT_MARGIN, "{:?}", begun.elapsed());
+    let started = Instant::now();
+    until("the watchdog has killed the container", || (!is_alive(pid)).then_some(()));
+    assert!(started.elapsed() < LEASE + REPLACEMENT_MARGIN, "{:?}", started.elapsed());
     let container = container_name(exclusive().id, attempt);
-    let runs = || engine.docker(&["inspect", "--format", "{{.State.Running}}", &container]) == "true";
-    until("its engine has noticed", || (!runs()).then_some(()));
-    let again = engine.docker_try(&["start", &container]);
-    assert!(!again.status.success(), "{again:?}");
+    let is_running = || engine.docker(&["inspect", "--format", "{{.State.Running}}", &container]) == "true";
+    until("the engine reports the container as stopped", || (!is_running()).then_some(()));
+    let restart = engine.docker_try(&["start", &container]);
+    assert!(!restart.status.success(), "{restart:?}");
 }
 
 #[test]
@@ -89,19 +89,19 @@ fn an_exclusive_container_ends_with_its_lease_whether_its_agent_is_stopped_or_ki
     let pid = wait_for_pid(&engine, 1);
     drop(first);
     let (killed, mut second) = (Instant::now(), start());
-    until("the lease of the first is over", || (killed.elapsed() > LEASE + Duration::from_secs(1)).then_some(()));
-    assert!(is_alive(pid), "the next agent has found who keeps the lease, and renews it");
+    until("the first agent's lease has expired", || (killed.elapsed() > LEASE + Duration::from_secs(1)).then_some(()));
+    assert!(is_alive(pid), "the next agent must find the watchdog and renew the lease");
 
     // Pause the agent. When it resumes, it learns why the container ended.
     let mut statuses = BufReader::new(second.0.stdout.take().unwrap()).lines();
     second.signal(Signal::STOP);
-    until("it is ended without its agent", || (!is_alive(pid)).then_some(()));
+    until("the watchdog has killed the container", || (!is_alive(pid)).then_some(()));
     second.signal(Signal::CONT);
     let exit = statuses.find_map(|line| {
         let status: AllocStatus = serde_json::from_str(line.unwrap().strip_prefix("status ")?).unwrap();
         status.last_exit
     });
-    assert_eq!(exit.expect("the agent has ended").code, Some(128 + libc::SIGKILL));
+    assert_eq!(exit.expect("the agent exited before it reported the exit").code, Some(128 + libc::SIGKILL));
     // The container restarts immediately, so the reason is only in its exit record.
     let record = fs::read_to_string(dir.path().join("agent/allocs").join(exclusive().id.to_string()).join("1/container-end")).unwrap();
     assert!(record.contains("lease_ended"), "{record}");
@@ -112,7 +112,7 @@ fn an_exclusive_container_ends_with_its_lease_whether_its_agent_is_stopped_or_ki
     // A new agent has a new lease, so the next attempt may run.
     let third = start();
     wait_for_pid(&engine, 3);
-    third.leave();
+    third.shut_down();
     assert!(engine.containers().is_empty() && leftover_cgroups(&owner).is_empty(), "{:?}", leftover_cgroups(&owner));
 }
 
@@ -127,7 +127,7 @@ fn exclusive_podman_container_ends_with_its_lease() {
     assert_ends_with_lease(&engine, 1, pid);
     agent.signal(Signal::CONT);
     wait_for_pid(&engine, 2);
-    agent.leave();
+    agent.shut_down();
     assert!(engine.containers().is_empty() && leftover_cgroups(&owner).is_empty(), "{:?}", leftover_cgroups(&owner));
 }
 
@@ -136,12 +136,12 @@ fn exclusive_podman_container_ends_with_its_lease() {
 fn exclusive_container_that_exits_immediately_reports_its_exit_code() {
     let engine = Engine::new();
     let mut node = node(&engine);
-    until("the engine is there", || node.handlers().facts.facts().drivers.contains(&"container".to_owned()).then_some(()));
+    until("the container driver is available", || node.handlers().facts.facts().drivers.contains(&"container".to_owned()).then_some(()));
     node.handlers().lease.on_lease_granted(Duration::from_secs(600)); // the monotonic clock started with this agent
     let mut spec = container_spec("exit 3");
     spec.placement.exclusive = true;
-    let copy = replica(79, &spec, None);
-    node.add_desired([copy.clone()]);
-    let ended = node.until(copy.id, "waiting for its next start", |s| s.phase == Phase::Backoff);
+    let alloc = replica(79, &spec, None);
+    node.add_desired([alloc.clone()]);
+    let ended = node.until(alloc.id, "waiting for its next start", |s| s.phase == Phase::Backoff);
     assert!(matches!(ended.reason.as_ref().map(Reason::root_cause), Some(Reason::Exited { exit }) if exit.code == Some(3)), "{ended:?}");
 }

@@ -65,10 +65,10 @@ fn images_are_pulled_with_login_and_only_pulled_ones_are_deleted() {
     assert!(text.contains("none-such.json"), "{text}");
     assert!(!engine.has_image(&one));
     // Several replicas share one pull.
-    let copies: Vec<_> = (4..8).map(|n| replica_with_image(n, &one, Some("good"))).collect();
-    node.add_desired(copies.clone());
-    for copy in &copies {
-        until("it runs the image", || node.logs(copy.id, None).contains(&"first".to_owned()).then_some(()));
+    let allocs: Vec<_> = (4..8).map(|n| replica_with_image(n, &one, Some("good"))).collect();
+    node.add_desired(allocs.clone());
+    for alloc in &allocs {
+        until("the replica runs the pulled image", || node.logs(alloc.id, None).contains(&"first".to_owned()).then_some(()));
     }
     let mut always = replica_with_image(8, &two, Some("good"));
     let mut spec: optimus_common::spec::WorkloadSpec = always.spec().unwrap();
@@ -77,15 +77,15 @@ fn images_are_pulled_with_login_and_only_pulled_ones_are_deleted() {
     }
     always.spec = optimus_common::protocol::Blob::encode(&spec);
     node.add_desired([always.clone()]);
-    until("it runs the image", || node.logs(always.id, None).contains(&"second".to_owned()).then_some(()));
+    until("the replica runs the pulled image", || node.logs(always.id, None).contains(&"second".to_owned()).then_some(()));
 
     // Disk usage is always above a watermark of zero. Images in use, and those the agent did not pull, are kept.
     let everything = ImageGcWatermarks { high: 0, low: 0, unused_for: Duration::ZERO };
     node.stop(always.id);
     node.until(always.id, "stopped", |s| s.phase == Phase::Stopped);
     until("its container is gone", || (!engine.containers().iter().any(|c| c.contains(&always.id.to_string()))).then_some(()));
-    let marks = ImageGcWatermarks { high: 101, ..everything };
-    assert_eq!(node.block_on(node.agent().collect_images(marks)), 0, "the disk is not that full");
+    let watermarks = ImageGcWatermarks { high: 101, ..everything };
+    assert_eq!(node.block_on(node.agent().collect_images(watermarks)), 0, "no image must be deleted below the high watermark");
     assert_eq!(node.block_on(node.agent().collect_images(everything)), 1);
     assert!(engine.has_image(&one) && !engine.has_image(&two) && engine.has_image("foreign:1") && engine.has_image(super::engine::IMAGE));
 
@@ -110,11 +110,11 @@ fn stalled_pull_times_out_without_blocking_other_starts() {
     });
     slow.restart.delay = Span::secs(30);
     let (slow, other) = (replica(1, &slow, None), replica(2, &super::container_spec("sleep 1000"), None));
-    let begun = Instant::now();
+    let started = Instant::now();
     node.add_desired([slow.clone(), other.clone()]);
     node.until(other.id, "running", |s| s.phase == Phase::Running);
     let status = node.until(slow.id, "given up", |s| s.phase == Phase::Backoff);
     let text = status.reason.unwrap().root_cause().to_string();
     assert!(text.contains("timed out after 2s"), "{text}");
-    assert!(begun.elapsed() < Duration::from_secs(25), "{:?}", begun.elapsed());
+    assert!(started.elapsed() < Duration::from_secs(25), "{:?}", started.elapsed());
 }

@@ -71,23 +71,23 @@ fn ten_replicas_start_together_serve_their_ports_and_leave_nothing() {
     let engine = Engine::new();
     engine.docker(&["run", "--detach", "--name", "stranger", "--label", "optimus.alloc=not-ours", IMAGE, "sleep", "1000"]);
     let mut node = node(&engine);
-    until("the engine is there", || node.handlers().facts.facts().drivers.contains(&"container".to_owned()).then_some(()));
+    until("the container driver is available", || node.handlers().facts.facts().drivers.contains(&"container".to_owned()).then_some(()));
     let (plain, mut inner) = (web(), web());
     if let Driver::Container(container) = &mut inner.driver {
         container.ports.insert("http".into(), 8080);
     }
-    let copies: Vec<_> = (0..10).map(|n| replica(n + 1, if n == 0 { &inner } else { &plain }, Some(node.ports.0 + n as u16))).collect();
-    let begun = Instant::now();
-    node.add_desired(copies.clone());
-    let statuses: Vec<_> = copies.iter().map(|c| node.ready(c.id)).collect();
-    println!("10 containers ready after {:?}", begun.elapsed());
-    let begun = Instant::now();
+    let allocs: Vec<_> = (0..10).map(|n| replica(n + 1, if n == 0 { &inner } else { &plain }, Some(node.ports.0 + n as u16))).collect();
+    let started = Instant::now();
+    node.add_desired(allocs.clone());
+    let statuses: Vec<_> = allocs.iter().map(|c| node.ready(c.id)).collect();
+    println!("10 containers ready after {:?}", started.elapsed());
+    let started = Instant::now();
     for n in 0..10 {
         engine.docker(&["run", "--detach", "--name", &format!("peer-{n}"), IMAGE, "sleep", "1000"]);
     }
-    println!("10 times `docker run --detach` took {:?}", begun.elapsed());
-    for copy in &copies {
-        assert!(get(copy.ports[0].1, "/mark").contains(" 200 "));
+    println!("10 times `docker run --detach` took {:?}", started.elapsed());
+    for alloc in &allocs {
+        assert!(get(alloc.ports[0].1, "/mark").contains(" 200 "));
     }
     // The container's process is under the agent's cgroup, which holds its limits.
     let status = &statuses[3];
@@ -96,7 +96,7 @@ fn ten_replicas_start_together_serve_their_ports_and_leave_nothing() {
     let label = engine.docker(&["inspect", "--format", "{{index .Config.Labels \"optimus.workload\"}}", &container_name(status.id, 1)]);
     assert_eq!(label, "web");
     node.drop_all();
-    until("only strangers are left", || (engine.containers().len() == 11).then_some(()));
+    until("only the unmanaged containers remain", || (engine.containers().len() == 11).then_some(()));
     assert!(engine.containers().contains(&"stranger".to_owned()));
     assert_eq!(engine.docker(&["inspect", "--format", "{{.State.Running}}", "stranger"]), "true");
     assert!(node.stop_all());
@@ -105,7 +105,7 @@ fn ten_replicas_start_together_serve_their_ports_and_leave_nothing() {
 
 /// An engine accepts connections on a published port as soon as the container starts.
 #[test]
-fn a_container_is_ready_when_its_program_listens() {
+fn container_is_ready_only_when_its_program_listens() {
     let engine = Engine::new();
     let mut node = node(&engine);
     let line = "until [ -e /tmp/go ]; do usleep 50000; done; exec httpd -f -p $PORT -h /";
@@ -114,15 +114,15 @@ fn a_container_is_ready_when_its_program_listens() {
         container.ports.insert("http".into(), 8080);
     }
     spec.health.readiness = Some(probe(Check::Tcp));
-    let copy = replica(1, &spec, Some(node.ports.0));
-    node.add_desired([copy.clone()]);
-    let early = node.until(copy.id, "not ready", |s| matches!(s.reason, Some(Reason::NotReady { .. })));
+    let alloc = replica(1, &spec, Some(node.ports.0));
+    node.add_desired([alloc.clone()]);
+    let early = node.until(alloc.id, "not ready", |s| matches!(s.reason, Some(Reason::NotReady { .. })));
     let Some(Reason::NotReady { last, port, .. }) = early.reason else { panic!() };
     assert_eq!((last.as_str(), port), ("nothing is listening on port 8080 in the container", Some(8080)));
     let argv = ["touch", "/tmp/go"].map(str::to_owned).to_vec();
-    assert_eq!(node.attach(copy.id, AttachRequest::Exec { argv, terminal: None }, b"").0, AttachExit::Code(0));
-    node.ready(copy.id);
-    assert!(get(copy.ports[0].1, "/mark").contains(" 200 "));
+    assert_eq!(node.attach(alloc.id, AttachRequest::Exec { argv, terminal: None }, b"").0, AttachExit::Code(0));
+    node.ready(alloc.id);
+    assert!(get(alloc.ports[0].1, "/mark").contains(" 200 "));
 }
 
 #[test]
@@ -133,29 +133,29 @@ fn exec_file_copy_and_port_forwarding_work_in_a_container() {
     if let Driver::Container(container) = &mut spec.driver {
         container.ports.insert("http".into(), 8080);
     }
-    let copy = replica(1, &spec, Some(node.ports.0));
-    node.add_desired([copy.clone()]);
-    node.ready(copy.id);
+    let alloc = replica(1, &spec, Some(node.ports.0));
+    node.add_desired([alloc.clone()]);
+    node.ready(alloc.id);
     let exec = |line: &str, terminal| AttachRequest::Exec { argv: ["/bin/sh", "-c", line].map(str::to_owned).to_vec(), terminal };
-    let (end, output) = node.attach(copy.id, exec("cat; echo $PORT; exit 3", None), b"hello\n");
+    let (end, output) = node.attach(alloc.id, exec("cat; echo $PORT; exit 3", None), b"hello\n");
     assert_eq!((end, String::from_utf8(output).unwrap().as_str()), (AttachExit::Code(3), "hello\n8080\n"));
     let terminal = Terminal { size: TerminalSize { columns: 77, rows: 22 }, name: "vt100".into() };
     // The engine sets the terminal size just after the start, and `stty` reports none until then.
     let line = "while ! size=$(stty size 2>&1 | grep '^[1-9]') && [ $((n += 1)) -lt 600 ]; do usleep 50000; done; echo $size; echo $TERM";
-    let (end, output) = node.attach(copy.id, exec(line, Some(terminal)), b"");
+    let (end, output) = node.attach(alloc.id, exec(line, Some(terminal)), b"");
     assert_eq!((end, String::from_utf8(output).unwrap().replace('\r', "")), (AttachExit::Code(0), "22 77\nvt100\n".into()));
 
     // File copy and port forwarding need no helper program in the container.
-    let (end, archive) = node.attach(copy.id, AttachRequest::Download { path: "/mark".into() }, b"");
+    let (end, archive) = node.attach(alloc.id, AttachRequest::Download { path: "/mark".into() }, b"");
     assert_eq!(end, AttachExit::Code(0));
-    let (end, _) = node.attach(copy.id, AttachRequest::Upload { path: "/copied".into() }, &archive);
+    let (end, _) = node.attach(alloc.id, AttachRequest::Upload { path: "/copied".into() }, &archive);
     assert_eq!(end, AttachExit::Code(0));
-    let (end, _) = node.attach(copy.id, exec("cmp /mark /copied", None), b"");
+    let (end, _) = node.attach(alloc.id, exec("cmp /mark /copied", None), b"");
     assert_eq!(end, AttachExit::Code(0));
     // This port is only reachable inside the container.
-    let (end, output) = node.attach(copy.id, AttachRequest::Forward { port: 8080 }, b"GET /mark HTTP/1.0\r\n\r\n");
+    let (end, output) = node.attach(alloc.id, AttachRequest::Forward { port: 8080 }, b"GET /mark HTTP/1.0\r\n\r\n");
     assert!(end == AttachExit::Code(0) && String::from_utf8_lossy(&output).contains(" 200 "), "{end:?}");
-    let (end, _) = node.attach(copy.id, AttachRequest::Forward { port: 8081 }, b"");
+    let (end, _) = node.attach(alloc.id, AttachRequest::Forward { port: 8081 }, b"");
     assert_eq!(end, AttachExit::Error("the replica is not listening on port 8081; it listens on 8080".into()));
 }
 
@@ -177,16 +177,16 @@ fn exit_reasons_are_exact_and_neighbour_is_unaffected() {
     let mut hog = container_spec("echo eating; exec dd if=/dev/zero of=/dev/null bs=300M count=1");
     hog.resources.memory_limit = Bytes::mib(64);
     hog.resources.memory_request = Bytes::mib(64);
-    let (hog, liar, quick) =
+    let (hog, exits_137, quick) =
         (replica(2, &hog, None), replica(3, &container_spec("exit 137"), None), replica(4, &container_spec("echo done; exit 3"), None));
-    node.add_desired([hog.clone(), liar.clone(), quick.clone()]);
+    node.add_desired([hog.clone(), exits_137.clone(), quick.clone()]);
     let ended = |status: &optimus_common::protocol::AllocStatus| status.last_exit.is_some();
     let status = node.until(hog.id, "out of memory", ended);
     let oom = status.last_exit.as_ref().and_then(|exit| exit.oom);
     assert!(oom.is_some_and(|oom| oom.limit == Bytes::mib(64) && oom.peak > Bytes::mib(48) && oom.kills > 0), "{status:?}");
     assert_eq!(status.last_lines, ["eating"]);
-    let exit = node.until(liar.id, "ended", ended).last_exit.unwrap();
-    assert_eq!((exit.code, exit.oom), (Some(137), None), "137 by itself is no want of memory");
+    let exit = node.until(exits_137.id, "ended", ended).last_exit.unwrap();
+    assert_eq!((exit.code, exit.oom), (Some(137), None), "exit code 137 must not be reported as an OOM kill");
     let status = node.until(quick.id, "ended", ended);
     assert_eq!((status.last_exit.unwrap().code, status.last_lines), (Some(3), vec!["done".to_owned()]));
 
@@ -197,7 +197,7 @@ fn exit_reasons_are_exact_and_neighbour_is_unaffected() {
     node.add_desired([child.clone()]);
     let exit = node.until(child.id, "ended", ended).last_exit.unwrap();
     assert_eq!(exit.code, Some(0));
-    assert!(exit.oom.is_some(), "the kill of a child is told: {exit:?}");
+    assert!(exit.oom.is_some(), "the OOM kill of a child process must be reported: {exit:?}");
 
     let after = node.ready(neighbour.id);
     assert_eq!((after.pid, after.restarts), (before.pid, 0));
@@ -215,14 +215,14 @@ fn cpu_and_process_limits_hold_and_are_read_without_the_engine() {
     node.add_desired([burner.clone()]);
     let pid = node.until(burner.id, "running", |s| s.phase == Phase::Running && s.pid.is_some()).pid.unwrap();
     let group = optimus_agent::isolation::cgroup_of(pid).unwrap();
-    until("all children burn", || (group.pids().len() == 5).then_some(()));
+    until("all child processes are running", || (group.pids().len() == 5).then_some(()));
     assert_eq!(group.read_back().pids, Some(32));
     let disk = optimus_agent::isolation::Disk::from_path(engine.dir.path()).unwrap();
     assert_eq!(group.io_limits(&disk).write, Some(Bytes::mib(8)));
-    let (from, begun) = (group.usage().unwrap().cpu_usec, Instant::now());
+    let (from, started) = (group.usage().unwrap().cpu_usec, Instant::now());
     let used = || group.usage().unwrap().cpu_usec - from;
-    until("it ran and was throttled for a while", || (begun.elapsed() > Duration::from_secs(2) && used() > 40_000).then_some(()));
-    let used = used() as f64 / begun.elapsed().as_micros() as f64;
+    until("it ran and was throttled for a while", || (started.elapsed() > Duration::from_secs(2) && used() > 40_000).then_some(()));
+    let used = used() as f64 / started.elapsed().as_micros() as f64;
     assert!(used < 0.3, "{used} of a core, 0.2 allowed");
 
     // Resize while running, up and down, in both the engine's cgroup and the agent's parent cgroup.
@@ -243,21 +243,21 @@ fn command_checks_run_in_container_and_are_killed_on_timeout() {
     let mut spec = container_spec("sleep 1; touch /tmp/ready; exec sleep 1000");
     let argv = |words: &[&str]| words.iter().map(|w| (*w).to_owned()).collect::<Vec<_>>();
     // An engine may take seconds for a command on a busy machine.
-    let asks = |words: &[&str]| Probe { timeout: Span::secs(20), ..probe(Check::Command { argv: argv(words) }) };
-    spec.health.readiness = Some(asks(&["test", "-e", "/tmp/ready"]));
+    let command_probe = |words: &[&str]| Probe { timeout: Span::secs(20), ..probe(Check::Command { argv: argv(words) }) };
+    spec.health.readiness = Some(command_probe(&["test", "-e", "/tmp/ready"]));
     let good = replica(1, &spec, None);
-    spec.health.readiness = Some(asks(&["sh", "-c", "echo no database; exit 7"]));
+    spec.health.readiness = Some(command_probe(&["sh", "-c", "echo no database; exit 7"]));
     let bad = replica(2, &spec, None);
-    spec.health.readiness = Some(Probe { timeout: Span::millis(300), ..asks(&["sleep", "777"]) });
-    let late = replica(3, &spec, None);
-    node.add_desired([good.clone(), bad.clone(), late.clone()]);
+    spec.health.readiness = Some(Probe { timeout: Span::millis(300), ..command_probe(&["sleep", "777"]) });
+    let slow = replica(3, &spec, None);
+    node.add_desired([good.clone(), bad.clone(), slow.clone()]);
     node.ready(good.id);
-    let says = |status: &optimus_common::protocol::AllocStatus, what: &str| matches!(&status.reason, Some(Reason::NotReady { last, .. }) if last.contains(what));
-    node.until(bad.id, "not ready with its reason", |s| says(s, "exit status 7: no database"));
-    let status = node.until(late.id, "not ready for being late", |s| says(s, "timed out after 300ms"));
+    let not_ready_with = |status: &optimus_common::protocol::AllocStatus, expected: &str| matches!(&status.reason, Some(Reason::NotReady { last, .. }) if last.contains(expected));
+    node.until(bad.id, "not ready with its reason", |s| not_ready_with(s, "exit status 7: no database"));
+    let status = node.until(slow.id, "not ready for being late", |s| not_ready_with(s, "timed out after 300ms"));
     let group = optimus_agent::isolation::cgroup_of(status.pid.unwrap()).unwrap();
     // At most two commands: the current check and one being killed.
-    until("late commands do not pile up", || (group.pids().len() <= 3).then_some(()));
+    until("timed-out check commands are killed", || (group.pids().len() <= 3).then_some(()));
 }
 
 #[test]
@@ -276,15 +276,17 @@ fn mounts_users_networks_and_commands_follow_the_spec() {
     spec.user = None;
     spec.dir = Some("/tmp".into());
     let a = replica(1, &spec, None);
-    let mut words = container_spec_with("", |c| c.entrypoint = Some(vec!["/bin/echo".into(), "entry".into()]));
-    words.run = CommandLine::Argv(vec!["and".into(), "$HOME".into()]);
-    words.user = Some("1234:5678".into());
-    let b = replica(2, &words, None);
+    let mut with_entrypoint = container_spec_with("", |c| c.entrypoint = Some(vec!["/bin/echo".into(), "entry".into()]));
+    with_entrypoint.run = CommandLine::Argv(vec!["and".into(), "$HOME".into()]);
+    with_entrypoint.user = Some("1234:5678".into());
+    let b = replica(2, &with_entrypoint, None);
     node.add_desired([a.clone(), b.clone()]);
-    let lines = until("it printed", || Some(node.logs(a.id, None)).filter(|l| l.iter().any(|l| l == "/tmp")));
+    let lines = until("the replica has logged its output", || Some(node.logs(a.id, None)).filter(|l| l.iter().any(|l| l == "/tmp")));
     assert!(lines.contains(&"from the host".to_owned()) && lines.contains(&"read-only".to_owned()), "{lines:?}");
     assert!(lines.contains(&"lo".to_owned()) && !lines.contains(&"eth0".to_owned()), "{lines:?}");
-    until("the words are given as they are", || node.logs(b.id, None).contains(&"entry and $HOME".to_owned()).then_some(()));
+    until("the arguments are passed without shell expansion", || {
+        node.logs(b.id, None).contains(&"entry and $HOME".to_owned()).then_some(())
+    });
     // The volume is scoped to the project and outlives the allocation.
     assert!(engine.docker(&["volume", "ls", "--quiet"]).contains("optimus.p.dev.cache"));
     node.drop_all();
@@ -293,13 +295,13 @@ fn mounts_users_networks_and_commands_follow_the_spec() {
     engine.docker(&["volume", "rm", "optimus.p.dev.cache"]);
 
     // Mounts that expose the agent's secrets or the engine's socket are rejected.
-    let agents = node.config.data_dir.display().to_string();
+    let agent_dir = node.config.data_dir.display().to_string();
     let sock = engine.socket().display().to_string();
-    for (n, source) in [agents, sock, "/".to_owned(), "/nonexistent".to_owned()].into_iter().enumerate() {
+    for (n, source) in [agent_dir, sock, "/".to_owned(), "/nonexistent".to_owned()].into_iter().enumerate() {
         let spec = container_spec_with("sleep 1000", |c| c.mounts = vec![mount(MountSource::Path(source), "/data", false)]);
-        let copy = replica(10 + n as u128, &spec, None);
-        node.add_desired([copy.clone()]);
-        let status = node.until(copy.id, "refused", |s| s.phase == Phase::Backoff);
+        let alloc = replica(10 + n as u128, &spec, None);
+        node.add_desired([alloc.clone()]);
+        let status = node.until(alloc.id, "refused", |s| s.phase == Phase::Backoff);
         assert!(matches!(status.reason.unwrap().root_cause(), Reason::StartFailed { step, .. } if step.starts_with("mount ")));
     }
 }
@@ -323,7 +325,9 @@ fn before_commands_and_sidecars_run_in_the_container() {
     spec.stop.grace = Span::secs(90);
     let waiting = replica(3, &spec, None);
     node.add_desired([good.clone(), failing.clone(), waiting.clone()]);
-    until("all of it has run, in order", || (node.logs(good.id, None) == ["side", "first", "main", "it is there"]).then_some(()));
+    until("the sidecar, the before command and the main program have run in order", || {
+        (node.logs(good.id, None) == ["side", "first", "main", "it is there"]).then_some(())
+    });
     let failed = node.until(failing.id, "ended", |s| s.last_exit.is_some());
     assert_eq!(failed.last_exit.unwrap().code, Some(9));
     assert!(
@@ -331,12 +335,12 @@ fn before_commands_and_sidecars_run_in_the_container() {
         "{:?}",
         failed.last_lines
     );
-    until("one waits", || node.logs(waiting.id, None).contains(&"waits".to_owned()).then_some(()));
+    until("the blocking before command has started", || node.logs(waiting.id, None).contains(&"waits".to_owned()).then_some(()));
     // A running `before` command does not delay a stop.
-    let begun = Instant::now();
+    let started = Instant::now();
     node.stop(waiting.id);
     node.until(waiting.id, "stopped", |s| s.phase == Phase::Stopped);
-    assert!(begun.elapsed() < Duration::from_secs(60), "{:?}", begun.elapsed());
+    assert!(started.elapsed() < Duration::from_secs(60), "{:?}", started.elapsed());
     node.stop(good.id);
     node.until(good.id, "stopped", |s| s.phase == Phase::Stopped);
     assert_eq!(node.logs(good.id, Some(2)), ["cleans up", "in a container of its own"]);
@@ -347,18 +351,21 @@ fn strict_sandbox_allows_only_tmp_writes_and_drops_capabilities() {
     let engine = Engine::new();
     let mut node = node(&engine);
     let line = "touch /tmp/mine && echo wrote its own; touch /new 2>&1; grep CapBnd /proc/self/status; exec sleep 1000";
-    let copies = [None, Some(SandboxProfile::Strict), Some(SandboxProfile::None)].into_iter().zip(1..).map(|(sandbox, n)| {
+    let allocs = [None, Some(SandboxProfile::Strict), Some(SandboxProfile::None)].into_iter().zip(1..).map(|(sandbox, n)| {
         let mut spec = container_spec(line);
         spec.inside.sandbox = sandbox;
         replica(n, &spec, None)
     });
-    let copies: Vec<_> = copies.collect();
-    node.add_desired(copies.clone());
-    let said =
-        |n: usize| until("it has tried", || Some(node.logs(copies[n].id, None)).filter(|l| l.iter().any(|l| l.starts_with("CapBnd"))));
-    let strict = said(1);
+    let allocs: Vec<_> = allocs.collect();
+    node.add_desired(allocs.clone());
+    let output_of = |n: usize| {
+        until("the replica has logged its capabilities", || {
+            Some(node.logs(allocs[n].id, None)).filter(|l| l.iter().any(|l| l.starts_with("CapBnd")))
+        })
+    };
+    let strict = output_of(1);
     assert!(strict[0] == "wrote its own" && strict[1].contains("Read-only") && strict[2].ends_with("\t0000000000000000"), "{strict:?}");
-    for other in [said(0), said(2)] {
+    for other in [output_of(0), output_of(2)] {
         assert!(other.len() == 2 && !other[1].ends_with("\t0000000000000000"), "{other:?}");
     }
 }
@@ -389,19 +396,19 @@ fn container_keeps_exclusive_volume_across_agent_restart() {
 fn stop_sends_signal_then_kills_after_grace() {
     let engine = Engine::new();
     let mut node = node(&engine);
-    let polite = replica(1, &container_spec("trap 'echo bye; exit 0' TERM; echo up; while :; do sleep 0.05; done"), None);
-    let mut deaf = container_spec("trap '' TERM; echo up; while :; do sleep 0.05; done");
-    deaf.stop.grace = Span::millis(500);
-    let deaf = replica(2, &deaf, None);
-    node.add_desired([polite.clone(), deaf.clone()]);
-    for copy in [&polite, &deaf] {
-        until("it is up", || node.logs(copy.id, None).contains(&"up".to_owned()).then_some(()));
-        node.stop(copy.id);
+    let graceful = replica(1, &container_spec("trap 'echo bye; exit 0' TERM; echo up; while :; do sleep 0.05; done"), None);
+    let mut ignores_term = container_spec("trap '' TERM; echo up; while :; do sleep 0.05; done");
+    ignores_term.stop.grace = Span::millis(500);
+    let ignores_term = replica(2, &ignores_term, None);
+    node.add_desired([graceful.clone(), ignores_term.clone()]);
+    for alloc in [&graceful, &ignores_term] {
+        until("the replica has started", || node.logs(alloc.id, None).contains(&"up".to_owned()).then_some(()));
+        node.stop(alloc.id);
     }
-    let status = node.until(polite.id, "stopped", |s| s.phase == Phase::Stopped);
+    let status = node.until(graceful.id, "stopped", |s| s.phase == Phase::Stopped);
     assert_eq!(status.last_exit.unwrap().code, Some(0));
-    assert_eq!(node.logs(polite.id, None).last().unwrap(), "bye");
-    let status = node.until(deaf.id, "stopped", |s| s.phase == Phase::Stopped);
+    assert_eq!(node.logs(graceful.id, None).last().unwrap(), "bye");
+    let status = node.until(ignores_term.id, "stopped", |s| s.phase == Phase::Stopped);
     assert_eq!(status.last_exit.unwrap().code, Some(137));
     until("both are removed", || engine.containers().is_empty().then_some(()));
 }
@@ -431,5 +438,5 @@ fn failed_starts_report_reason_and_leave_nothing() {
     assert!(status.reason.unwrap().root_cause().to_string().contains("no-such-network"));
     drop(holder);
     node.drop_all();
-    until("nothing is left", || engine.containers().is_empty().then_some(()));
+    until("all containers are removed", || engine.containers().is_empty().then_some(()));
 }

@@ -12,7 +12,7 @@ use crate::support::until;
 fn podman_runs_replicas_like_docker() {
     let engine = Engine::podman();
     let mut node = node(&engine);
-    until("the engine is there", || node.handlers().facts.facts().drivers.contains(&"container".to_owned()).then_some(()));
+    until("the container driver is available", || node.handlers().facts.facts().drivers.contains(&"container".to_owned()).then_some(()));
     let mut spec = web();
     let web = replica(1, &spec, Some(node.ports.0));
     let mut hog = container_spec("echo eating; exec dd if=/dev/zero of=/dev/null bs=300M count=1");
@@ -45,7 +45,7 @@ fn podman_runs_replicas_like_docker() {
     let after = node.ready(web.id);
     assert_eq!((after.pid, after.restarts), (before.pid, 0));
     node.drop_all();
-    until("nothing is left", || engine.containers().is_empty().then_some(()));
+    until("all containers are removed", || engine.containers().is_empty().then_some(()));
     assert!(node.stop_all());
     assert!(leftover_cgroups(&node.owner).is_empty(), "{:?}", leftover_cgroups(&node.owner));
 }

@@ -102,8 +102,8 @@ fn lines_of(dir: &Path) -> Vec<String> {
     let id = replica(77, &line_printer(), None).id;
     let segments = optimus_agent::logs::segments::list(&dir.join("agent/allocs").join(id.to_string())).unwrap();
     let text: String = segments.iter().map(|s| std::fs::read_to_string(&s.path).unwrap()).collect();
-    let (whole, _) = text.rsplit_once('\n').unwrap_or_default(); // the last one may be half written
-    whole.lines().map(|l| l.split_once(' ').unwrap().1.to_owned()).collect()
+    let (complete, _) = text.rsplit_once('\n').unwrap_or_default(); // the last one may be half written
+    complete.lines().map(|l| l.split_once(' ').unwrap().1.to_owned()).collect()
 }
 
 #[test]
@@ -128,10 +128,10 @@ fn repeated_agent_kills_duplicate_no_container_and_no_log_line() {
         (status.phase == Phase::Running).then_some(status)
     });
     let status = status.unwrap();
-    let all = until("every line is there", || Some(lines_of(dir.path())).filter(|l| l.iter().any(|l| l == "O end")));
-    let of = |stream: &str| all.iter().filter_map(|l| l.strip_prefix(stream)).map(str::to_owned).collect::<Vec<_>>();
+    let all = until("the last line has been logged", || Some(lines_of(dir.path())).filter(|l| l.iter().any(|l| l == "O end")));
+    let stream_lines = |stream: &str| all.iter().filter_map(|l| l.strip_prefix(stream)).map(str::to_owned).collect::<Vec<_>>();
     let wanted: Vec<String> = (0..LINES).map(|n| format!("line {n}")).chain(["end".to_owned()]).collect();
-    let (got, errors) = (of("O "), of("E "));
+    let (got, errors) = (stream_lines("O "), stream_lines("E "));
     let first_wrong = got.iter().zip(&wanted).find(|(a, b)| a != b);
     assert!(got == wanted, "{} lines, first wrong {first_wrong:?}; {status:?}", got.len());
     assert_eq!(errors, (0..LINES).step_by(100).map(|n| format!("err {n}")).collect::<Vec<_>>());
@@ -148,28 +148,28 @@ fn repeated_agent_kills_duplicate_no_container_and_no_log_line() {
 fn next_agent_learns_what_happened_while_none_was_running() {
     let engine = Engine::new();
     let mut node = node(&engine);
-    let lives = replica(1, &web(), Some(node.ports.0));
-    let mut ends = container_spec("while [ ! -e /tmp/end ]; do sleep 0.05; done; echo last words; exit 42");
-    ends.restart.delay = optimus_common::time::Span::secs(20);
-    let ends = replica(2, &ends, None);
-    node.add_desired([lives.clone(), ends.clone()]);
-    let before = node.ready(lives.id);
-    node.until(ends.id, "running", |s| s.phase == Phase::Running);
+    let survivor = replica(1, &web(), Some(node.ports.0));
+    let mut exiting = container_spec("while [ ! -e /tmp/end ]; do sleep 0.05; done; echo last words; exit 42");
+    exiting.restart.delay = optimus_common::time::Span::secs(20);
+    let exiting = replica(2, &exiting, None);
+    node.add_desired([survivor.clone(), exiting.clone()]);
+    let before = node.ready(survivor.id);
+    node.until(exiting.id, "running", |s| s.phase == Phase::Running);
     node.crash();
-    engine.docker(&["exec", &container_name(ends.id, 1), "touch", "/tmp/end"]);
-    until("it ended", || {
-        (engine.docker(&["inspect", "--format", "{{.State.Running}}", &container_name(ends.id, 1)]) == "false").then_some(())
+    engine.docker(&["exec", &container_name(exiting.id, 1), "touch", "/tmp/end"]);
+    until("the container has exited", || {
+        (engine.docker(&["inspect", "--format", "{{.State.Running}}", &container_name(exiting.id, 1)]) == "false").then_some(())
     });
     // Add a container with this agent's label but an unknown allocation, and one of another owner.
-    let label = engine.docker(&["inspect", "--format", "{{index .Config.Labels \"optimus.owner\"}}", &container_name(lives.id, 1)]);
+    let label = engine.docker(&["inspect", "--format", "{{index .Config.Labels \"optimus.owner\"}}", &container_name(survivor.id, 1)]);
     engine.docker(&["run", "--detach", "--name", "leaked", "--label", &format!("optimus.owner={label}"), IMAGE, "sleep", "1000"]);
     engine.docker(&["run", "--detach", "--name", "stranger", "--label", "optimus.owner=another", IMAGE, "sleep", "1000"]);
     node.start();
-    let after = node.ready(lives.id);
+    let after = node.ready(survivor.id);
     assert_eq!((after.pid, after.restarts, after.started_at), (before.pid, 0, before.started_at));
-    let status = node.until(ends.id, "restarted with its end known", |s| s.last_exit.is_some());
+    let status = node.until(exiting.id, "restarted with its end known", |s| s.last_exit.is_some());
     assert_eq!(status.last_exit.unwrap().code, Some(42));
-    assert_eq!(node.logs(ends.id, None).iter().filter(|l| *l == "last words").count(), 1);
+    assert_eq!(node.logs(exiting.id, None).iter().filter(|l| *l == "last words").count(), 1);
     assert!(!engine.containers().contains(&"leaked".to_owned()) && engine.containers().contains(&"stranger".to_owned()));
 }
 
@@ -189,8 +189,9 @@ fn engine_outage_is_reported_and_containers_return_with_it() {
         node.block_on(async { handlers.facts.facts_changed().await }); // also wakes for unrelated changes
     }
     assert!(node.handlers().facts.facts().unenforced.iter().any(|u| u.starts_with("container: ")), "{:?}", node.handlers().facts.facts());
-    let is_missed = |node: &crate::support::Node| node.handlers().facts.facts().conditions.iter().any(|c| c.kind == "engine_down");
-    until("it is told of the node", || is_missed(&node).then_some(()));
+    let reports_engine_down =
+        |node: &crate::support::Node| node.handlers().facts.facts().conditions.iter().any(|c| c.kind == "engine_down");
+    until("the node reports the engine_down condition", || reports_engine_down(&node).then_some(()));
     // Whether the container ended with the engine or is merely unknown, the reason names the engine and nothing hangs.
     let down = |s: &AllocStatus| matches!(s.reason.as_ref().map(Reason::root_cause), Some(Reason::EngineDown { .. }));
     node.until(web.id, "of a stopped engine", down);
@@ -199,15 +200,19 @@ fn engine_outage_is_reported_and_containers_return_with_it() {
     node.until(late.id, "waiting for the engine", down);
     // An agent that starts without the engine neither assumes its containers are gone nor starts duplicates.
     node.crash();
-    let begun = Instant::now();
+    let started = Instant::now();
     node.start();
-    assert!(begun.elapsed() < Duration::from_secs(20), "{:?}", begun.elapsed());
+    assert!(started.elapsed() < Duration::from_secs(20), "{:?}", started.elapsed());
     engine.start();
     node.ready(web.id);
     node.until(late.id, "running", |s| s.phase == Phase::Running);
-    until("the node is well again", || (has_driver(&node) && !is_missed(&node)).then_some(()));
-    assert_eq!(node.until(plain.id, "running", |s| s.phase == Phase::Running).pid, process.pid, "processes do not notice");
-    until("one container each", || (engine.containers().len() == 2).then_some(()));
+    until("the engine_down condition is cleared", || (has_driver(&node) && !reports_engine_down(&node)).then_some(()));
+    assert_eq!(
+        node.until(plain.id, "running", |s| s.phase == Phase::Running).pid,
+        process.pid,
+        "process workloads must not be affected by the outage"
+    );
+    until("each replica has exactly one container", || (engine.containers().len() == 2).then_some(()));
 }
 
 #[test]

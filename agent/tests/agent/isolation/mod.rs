@@ -71,15 +71,15 @@ struct TestRun {
 }
 
 impl TestRun {
-    fn start(group: &ControlGroup, what: &str, memory_limit: Option<u64>) -> TestRun {
-        TestRun::start_in_shared(group, what, memory_limit, vec![])
+    fn start(group: &ControlGroup, program_spec: &str, memory_limit: Option<u64>) -> TestRun {
+        TestRun::start_in_shared(group, program_spec, memory_limit, vec![])
     }
-    fn start_in_shared(group: &ControlGroup, what: &str, memory_limit: Option<u64>, cgroup_enter: Vec<PathBuf>) -> TestRun {
+    fn start_in_shared(group: &ControlGroup, program_spec: &str, memory_limit: Option<u64>, cgroup_enter: Vec<PathBuf>) -> TestRun {
         let dir = tempfile::tempdir().unwrap();
         let start = StartFile {
             attempt: 1,
             argv: vec![std::env::current_exe().unwrap().to_str().unwrap().to_owned()],
-            env: vec![(program::VARIABLE.into(), what.into())],
+            env: vec![(program::VARIABLE.into(), program_spec.into())],
             cwd: "/".into(),
             cgroup_procs: group.procs_files(),
             cgroup_enter,
@@ -98,10 +98,10 @@ impl TestRun {
         TestRun { dir, runner }
     }
     fn pid(&self) -> u32 {
-        until("it runs", || RunRecord::read(self.dir.path()).unwrap()).pid
+        until("the program has started", || RunRecord::read(self.dir.path()).unwrap()).pid
     }
     fn exit(&self) -> ExitRecord {
-        until("it ends", || ExitRecord::read(self.dir.path()).unwrap())
+        until("the program has exited", || ExitRecord::read(self.dir.path()).unwrap())
     }
     fn send_request(&self, request: Request) {
         UnixStream::connect(self.dir.path().join(SOCKET)).unwrap().write_all(request.encode().as_bytes()).unwrap();
@@ -146,7 +146,7 @@ fn gone(pid: u32) -> bool {
 
 /// Waits until all processes are dead. A killed process leaves its cgroup slightly before that.
 fn wait_until_dead(pids: &[u32]) {
-    until("all are dead", || pids.iter().all(|&pid| gone(pid)).then_some(()));
+    until("all processes are dead", || pids.iter().all(|&pid| gone(pid)).then_some(()));
 }
 
 #[test]
@@ -201,7 +201,7 @@ fn limits_are_in_the_kernel_and_follow_a_resize_up_and_down() {
         assert_eq!(read_cgroup_file(&group, "pids.max", "pids.max"), pids.to_string());
     }
     assert_eq!(run.pid(), pid);
-    assert!(!gone(pid), "a resize leaves the process alone");
+    assert!(!gone(pid), "a resize must not kill the process");
     assert!(group.pids().contains(&pid));
 }
 
@@ -219,7 +219,7 @@ fn host_reservation_excludes_cores_and_memory() {
     };
     let group = owner.root.create("guest", &Limits::default()).unwrap();
     let run = TestRun::start_in_shared(&group, "sleep", None, enter);
-    assert!(std::thread::available_parallelism().unwrap().get() > 1, "with one core there is none to keep");
+    assert!(std::thread::available_parallelism().unwrap().get() > 1, "this test needs at least two cores");
     assert!(!allowed(&run).starts_with('0'), "{}", allowed(&run));
     // Removing the reservation makes the cores available again.
     let enter = owner.root.reserve_for_host(&HostReserve::default(), Bytes(900 * MIB)).unwrap();
@@ -245,9 +245,13 @@ fn limit_below_current_usage_is_rejected_and_old_limit_stays() {
     assert!(error.to_string().contains(file) && error.to_string().contains("16777216"), "{error}");
     assert_eq!(group.read_back().memory_limit, Some(128 * MIB));
     if owner.version() == Version::V2 {
-        assert_eq!(read_cgroup_file(&group, "", "memory.high"), (126 * MIB).to_string(), "a little below the limit, as before");
+        assert_eq!(
+            read_cgroup_file(&group, "", "memory.high"),
+            (126 * MIB).to_string(),
+            "memory.high must stay slightly below the old limit"
+        );
     }
-    assert!(!gone(run.pid()), "the process lives on");
+    assert!(!gone(run.pid()), "a rejected resize must not kill the process");
     assert_eq!(group.usage().unwrap().oom_kills, 0);
     // A resize is atomic: the memory limit is valid but the pids limit is not, so neither changes.
     let limits = Limits { memory_limit: Some(256 * MIB), pids: Some(5_000_000), ..Limits::default() };
@@ -256,7 +260,7 @@ fn limit_below_current_usage_is_rejected_and_old_limit_stays() {
 }
 
 #[test]
-fn a_limit_the_kernel_refuses_is_an_error_that_names_it_and_leaves_nothing() {
+fn limit_rejected_by_kernel_is_named_in_error_and_leaves_no_cgroup() {
     let owner = TestCgroupRoot::new();
     let limits = Limits { cpu_millicores: Some(500), memory_limit: Some(64 * MIB), memory_request: None, pids: Some(5_000_000) };
     let error = owner.root.create("refused", &limits).unwrap_err();
@@ -297,13 +301,13 @@ fn disk_io_is_throttled_to_its_limit() {
     let took: u64 = output.split("wrote in ").nth(1).unwrap().split(' ').next().unwrap().parse().unwrap();
     println!("4 MiB at 2 MiB a second took {took} ms");
     assert!(took >= 1000, "{output}");
-    assert!(group.files().io.is_some(), "and is counted");
+    assert!(group.files().io.is_some(), "the cgroup must have I/O statistics");
     group.limit_io(&disk, &Io::default()).unwrap();
     assert!(group.io_limits(&disk).is_unlimited());
 }
 
 #[test]
-fn limits_are_lifted_for_a_moment_and_set_again() {
+fn limits_can_be_lifted_and_restored() {
     let (owner, dir) = (TestCgroupRoot::new(), on_disk());
     let disk = Disk::from_path(dir.path()).unwrap();
     let limits = Limits { cpu_millicores: Some(500), ..Limits::default() };
@@ -330,7 +334,7 @@ fn a_volume_with_project_quotas_cannot_outgrow_its_size() {
     fs::write(data.join("deep/before"), vec![1; 2 * MIB as usize]).unwrap();
     let (all, full) = volumes::measure(&allocs, &desired(1, &spec), &spec);
     assert_eq!((all[0].enforced, full), (has_quotas, None));
-    assert!((2 * MIB..3 * MIB).contains(&all[0].used.0), "what was there before counts: {all:?}");
+    assert!((2 * MIB..3 * MIB).contains(&all[0].used.0), "existing files must count towards the usage: {all:?}");
     // Write as an unprivileged user, like a workload: root with all capabilities can exceed quotas.
     let mut file = fs::File::create(data.join("deep/more")).unwrap();
     let more = std::thread::spawn(move || {
@@ -340,7 +344,7 @@ fn a_volume_with_project_quotas_cannot_outgrow_its_size() {
     });
     let more = more.join().unwrap();
     assert_eq!(more.is_err(), has_quotas, "{more:?}");
-    assert!(volumes::measure(&allocs, &desired(1, &spec), &spec).1.is_some(), "it is told");
+    assert!(volumes::measure(&allocs, &desired(1, &spec), &spec).1.is_some(), "a nearly full volume must be reported");
     // Raise the size without a restart.
     spec.placement.sizes.insert("data".parse().unwrap(), Bytes(16 * MIB));
     assert_eq!(volumes::measure(&allocs, &desired(1, &spec), &spec).1, None);
@@ -394,11 +398,11 @@ fn child_oom_kill_is_counted_on_v1_and_v2() {
 fn five_hundred_oom_kills_are_all_reported() {
     const AT_ONCE: u64 = 4;
     // An emulated machine only has time for a few.
-    let each = if std::env::var_os("OPTIMUS_EXPECT_CGROUP").is_some() { 5 } else { 500 / AT_ONCE };
+    let kills_per_thread = if std::env::var_os("OPTIMUS_EXPECT_CGROUP").is_some() { 5 } else { 500 / AT_ONCE };
     let kill = || {
         let (owner, limit) = (TestCgroupRoot::new(), 16 * MIB);
         let group = owner.root.create("short", &Limits { memory_limit: Some(limit), ..Limits::default() }).unwrap();
-        for n in 0..each {
+        for n in 0..kills_per_thread {
             // Include the case where only a child is killed and the main process succeeds.
             let what = if n % 2 == 0 { "hog 1073741824" } else { "child-hog 1073741824" };
             let exit = TestRun::start(&group, what, Some(limit)).exit();
@@ -409,24 +413,24 @@ fn five_hundred_oom_kills_are_all_reported() {
 }
 
 #[test]
-fn half_a_core_is_half_a_core() {
+fn cpu_limit_of_half_a_core_is_enforced() {
     let owner = TestCgroupRoot::new();
     let group = owner.root.create("burner", &Limits { cpu_millicores: Some(500), ..Limits::default() }).unwrap();
     // Measure the quota, not the weight: give the cgroup top priority over other load on this machine.
     for dir in owner.dirs().into_iter().flat_map(|d| [d.join("burner"), d]) {
-        for (file, most) in [("cpu.shares", "262144"), ("cpu.weight", "10000")] {
+        for (file, max_value) in [("cpu.shares", "262144"), ("cpu.weight", "10000")] {
             if dir.join(file).exists() {
-                fs::write(dir.join(file), most).unwrap();
+                fs::write(dir.join(file), max_value).unwrap();
             }
         }
     }
     let run = TestRun::start(&group, "burn 2", None);
     run.pid();
-    until("it burns", || (group.usage().unwrap().cpu_usec > 200_000).then_some(()));
-    let (before, begun) = (group.usage().unwrap(), Instant::now());
+    until("the workload is using CPU", || (group.usage().unwrap().cpu_usec > 200_000).then_some(()));
+    let (before, started) = (group.usage().unwrap(), Instant::now());
     // This sleep is the measurement period.
     std::thread::sleep(Duration::from_secs(10));
-    let (after, elapsed) = (group.usage().unwrap(), begun.elapsed());
+    let (after, elapsed) = (group.usage().unwrap(), started.elapsed());
     let cores = (after.cpu_usec - before.cpu_usec) as f64 / elapsed.as_micros() as f64;
     let periods = after.throttled - before.throttled;
     println!(
@@ -434,7 +438,7 @@ fn half_a_core_is_half_a_core() {
         (after.throttled_usec - before.throttled_usec) / 1000
     );
     assert!((0.45..=0.55).contains(&cores), "{cores}");
-    assert!(periods >= 80, "two threads want more in nearly all of 100 periods: {periods}");
+    assert!(periods >= 80, "two busy threads must be throttled in nearly all of 100 periods: {periods}");
     assert!(after.throttled_usec > before.throttled_usec);
 }
 
@@ -444,15 +448,15 @@ fn a_fork_bomb_is_contained_and_killed() {
     let group = owner.root.create("bomb", &Limits { cpu_millicores: Some(1000), pids: Some(64), ..Limits::default() }).unwrap();
     let run = TestRun::start(&group, "bomb", None);
     run.wait_for_output("fork refused");
-    until("it is full", || (group.usage().unwrap().pids == 64).then_some(()));
+    until("the cgroup has reached its pids limit", || (group.usage().unwrap().pids == 64).then_some(()));
     // The kernel's own count is briefly one higher while it rejects a fork.
     for _ in 0..50 {
         assert!(group.pids().len() <= 64);
     }
-    let begun = Instant::now();
+    let started = Instant::now();
     run.send_request(Request::Kill);
     let exit = run.exit();
-    println!("64 processes that fork were gone after {:?}", begun.elapsed());
+    println!("64 processes that fork were gone after {:?}", started.elapsed());
     assert!(matches!(exit.end, RunOutcome::Exited { signal: Some(libc::SIGKILL), oom_kills: 0, .. }), "{exit:?}");
     assert_eq!(group.pids(), Vec::<u32>::new());
     group.delete().unwrap();
@@ -464,10 +468,10 @@ fn killing_a_cgroup_reaches_processes_in_other_sessions() {
     let group = owner.root.create("escape", &Limits { pids: Some(100), ..Limits::default() }).unwrap();
     let run = TestRun::start(&group, "escape 10", None);
     run.wait_for_output("escaped");
-    let pids = until("all are there", || Some(group.pids()).filter(|p| p.len() == 11));
-    let begun = Instant::now();
+    let pids = until("all processes have started", || Some(group.pids()).filter(|p| p.len() == 11));
+    let started = Instant::now();
     assert!(group.kill_all());
-    println!("11 processes gone after {:?}", begun.elapsed());
+    println!("11 processes gone after {:?}", started.elapsed());
     assert_eq!(group.pids(), Vec::<u32>::new());
     wait_until_dead(&pids);
     group.delete().unwrap();
@@ -477,36 +481,36 @@ fn killing_a_cgroup_reaches_processes_in_other_sessions() {
 
 #[test]
 fn killing_a_cgroup_reaches_fork_bombs_fork_chains_and_leaderless_processes() {
-    for (what, says) in [("bomb", "fork refused"), ("comet 1000000", "flying"), ("headless", "headless")] {
+    for (program_spec, expected_output) in [("bomb", "fork refused"), ("comet 1000000", "flying"), ("headless", "headless")] {
         let owner = TestCgroupRoot::new();
         let group = owner.root.create("stubborn", &Limits { pids: Some(50), ..Limits::default() }).unwrap();
-        let run = TestRun::start(&group, what, None);
-        run.wait_for_output(says);
-        assert!(group.kill_all(), "{what}: {:?}", group.pids());
+        let run = TestRun::start(&group, program_spec, None);
+        run.wait_for_output(expected_output);
+        assert!(group.kill_all(), "{program_spec}: {:?}", group.pids());
         // Dead processes are counted until their parent reaps them.
-        until("the last is buried", || (group.usage().unwrap().pids == 0).then_some(()));
+        until("the last process has been reaped", || (group.usage().unwrap().pids == 0).then_some(()));
         group.delete().unwrap();
         run.exit();
     }
 }
 
 #[test]
-fn the_end_of_the_main_process_is_the_end_of_its_group() {
+fn main_process_exit_kills_its_whole_cgroup() {
     let owner = TestCgroupRoot::new();
     let group = owner.root.create("orphans", &Limits { pids: Some(100), ..Limits::default() }).unwrap();
     let run = TestRun::start(&group, "escape 5", None);
     run.wait_for_output("escaped");
-    let pids = until("all are there", || Some(group.pids()).filter(|p| p.len() == 6));
+    let pids = until("all processes have started", || Some(group.pids()).filter(|p| p.len() == 6));
     rustix::process::kill_process(rustix::process::Pid::from_raw(run.pid() as i32).unwrap(), rustix::process::Signal::TERM).unwrap();
     let exit = run.exit();
     assert!(matches!(exit.end, RunOutcome::Exited { signal: Some(libc::SIGTERM), .. }), "{exit:?}");
-    assert_eq!(group.pids(), Vec::<u32>::new(), "when the exit is told, all of them are gone");
+    assert_eq!(group.pids(), Vec::<u32>::new(), "all processes must be gone when the exit is reported");
     wait_until_dead(&pids);
     group.delete().unwrap();
 }
 
 #[test]
-fn groups_made_below_a_group_are_killed_and_removed_with_it() {
+fn nested_cgroups_are_killed_and_removed_with_their_parent() {
     let owner = TestCgroupRoot::new();
     let group = owner.root.create("outer", &Limits { pids: Some(100), ..Limits::default() }).unwrap();
     let run = TestRun::start(&group, "sleep", None);
@@ -527,7 +531,7 @@ fn groups_made_below_a_group_are_killed_and_removed_with_it() {
 }
 
 #[test]
-fn a_sweep_removes_what_is_not_kept_and_nothing_else() {
+fn sweep_removes_only_unlisted_cgroups() {
     let owner = TestCgroupRoot::new();
     let create = |name: &str| owner.root.create(name, &Limits { pids: Some(10), ..Limits::default() }).unwrap();
     let groups: Vec<ControlGroup> = ["kept", "leaked", "empty"].map(create).into();
@@ -549,21 +553,21 @@ fn frozen_cgroup_stops_and_resumes() {
     let run = TestRun::start(&group, "burn 1", None);
     run.pid();
     let used = |group: &ControlGroup| group.usage().unwrap().cpu_usec;
-    until("it burns", || (used(&group) > 20_000).then_some(()));
+    until("the workload is using CPU", || (used(&group) > 20_000).then_some(()));
     group.freeze(true);
     until("it is frozen", || {
         let state = read_cgroup_file(&group, "freezer.state", "cgroup.events");
         (state == "FROZEN" || state.contains("frozen 1")).then_some(())
     });
     // Poll, because v2 reports a cgroup as frozen before its last time slice is accounted.
-    let before = until("it stands still", || {
+    let before = until("CPU usage has stopped growing", || {
         let before = used(&group);
         // A measurement: unfrozen, it would use 100 ms of CPU in this time.
         std::thread::sleep(Duration::from_millis(200));
         (used(&group) == before).then_some(before)
     });
     group.freeze(false);
-    until("it burns again", || (used(&group) > before + 20_000).then_some(()));
+    until("the workload is using CPU again", || (used(&group) > before + 20_000).then_some(()));
     // A frozen cgroup can still be killed.
     group.freeze(true);
     assert!(group.kill_all());

@@ -51,16 +51,16 @@ fn hog(bytes: usize) -> ! {
 fn write(bytes: usize, path: &str) -> ! {
     use std::io::Write as _;
     use std::os::unix::fs::OpenOptionsExt as _;
-    const PIECE: usize = 256 << 10;
+    const CHUNK_SIZE: usize = 256 << 10;
     /// Direct I/O needs a page-aligned buffer.
     #[repr(align(4096))]
-    struct Page([u8; PIECE]);
+    struct Page([u8; CHUNK_SIZE]);
     let mut file = std::fs::OpenOptions::new().write(true).create(true).truncate(true).custom_flags(libc::O_DIRECT).open(path).unwrap();
-    let (page, began) = (Box::new(Page([7; PIECE])), std::time::Instant::now());
-    for _ in 0..bytes / PIECE {
+    let (page, started) = (Box::new(Page([7; CHUNK_SIZE])), std::time::Instant::now());
+    for _ in 0..bytes / CHUNK_SIZE {
         file.write_all(&page.0).unwrap();
     }
-    println!("wrote in {} ms", began.elapsed().as_millis());
+    println!("wrote in {} ms", started.elapsed().as_millis());
     sleep()
 }
 

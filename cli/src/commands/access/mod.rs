@@ -39,11 +39,11 @@ fn parse_scope(text: Option<&str>) -> Result<AccessScope, Failure> {
 /// Formats the restrictions of an API key, such as ` (only deploy, in shop)`.
 pub fn format_key_limits(key: &ApiKey) -> String {
     let only = key.permissions.as_ref().map(|names| format!("only {}", names.join(", ")));
-    let places: Vec<String> = key.places.iter().map(AccessScope::to_string).collect();
-    let places = (!places.is_empty()).then(|| format!("in {}", places.join(", ")));
+    let scopes: Vec<String> = key.places.iter().map(AccessScope::to_string).collect();
+    let scopes = (!scopes.is_empty()).then(|| format!("in {}", scopes.join(", ")));
     let networks: Vec<String> = key.networks.iter().map(Cidr::to_string).collect();
     let networks = (!networks.is_empty()).then(|| format!("from {}", networks.join(", ")));
-    let parts: Vec<String> = only.into_iter().chain(places).chain(networks).collect();
+    let parts: Vec<String> = only.into_iter().chain(scopes).chain(networks).collect();
     if parts.is_empty() { String::new() } else { format!(" ({})", parts.join(", ")) }
 }
 
@@ -51,15 +51,17 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
     let session = Session::open(global, &ScopeArgs::default(), terminal)?;
     match args.what.as_ref().unwrap_or(&AccessCommand::Ls) {
         AccessCommand::Ls => list_bindings(&session).await,
-        AccessCommand::Users { what } => run_users(&session, what.as_ref().unwrap_or(&UsersCommand::Ls)).await,
-        AccessCommand::Roles { what } => run_roles(&session, what.as_ref().unwrap_or(&RolesCommand::Ls)).await,
-        AccessCommand::Grant(binds) => grant(&session, binds.request()?).await,
-        AccessCommand::Revoke(binds) => revoke(&session, binds.request()?).await,
-        AccessCommand::Keys { what } => run_keys(&session, what.as_ref().unwrap_or(&KeysCommand::Ls)).await,
-        AccessCommand::Providers { what } => providers::run(&session, what.as_ref().unwrap_or(&providers::ProvidersCommand::Ls)).await,
+        AccessCommand::Users { what: subcommand } => run_users(&session, subcommand.as_ref().unwrap_or(&UsersCommand::Ls)).await,
+        AccessCommand::Roles { what: subcommand } => run_roles(&session, subcommand.as_ref().unwrap_or(&RolesCommand::Ls)).await,
+        AccessCommand::Grant(binding) => grant(&session, binding.request()?).await,
+        AccessCommand::Revoke(binding) => revoke(&session, binding.request()?).await,
+        AccessCommand::Keys { what: subcommand } => run_keys(&session, subcommand.as_ref().unwrap_or(&KeysCommand::Ls)).await,
+        AccessCommand::Providers { what: subcommand } => {
+            providers::run(&session, subcommand.as_ref().unwrap_or(&providers::ProvidersCommand::Ls)).await
+        }
         AccessCommand::Issuer { url } => {
             let path = "/v1/identity-issuer";
-            let of = match url {
+            let identity_issuer = match url {
                 None => session.client.get::<IdentityIssuer>(path, &[], "cannot read the issuer").await?.value,
                 Some(url) => {
                     let request = IdentityIssuerRequest { issuer: Some(url.clone()).filter(|url| url != "none") };
@@ -67,9 +69,9 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
                 }
             };
             if terminal.json {
-                terminal.json_document(&of)?
+                terminal.json_document(&identity_issuer)?
             } else {
-                terminal.line(&of.issuer)?
+                terminal.line(&identity_issuer.issuer)?
             }
             Ok(())
         }
@@ -83,12 +85,15 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
             terminal.note("rotated the signing key; logged-in clients renew their access tokens automatically");
             Ok(())
         }
-        AccessCommand::Sessions { what } => run_sessions(&session, what.as_ref().unwrap_or(&SessionsCommand::Ls)).await,
+        AccessCommand::Sessions { what: subcommand } => run_sessions(&session, subcommand.as_ref().unwrap_or(&SessionsCommand::Ls)).await,
         AccessCommand::Can { user, permission, object } => check_access(&session, user, permission, object.as_deref()).await,
         AccessCommand::Passwd => {
-            let present = read_password("Current password: ", &terminal)?;
+            let current = read_password("Current password: ", &terminal)?;
             let new = read_new_password("New password: ", &terminal)?;
-            session.client.put::<User>("/v1/me/password", &PasswordRequest { present, new }, "cannot change your password").await?;
+            session
+                .client
+                .put::<User>("/v1/me/password", &PasswordRequest { present: current, new }, "cannot change your password")
+                .await?;
             terminal.note("changed your password and ended your other sessions");
             Ok(())
         }
@@ -131,17 +136,17 @@ async fn grant(session: &Session, request: BindingRequest) -> Result<(), Failure
 }
 
 async fn revoke(session: &Session, request: BindingRequest) -> Result<(), Failure> {
-    let what = "cannot revoke the role";
+    let headline = "cannot revoke the role";
     let BindingRequest { user, group, role, project, environment } = request;
     let at = AccessScope { project, environment };
-    let held = session.client.list::<Binding>("/v1/bindings", &[], what).await?.items;
-    let found = held.into_iter().find(|b| b.user == user && b.group == group && b.role == role && b.at == at);
+    let bindings = session.client.list::<Binding>("/v1/bindings", &[], headline).await?.items;
+    let found = bindings.into_iter().find(|b| b.user == user && b.group == group && b.role == role && b.at == at);
     let principal = format_principal(user.as_ref(), group.as_ref());
     let Some(binding) = found else {
         return Err(Failure::new(Exit::NotFound, format!("{principal} does not have role {role} in {at}"))
             .hint("`optimus access` lists the role bindings"));
     };
-    session.client.delete::<RemoveResponse>(&format!("/v1/bindings/{}", binding.id), what).await?;
+    session.client.delete::<RemoveResponse>(&format!("/v1/bindings/{}", binding.id), headline).await?;
     session.terminal.note(&format!("revoked role {role} from {principal} in {at}"));
     Ok(())
 }
@@ -162,14 +167,14 @@ async fn list_bindings(session: &Session) -> Result<(), Failure> {
     Ok(())
 }
 
-async fn run_users(session: &Session, what: &UsersCommand) -> Result<(), Failure> {
+async fn run_users(session: &Session, command: &UsersCommand) -> Result<(), Failure> {
     let (terminal, client) = (session.terminal, &session.client);
     let set = async |name: &UserName, request: UserRequest, message: &str| {
         client.put::<User>(&format!("/v1/users/{name}"), &request, &format!("cannot change the user {name}")).await?;
         terminal.note(message);
         Ok(())
     };
-    match what {
+    match command {
         UsersCommand::Ls => {
             let page: Page<User> = client.list("/v1/users", &[], "cannot list the users").await?;
             if terminal.json {
@@ -217,13 +222,14 @@ async fn run_users(session: &Session, what: &UsersCommand) -> Result<(), Failure
                 terminal.json_document(&user)?;
                 return Ok(());
             }
-            let then = match (no_password, client.ca_sha256()) {
+            let login_hint = match (no_password, client.ca_sha256()) {
                 (true, _) => format!("optimus access keys add LABEL --user {name}"),
                 (_, Some(ca)) => format!("log in with: optimus login {} --ca {ca} --user {name}", client.url()),
                 (_, None) => format!("log in with: optimus login --user {name}"),
             };
-            let may = if role.is_none() { format!("\n  hint: optimus access grant {name} developer --in PROJECT") } else { String::new() };
-            terminal.note(&format!("added user {name}{may}\n  hint: {then}"));
+            let grant_hint =
+                if role.is_none() { format!("\n  hint: optimus access grant {name} developer --in PROJECT") } else { String::new() };
+            terminal.note(&format!("added user {name}{grant_hint}\n  hint: {login_hint}"));
             Ok(())
         }
         UsersCommand::Passwd { name } => {
@@ -262,9 +268,9 @@ fn format_roles(user: &User) -> String {
     if roles.is_empty() { "none".to_owned() } else { roles.join(", ") }
 }
 
-async fn run_roles(session: &Session, what: &RolesCommand) -> Result<(), Failure> {
+async fn run_roles(session: &Session, command: &RolesCommand) -> Result<(), Failure> {
     let (terminal, client) = (session.terminal, &session.client);
-    match what {
+    match command {
         RolesCommand::Ls => {
             let page: Page<Role> = client.list("/v1/roles", &[], "cannot list the roles").await?;
             if terminal.json {
@@ -307,9 +313,9 @@ async fn run_roles(session: &Session, what: &RolesCommand) -> Result<(), Failure
     }
 }
 
-async fn run_keys(session: &Session, what: &KeysCommand) -> Result<(), Failure> {
+async fn run_keys(session: &Session, command: &KeysCommand) -> Result<(), Failure> {
     let (terminal, client) = (session.terminal, &session.client);
-    match what {
+    match command {
         KeysCommand::Ls => {
             let page: Page<ApiKey> = client.list("/v1/keys", &[], "cannot list the API keys").await?;
             if terminal.json {
@@ -323,14 +329,14 @@ async fn run_keys(session: &Session, what: &KeysCommand) -> Result<(), Failure> 
             let now = output::now();
             let rows = page.items.iter().map(|key| {
                 let used = key.used_at.map_or_else(|| "never".to_owned(), |at| ago(at, now));
-                let ends = match key.expires_at {
+                let expires = match key.expires_at {
                     None => "never".to_owned(),
                     Some(at) if at <= now => "expired".to_owned(),
                     Some(at) => ago(at, now),
                 };
                 let limits = format_key_limits(key);
                 let limits = limits.strip_prefix(" (").and_then(|limits| limits.strip_suffix(')')).unwrap_or("-");
-                vec![key.id.short(), escape_control(&key.label), key.user.to_string(), used, ends, limits.to_owned()]
+                vec![key.id.short(), escape_control(&key.label), key.user.to_string(), used, expires, limits.to_owned()]
             });
             terminal.table(&["ID", "LABEL", "USER", "LAST USED", "EXPIRES", "RESTRICTIONS"], rows.collect())?;
             Ok(())
@@ -340,16 +346,16 @@ async fn run_keys(session: &Session, what: &KeysCommand) -> Result<(), Failure> 
             let permissions = (!only.is_empty()).then(|| only.clone());
             let networks = networks.clone();
             let request = KeyRequest { label: label.clone(), user: user.clone(), permissions, places, networks, ttl: *ttl };
-            let answer = client.post::<CreateKeyResponse>("/v1/keys", &request, "cannot create an API key").await?.value;
+            let created = client.post::<CreateKeyResponse>("/v1/keys", &request, "cannot create an API key").await?.value;
             if terminal.json {
-                terminal.json_document(&answer)?;
+                terminal.json_document(&created)?;
                 return Ok(());
             }
-            terminal.line(answer.key.reveal())?;
+            terminal.line(created.key.reveal())?;
             terminal.note(&format!(
                 "created an API key for {}{}; it will not be shown again\n  hint: set OPTIMUS_TOKEN to use it",
-                answer.of.user,
-                format_key_limits(&answer.of)
+                created.of.user,
+                format_key_limits(&created.of)
             ));
             Ok(())
         }
@@ -364,9 +370,9 @@ async fn run_keys(session: &Session, what: &KeysCommand) -> Result<(), Failure> 
     }
 }
 
-async fn run_sessions(session: &Session, what: &SessionsCommand) -> Result<(), Failure> {
+async fn run_sessions(session: &Session, command: &SessionsCommand) -> Result<(), Failure> {
     let (terminal, client) = (session.terminal, &session.client);
-    if let SessionsCommand::Rm { id, yes } = what {
+    if let SessionsCommand::Rm { id, yes } = command {
         let id = SessionId(id.resolve(client, "sessions").await?);
         let warning = format!("This will revoke session {}. Its user will have to log in again.", id.short());
         confirm_if_interactive(&terminal, *yes, &warning)?;
@@ -385,9 +391,9 @@ async fn run_sessions(session: &Session, what: &SessionsCommand) -> Result<(), F
     }
     let now = output::now();
     let rows = page.items.iter().map(|row| {
-        let with = if row.browser { "browser" } else { "CLI or API" };
+        let client_kind = if row.browser { "browser" } else { "CLI or API" };
         let id = if row.current { format!("{} *", row.id.short()) } else { row.id.short() };
-        vec![id, row.user.to_string(), with.into(), row.address.clone(), ago(row.used_at, now)]
+        vec![id, row.user.to_string(), client_kind.into(), row.address.clone(), ago(row.used_at, now)]
     });
     terminal.table(&["ID", "USER", "CLIENT", "ADDRESS", "LAST USED"], rows.collect())?;
     Ok(())
@@ -398,11 +404,11 @@ async fn check_access(session: &Session, user: &UserName, permission: &str, obje
     let mut query = vec![("user", user.to_string()), ("permission", permission.to_owned())];
     query.extend(project.map(|name| ("project", name.to_string())));
     query.extend(environment.map(|name| ("environment", name.to_string())));
-    let answer = session.client.get::<AccessCheck>("/v1/access:check", &query, "cannot check the permission").await?.value;
+    let check = session.client.get::<AccessCheck>("/v1/access:check", &query, "cannot check the permission").await?.value;
     if session.terminal.json {
-        session.terminal.json_document(&answer)?;
+        session.terminal.json_document(&check)?;
     } else {
-        session.terminal.line(&format!("{}: {}", if answer.allowed { "yes" } else { "no" }, answer.reason))?;
+        session.terminal.line(&format!("{}: {}", if check.allowed { "yes" } else { "no" }, check.reason))?;
     }
-    if answer.allowed { Ok(()) } else { Err(Failure::quiet(Exit::Denied)) }
+    if check.allowed { Ok(()) } else { Err(Failure::quiet(Exit::Denied)) }
 }

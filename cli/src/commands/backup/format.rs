@@ -30,7 +30,7 @@ pub(super) fn format_destination(node: Option<&str>, to: Option<&str>) -> String
     match to.map(BackupDestination::parse) {
         None => node.to_owned(),
         Some(Ok(BackupDestination::Directory(path))) => format!("{node}:{path}"),
-        Some(Ok(elsewhere)) => elsewhere.to_string(),
+        Some(Ok(destination)) => destination.to_string(),
         Some(Err(_)) => to.unwrap_or_default().to_owned(), // a destination type from a newer server
     }
 }
@@ -50,19 +50,19 @@ pub(super) fn task_label(task: BackupTask) -> &'static str {
 pub(super) fn format_progress(progress: BackupProgress, done: u64, since: Duration) -> String {
     let BackupProgress { files, bytes, total_bytes } = progress;
     let rate = done as f64 / since.as_secs_f64().max(0.001);
-    let of = total_bytes.map(|total| format!(" of {}", format_size(total))).unwrap_or_default();
-    let mut text = format!("{}{of} in {}", format_size(bytes), pluralize(files, "file", "files"));
+    let of_total = total_bytes.map(|total| format!(" of {}", format_size(total))).unwrap_or_default();
+    let mut text = format!("{}{of_total} in {}", format_size(bytes), pluralize(files, "file", "files"));
     if rate >= 1.0 {
         text.push_str(&format!(", {}/s", format_size(rate as u64)));
-        if let Some(left) = total_bytes.and_then(|total| total.checked_sub(bytes)) {
-            text.push_str(&format!(", {} left", Span::secs((left as f64 / rate) as u64)));
+        if let Some(remaining) = total_bytes.and_then(|total| total.checked_sub(bytes)) {
+            text.push_str(&format!(", {} left", Span::secs((remaining as f64 / rate) as u64)));
         }
     }
     text
 }
 
-pub(super) fn format_ratio(of: u64, by: u64) -> String {
-    format!("{:.1}", of as f64 / by.max(1) as f64)
+pub(super) fn format_ratio(numerator: u64, denominator: u64) -> String {
+    format!("{:.1}", numerator as f64 / denominator.max(1) as f64)
 }
 
 #[cfg(test)]

@@ -14,15 +14,15 @@ use crate::ui::output::pluralize;
 const CHUNK_QUEUE_LEN: usize = 4;
 
 pub(super) async fn download(session: &Session, key: &WorkloadKey, request: DownloadBackupRequest, to: &Path) -> Result<(), Failure> {
-    let what = format!("cannot get {} of backup {}", escape_control(&request.path), escape_control(&request.backup));
-    let failed = |why: String| Failure::new(Exit::Failed, what.clone()).because(why);
+    let headline = format!("cannot get {} of backup {}", escape_control(&request.path), escape_control(&request.backup));
+    let failed = |cause: String| Failure::new(Exit::Failed, headline.clone()).because(cause);
     let root = ConfinedDir::open(Path::new("/")).map_err(|error| failed(error.to_string()))?;
     let to = std::path::absolute(to).map_err(|error| failed(error.to_string()))?;
     let (sender, receiver) = std::sync::mpsc::sync_channel::<Vec<u8>>(CHUNK_QUEUE_LEN);
     let unpack = tokio::task::spawn_blocking(move || root.unpack(&to, CallbackReader::new(|| receiver.recv().ok())));
-    let at = format!("{}:download-backup", target::path(key));
+    let url_path = format!("{}:download-backup", target::path(key));
     // Ignore send errors: if unpacking fails, its own error gives the reason.
-    let downloaded = session.client.download(&at, &request, &what, |chunk| {
+    let downloaded = session.client.download(&url_path, &request, &headline, |chunk| {
         if !chunk.is_empty() {
             let _ = sender.send(chunk.to_vec());
         }

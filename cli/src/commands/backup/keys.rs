@@ -22,11 +22,11 @@ pub(super) async fn rotate_key(session: &Session, environment: &str, yes: bool) 
     };
     let warning = format!("This will replace the password of the backup repositories of {project}/{env}, starting with the next backup.");
     confirm_if_interactive(&session.terminal, yes, &warning)?;
-    let at = format!("/v1/projects/{project}/envs/{env}:rotate-backup-key");
-    let answer =
-        session.client.post::<BackupKeyResponse>(&at, &serde_json::json!({}), "cannot rotate the repository password").await?.value;
+    let path = format!("/v1/projects/{project}/envs/{env}:rotate-backup-key");
+    let response =
+        session.client.post::<BackupKeyResponse>(&path, &serde_json::json!({}), "cannot rotate the repository password").await?.value;
     if session.terminal.json {
-        session.terminal.json_document(&answer)?;
+        session.terminal.json_document(&response)?;
         return Ok(());
     }
     session.terminal.note(&format!("the repositories of {project}/{env} will use the new password from the next backup"));
@@ -53,7 +53,7 @@ pub(super) async fn create_key(session: &Session, yes: bool) -> Result<(), Failu
     let warning = "This will replace the cluster's recovery key, if it has one. Keep the old key for existing backups.";
     confirm_if_interactive(&terminal, yes, warning)?;
     let key = recovery::generate();
-    let DerivedRecoveryKey { salt, derived } = recovery::access(&key);
+    let DerivedRecoveryKey { salt, derived } = recovery::derive_with_new_salt(&key);
     let request = RecoveryKeyRequest { salt, derived };
     session.client.put::<RecoveryKey>(KEY_PATH, &request, "cannot set the recovery key").await?;
     // The key itself is only printed to standard output. It is never sent to the server.
@@ -66,7 +66,7 @@ pub(super) async fn create_key(session: &Session, yes: bool) -> Result<(), Failu
 
 pub(super) async fn verify_key(session: &Session) -> Result<(), Failure> {
     let terminal = session.terminal;
-    let known = session.client.get::<RecoveryKey>(KEY_PATH, &[], "cannot read the recovery key status").await?.value;
+    let stored = session.client.get::<RecoveryKey>(KEY_PATH, &[], "cannot read the recovery key status").await?.value;
     let typed = if terminal.stdin_tty {
         password_prompt::prompt_hidden("Recovery key: ", &terminal)?
     } else {
@@ -74,14 +74,14 @@ pub(super) async fn verify_key(session: &Session) -> Result<(), Failure> {
         std::io::stdin().lock().read_line(&mut line)?;
         line
     };
-    let derived = recovery::derive(&recovery::normalize(&typed), &known.salt)
+    let derived = recovery::derive(&recovery::normalize(&typed), &stored.salt)
         .map_err(|error| Failure::new(Exit::Failed, "cannot verify the recovery key").because(error.to_string()))?;
     let check: String = Sha256::digest(derived.reveal()).iter().map(|byte| format!("{byte:02x}")).collect();
-    if check != known.check {
+    if check != stored.check {
         return Err(Failure::new(Exit::Failed, "the key does not match the cluster's recovery key")
-            .because(format!("the current recovery key was created {}", local_time(known.created_at)))
+            .because(format!("the current recovery key was created {}", local_time(stored.created_at)))
             .hint("if the key is lost, replace it with `optimus backup keys create`"));
     }
-    terminal.note(&format!("the key matches the recovery key created {}", local_time(known.created_at)));
+    terminal.note(&format!("the key matches the recovery key created {}", local_time(stored.created_at)));
     Ok(())
 }

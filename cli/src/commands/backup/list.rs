@@ -42,10 +42,12 @@ pub(super) async fn list(session: &Session) -> Result<(), Failure> {
             // Print "never" instead of a dash: an untested backup deserves attention.
             backups.proved.as_ref().map_or_else(|| paint.dim("never"), |proved| format!("{} old", format_age(now.since(proved.of)))),
             backups.next_at.map_or_else(|| "-".into(), |at| ago(at, now)),
-            match backups.copies.iter().map(|copies| copies.missing).max() {
+            match backups.copies.iter().map(|secondary| secondary.missing).max() {
                 None => "-".into(),
                 Some(0) => paint.good("in sync"),
-                Some(missing) if backups.copies.iter().any(|copies| copies.failed.is_some()) => paint.bad(&format!("{missing} missing")),
+                Some(missing) if backups.copies.iter().any(|secondary| secondary.failed.is_some()) => {
+                    paint.bad(&format!("{missing} missing"))
+                }
                 Some(missing) => paint.busy(&format!("{missing} missing")),
             },
             escape_control(&message),
@@ -82,7 +84,7 @@ pub(super) async fn list_recovery_points(session: &Session, key: &WorkloadKey) -
             format_size(point.stored_bytes),
             point.frozen.map_or_else(|| "-".into(), format_elapsed),
             escape_control(&format_destination(Some(&point.node_name), point.to.as_deref())),
-            point.copy_of.as_ref().map_or_else(|| "-".into(), |of| short_id(of).to_owned()),
+            point.copy_of.as_ref().map_or_else(|| "-".into(), |original| short_id(original).to_owned()),
         ]
     };
     terminal.table(
@@ -97,9 +99,9 @@ pub(super) async fn list_files(session: &Session, key: &WorkloadKey, backup: &st
     if backup.is_empty() || !backup.chars().all(|c| c.is_ascii_hexdigit()) {
         return Err(Failure::usage(format!("`{}` is not a backup ID", escape_control(backup))).hint(format!("optimus backup ls {key}")));
     }
-    let at = format!("{}/backups/{backup}/files", target::path(key));
+    let url_path = format!("{}/backups/{backup}/files", target::path(key));
     let query: Vec<(&str, String)> = path.map(|path| ("path", path.to_owned())).into_iter().collect();
-    let files = session.client.get::<BackupFiles>(&at, &query, "cannot list the files in the backup").await?.value;
+    let files = session.client.get::<BackupFiles>(&url_path, &query, "cannot list the files in the backup").await?.value;
     if terminal.json {
         terminal.json_document(&files)?;
         return Ok(());

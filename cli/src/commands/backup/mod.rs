@@ -35,7 +35,7 @@ use crate::ui::error::Failure;
 use crate::ui::output::Terminal;
 
 pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result<(), Failure> {
-    let none = ScopeArgs::default();
+    let no_scope = ScopeArgs::default();
     let scope = match &args.what {
         Some(
             BackupCommand::Run { scope, .. }
@@ -49,7 +49,7 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
             | BackupCommand::Rm { scope, .. }
             | BackupCommand::Usage { scope, .. },
         ) => scope,
-        _ => &none,
+        _ => &no_scope,
     };
     let session = Session::open(global, scope, terminal)?;
     match &args.what {
@@ -61,16 +61,16 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
             let key = resolve_backup_workload(&session, workload, "backup run").await?;
             let path = format!("{}:backup", target::path(&key));
             let request = CreateBackupRequest { directories: directories.clone(), on: on.clone() };
-            let answer = session.client.post::<BackupRunResponse>(&path, &request, &format!("cannot back up {key}")).await?.value;
-            wait_for_run(&session, &key, answer, wait).await
+            let response = session.client.post::<BackupRunResponse>(&path, &request, &format!("cannot back up {key}")).await?.value;
+            wait_for_run(&session, &key, response, wait).await
         }
         Some(BackupCommand::Check { workload, read_data, copies_in, wait, .. }) => {
             let key = resolve_backup_workload(&session, workload, "backup check").await?;
             let request = CheckBackupsRequest { read_data: *read_data, copies_in: copies_in.clone() };
             let path = format!("{}:check-backups", target::path(&key));
-            let answer =
+            let response =
                 session.client.post::<BackupRunResponse>(&path, &request, &format!("cannot check the backups of {key}")).await?.value;
-            wait_for_run(&session, &key, answer, wait).await
+            wait_for_run(&session, &key, response, wait).await
         }
         Some(BackupCommand::Get { workload, backup, path, to, .. }) => {
             let key = resolve_backup_workload(&session, workload, "backup get").await?;
@@ -78,16 +78,16 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
         }
         Some(BackupCommand::TestRestore { workload, copies_in, wait, .. }) => {
             let key = resolve_backup_workload(&session, workload, "backup test-restore").await?;
-            let (path, what) = (format!("{}:drill-backup", target::path(&key)), format!("cannot start a restore test of {key}"));
+            let (path, headline) = (format!("{}:drill-backup", target::path(&key)), format!("cannot start a restore test of {key}"));
             let request = DrillBackupRequest { copies_in: copies_in.clone() };
-            let answer = session.client.post::<BackupRunResponse>(&path, &request, &what).await?.value;
-            wait_for_run(&session, &key, answer, wait).await
+            let response = session.client.post::<BackupRunResponse>(&path, &request, &headline).await?.value;
+            wait_for_run(&session, &key, response, wait).await
         }
         Some(BackupCommand::Show { workload, backup, path, .. }) => {
             let key = resolve_backup_workload(&session, workload, "backup show").await?;
             list_files(&session, &key, backup, path.as_deref()).await
         }
-        Some(BackupCommand::Restore(restored)) => restore(&session, restored).await,
+        Some(BackupCommand::Restore(restore_args)) => restore(&session, restore_args).await,
         Some(BackupCommand::Cancel { workload, number, .. }) => {
             cancel(&session, &resolve_backup_workload(&session, workload, "backup cancel").await?, *number).await
         }
@@ -112,10 +112,10 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
 }
 
 /// Resolves a workload name. A fully qualified name is not looked up, because backups outlive their workload.
-async fn resolve_backup_workload(session: &Session, word: &str, verb: &str) -> Result<WorkloadKey, Failure> {
-    let names: Vec<Name> = word.split('/').filter_map(|part| Name::new(part).ok()).collect();
+async fn resolve_backup_workload(session: &Session, text: &str, command: &str) -> Result<WorkloadKey, Failure> {
+    let names: Vec<Name> = text.split('/').filter_map(|part| Name::new(part).ok()).collect();
     match <[Name; 3]>::try_from(names) {
-        Ok([project, environment, workload]) if word.split('/').count() == 3 => Ok(WorkloadKey { project, environment, workload }),
-        _ => resolve_workload(session, word, verb).await,
+        Ok([project, environment, workload]) if text.split('/').count() == 3 => Ok(WorkloadKey { project, environment, workload }),
+        _ => resolve_workload(session, text, command).await,
     }
 }

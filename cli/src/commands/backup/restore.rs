@@ -15,7 +15,7 @@ use crate::ui::output::{now, pluralize};
 pub(super) async fn restore(session: &Session, args: &RestoreArgs) -> Result<(), Failure> {
     let terminal = session.terminal;
     let key = resolve_backup_workload(session, &args.workload, "backup restore").await?;
-    let at = target::path(&key);
+    let workload_path = target::path(&key);
     let mut request = RestoreRequest {
         backup: args.backup.clone(),
         at: args.at,
@@ -30,14 +30,14 @@ pub(super) async fn restore(session: &Session, args: &RestoreArgs) -> Result<(),
     if !(terminal.stdin_tty && terminal.stderr_tty) {
         confirm_required(&terminal, skip_prompt, &warning)?;
     }
-    let preview = format!("{at}:preview-restore");
+    let preview = format!("{workload_path}:preview-restore");
     let planned = session.client.post::<RestorePreview>(&preview, &request, &format!("cannot restore {key}")).await?.value;
     if args.dry_run && terminal.json {
         terminal.json_document(&planned)?;
         return Ok(());
     }
     let RestorePreview { backup, files, bytes, reached } = &planned;
-    let what = format!(
+    let summary = format!(
         "{}, {}, as of {} ({})",
         pluralize(*files, "file", "files"),
         format_size(*bytes),
@@ -45,7 +45,7 @@ pub(super) async fn restore(session: &Session, args: &RestoreArgs) -> Result<(),
         ago(backup.at, now())
     );
     terminal.note(&format!(
-        "backup {} in {}: {what}",
+        "backup {} in {}: {summary}",
         short_id(&backup.id),
         escape_control(&format_destination(Some(&backup.node_name), backup.to.as_deref()))
     ));
@@ -62,7 +62,10 @@ pub(super) async fn restore(session: &Session, args: &RestoreArgs) -> Result<(),
         // Restore the previewed backup, even if a newer one has appeared since.
         (request.backup, request.at) = (Some(backup.id.clone()), None);
     }
-    let answer =
-        session.client.post::<BackupRunResponse>(&format!("{at}:restore"), &request, &format!("cannot restore {key}")).await?.value;
-    wait_for_run(session, &key, answer, &args.wait).await
+    let response = session
+        .client
+        .post::<BackupRunResponse>(&format!("{workload_path}:restore"), &request, &format!("cannot restore {key}"))
+        .await?
+        .value;
+    wait_for_run(session, &key, response, &args.wait).await
 }

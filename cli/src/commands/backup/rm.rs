@@ -10,10 +10,10 @@ use crate::ui::output::pluralize;
 
 /// Removes backups, after showing what would be lost.
 pub(super) async fn remove(session: &Session, key: &WorkloadKey, mut request: RemoveBackupsRequest, yes: bool) -> Result<(), Failure> {
-    let (terminal, what) = (session.terminal, format!("cannot remove backups of {key}"));
+    let (terminal, headline) = (session.terminal, format!("cannot remove backups of {key}"));
     let path = format!("{}:remove-backups", target::path(key));
     let dry_run = [("dry_run", "true".to_owned())];
-    let planned = session.client.post_query::<RemoveBackupsResponse>(&path, &dry_run, &request, &what).await?.value;
+    let planned = session.client.post_query::<RemoveBackupsResponse>(&path, &dry_run, &request, &headline).await?.value;
     if planned.backups.is_empty() {
         if terminal.json {
             terminal.json_document(&planned)?;
@@ -21,17 +21,17 @@ pub(super) async fn remove(session: &Session, key: &WorkloadKey, mut request: Re
         terminal.note(&format!("{key} has no backups"));
         return Ok(());
     }
-    let named = pluralize(planned.backups.len() as u64, "backup", "backups");
+    let count_text = pluralize(planned.backups.len() as u64, "backup", "backups");
     for lost in &planned.loses {
         terminal.note(&format!("warning: {}", escape_control(lost)));
     }
-    confirm_required(&terminal, yes, &format!("This will permanently remove {named} of {key} from all destinations."))?;
+    confirm_required(&terminal, yes, &format!("This will permanently remove {count_text} of {key} from all destinations."))?;
     // Remove exactly the previewed backups, even if more have appeared since.
     (request.backups, request.all) = (planned.backups, false);
-    let answer = session.client.post::<RemoveBackupsResponse>(&path, &request, &what).await?.value;
+    let response = session.client.post::<RemoveBackupsResponse>(&path, &request, &headline).await?.value;
     if terminal.json {
-        terminal.json_document(&answer)?;
+        terminal.json_document(&response)?;
     }
-    terminal.note(&format!("removed {named} of {key}; the storage is freed after a week"));
+    terminal.note(&format!("removed {count_text} of {key}; the storage is freed after a week"));
     Ok(())
 }

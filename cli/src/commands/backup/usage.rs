@@ -51,7 +51,7 @@ pub(super) async fn list_repositories(session: &Session) -> Result<(), Failure> 
             format_ratio(row.unique_bytes, row.stored_bytes),
         ]
     };
-    let heads = ["ENVIRONMENT", "LOCATION", "BACKUPS", "STORED", "ORIGINAL", "DEDUP RATIO", "COMPRESSION"];
-    terminal.table(&heads, page.items.iter().map(row).collect())?;
+    let headers = ["ENVIRONMENT", "LOCATION", "BACKUPS", "STORED", "ORIGINAL", "DEDUP RATIO", "COMPRESSION"];
+    terminal.table(&headers, page.items.iter().map(row).collect())?;
     Ok(())
 }

@@ -18,9 +18,14 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 const FOLLOW_ERROR: &str = "cannot follow the backup operation";
 
 /// Waits for a backup run to finish. Ctrl-C stops the wait, not the run.
-pub(super) async fn wait_for_run(session: &Session, key: &WorkloadKey, answer: BackupRunResponse, wait: &WaitArgs) -> Result<(), Failure> {
+pub(super) async fn wait_for_run(
+    session: &Session,
+    key: &WorkloadKey,
+    response: BackupRunResponse,
+    wait: &WaitArgs,
+) -> Result<(), Failure> {
     let terminal = session.terminal;
-    let BackupRunResponse { mut run, mut index, backup: _ } = answer;
+    let BackupRunResponse { mut run, mut index, backup: _ } = response;
     let name = format!("{} of {key}", task_label(run.task));
     let Some(limit) = wait.limit() else {
         if terminal.json {
@@ -30,46 +35,46 @@ pub(super) async fn wait_for_run(session: &Session, key: &WorkloadKey, answer: B
         return Ok(());
     };
     terminal.note(&format!("waiting for the {name}; Ctrl-C stops waiting but does not cancel it"));
-    let until = tokio::time::Instant::now() + limit;
+    let deadline = tokio::time::Instant::now() + limit;
     let interrupt = tokio::signal::ctrl_c();
     tokio::pin!(interrupt);
-    let at = format!("{}/backup-runs/{}", target::path(key), run.number);
-    let progress = format!("{at}/progress");
-    let line = terminal
+    let run_path = format!("{}/backup-runs/{}", target::path(key), run.number);
+    let progress_path = format!("{run_path}/progress");
+    let spinner = terminal
         .stderr_tty
         .then(|| ProgressBar::new_spinner().with_style(ProgressStyle::with_template("  {wide_msg}").expect("a constant")));
-    let mut first = None;
+    let mut first_sample = None;
     let mut notice = WaitNotice::start();
     let mut ticks = tokio::time::interval_at(tokio::time::Instant::now() + PROGRESS_INTERVAL, PROGRESS_INTERVAL);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    let mut change = Box::pin(session.client.long_poll::<BackupRun>(&at, index, FOLLOW_ERROR));
+    let mut change = Box::pin(session.client.long_poll::<BackupRun>(&run_path, index, FOLLOW_ERROR));
     while !run.phase.is_final() {
         tokio::select! {
             changed = &mut change => {
                 let changed = changed?;
                 index = changed.index.unwrap_or(index);
                 run = changed.value;
-                change = Box::pin(session.client.long_poll::<BackupRun>(&at, index, FOLLOW_ERROR));
+                change = Box::pin(session.client.long_poll::<BackupRun>(&run_path, index, FOLLOW_ERROR));
             }
             _ = ticks.tick() => {
                 let detail = if run.message.is_empty() { String::new() } else { format!(": {}", escape_control(&run.message)) };
                 let waiting = format!("waiting for the {name}{detail}");
-                let Some(line) = &line else {
+                let Some(spinner) = &spinner else {
                     notice.report(&waiting);
                     continue;
                 };
                 // Progress is for display only, so errors are ignored. The long poll above tracks the run's state.
-                let fetched = session.client.get::<BackupProgress>(&progress, &[], "cannot read the progress").await;
-                line.set_message(match fetched.map(|answer| answer.value) {
+                let fetched = session.client.get::<BackupProgress>(&progress_path, &[], "cannot read the progress").await;
+                spinner.set_message(match fetched.map(|response| response.value) {
                     Ok(done) if done != BackupProgress::default() => {
-                        let (since, before) = *first.get_or_insert((tokio::time::Instant::now(), done.bytes));
+                        let (since, before) = *first_sample.get_or_insert((tokio::time::Instant::now(), done.bytes));
                         format_progress(done, done.bytes.saturating_sub(before), since.elapsed())
                     }
                     _ => format!("{waiting} ({})", format_elapsed(now().since(run.created_at))),
                 });
-                line.tick();
+                spinner.tick();
             }
-            () = tokio::time::sleep_until(until) => {
+            () = tokio::time::sleep_until(deadline) => {
                 let failure = Failure::new(Exit::TimedOut, format!("timed out after {}s; the {name} continues", limit.as_secs()));
                 return Err(failure.hint("optimus backup"));
             }
@@ -82,13 +87,13 @@ pub(super) async fn wait_for_run(session: &Session, key: &WorkloadKey, answer: B
     if terminal.json {
         terminal.json_document(&run)?;
     }
-    let lasted = format_elapsed(run.ended_at.unwrap_or_else(now).since(run.created_at));
+    let duration = format_elapsed(run.ended_at.unwrap_or_else(now).since(run.created_at));
     match run.phase {
         BackupPhase::Succeeded => {
-            terminal.note(&format!("done in {lasted}: {}", escape_control(&run.message)));
+            terminal.note(&format!("done in {duration}: {}", escape_control(&run.message)));
             Ok(())
         }
-        BackupPhase::Cancelled => Err(Failure::new(Exit::Conflict, format!("the {name} was cancelled after {lasted}"))),
-        _ => Err(Failure::new(Exit::Failed, format!("the {name} failed after {lasted}")).because(escape_control(&run.message))),
+        BackupPhase::Cancelled => Err(Failure::new(Exit::Conflict, format!("the {name} was cancelled after {duration}"))),
+        _ => Err(Failure::new(Exit::Failed, format!("the {name} failed after {duration}")).because(escape_control(&run.message))),
     }
 }

@@ -35,17 +35,17 @@ struct ArchiveSummary {
 }
 
 pub fn run(args: &Args, terminal: Terminal) -> Result<(), Failure> {
-    const WHAT: &str = "cannot use the archive";
+    const HEADLINE: &str = "cannot use the archive";
     let key = args.key.key(&terminal)?;
     let export =
         export::read_file(&args.from, &key).map_err(|error| failure_from_error(&format!("cannot read {}", args.from.display()), &error))?;
-    let archive = Archive::open(&args.dirs, export.head.cluster).map_err(|error| failure_from_error(WHAT, &error))?;
+    let archive = Archive::open(&args.dirs, export.head.cluster).map_err(|error| failure_from_error(HEADLINE, &error))?;
     let mut entries = 0;
     let walk = archive.walk(export.head.covers, u64::MAX, &key, |_| -> Result<bool, ArchiveError> {
         entries += 1;
         Ok(true)
     });
-    let walk = walk.map_err(|error| failure_from_error(WHAT, &error))?;
+    let walk = walk.map_err(|error| failure_from_error(HEADLINE, &error))?;
     let verified = ArchiveSummary { from: export.head.covers + 1, to: walk.reached, segments: archive.len(), entries };
     let segments = pluralize(verified.segments as u64, "segment", "segments");
     if terminal.json {

@@ -52,7 +52,7 @@ impl EncryptArgs {
         Ok((self.recipients.clone(), passphrase))
     }
 
-    pub fn lock(&self, terminal: &Terminal) -> Result<EncryptionKey, Failure> {
+    pub fn encryption_key(&self, terminal: &Terminal) -> Result<EncryptionKey, Failure> {
         let (_, passphrase) = self.recipients_or_passphrase(terminal)?;
         self.check(passphrase)
     }
@@ -118,10 +118,10 @@ pub struct RootKeyArgs {
 impl RootKeyArgs {
     /// Reads the options from environment variables.
     pub fn from_env() -> Self {
-        let given = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
+        let non_empty_var = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
         RootKeyArgs {
-            root_key_command: given("OPTIMUS_ROOT_KEY_COMMAND"),
-            root_key_passphrase_file: given("OPTIMUS_ROOT_KEY_PASSPHRASE_FILE").map(PathBuf::from),
+            root_key_command: non_empty_var("OPTIMUS_ROOT_KEY_COMMAND"),
+            root_key_passphrase_file: non_empty_var("OPTIMUS_ROOT_KEY_PASSPHRASE_FILE").map(PathBuf::from),
         }
     }
 
@@ -132,20 +132,21 @@ impl RootKeyArgs {
             (None, Some(path)) => Zeroizing::new(read_passphrase_file(path)?),
             (None, None) => return Ok(()),
         };
-        passphrase::set(passphrase).map_err(|why| Failure::usage("cannot use the root key passphrase").because(why))
+        passphrase::set(passphrase).map_err(|cause| Failure::usage("cannot use the root key passphrase").because(cause))
     }
 }
 
 /// Runs a command line and returns the first line of its output.
 fn run_passphrase_command(line: &str) -> Result<Zeroizing<String>, Failure> {
-    let failed = |why: String| Failure::new(Exit::Failed, "cannot get the passphrase of the root key").because(why);
-    let argv = optimus_common::spec::parse_line(line).map_err(|why| failed(format!("--root-key-command: {why}")))?.argv();
+    let failed = |cause: String| Failure::new(Exit::Failed, "cannot get the passphrase of the root key").because(cause);
+    let argv = optimus_common::spec::parse_line(line).map_err(|cause| failed(format!("--root-key-command: {cause}")))?.argv();
     let (program, args) = argv.split_first().ok_or_else(|| failed("--root-key-command is empty".into()))?;
     let mut command = std::process::Command::new(program);
-    let ran = command.args(args).stderr(std::process::Stdio::inherit()).output().map_err(|error| failed(format!("{program}: {error}")))?;
-    let text = Zeroizing::new(ran.stdout);
-    if !ran.status.success() {
-        return Err(failed(format!("{program} failed ({})", ran.status)));
+    let output =
+        command.args(args).stderr(std::process::Stdio::inherit()).output().map_err(|error| failed(format!("{program}: {error}")))?;
+    let text = Zeroizing::new(output.stdout);
+    if !output.status.success() {
+        return Err(failed(format!("{program} failed ({})", output.status)));
     }
     let text = std::str::from_utf8(&text).map_err(|_| failed(format!("the output of {program} is not UTF-8")))?;
     Ok(Zeroizing::new(text.lines().next().unwrap_or_default().to_owned()))
@@ -153,17 +154,19 @@ fn run_passphrase_command(line: &str) -> Result<Zeroizing<String>, Failure> {
 
 /// Reads a root key from its own file, or from an encrypted backup that `key` decrypts.
 pub fn read_root_key(path: &Path, key: Option<&DecryptionKey>) -> Result<RootKey, Failure> {
-    let what = format!("cannot read the root key {}", path.display());
+    let headline = format!("cannot read the root key {}", path.display());
     RootKeyArgs::from_env().unlock()?;
     let bytes = zeroize::Zeroizing::new(read(path, SEALED_MAX)?);
     let text = match key {
         _ if !crypt::is_age(&bytes) => bytes,
-        Some(key) => crypt::decrypt(key, &bytes, root_key::FILE_MAX).map_err(|error| failure_from_error(&what, &error))?,
+        Some(key) => crypt::decrypt(key, &bytes, root_key::FILE_MAX).map_err(|error| failure_from_error(&headline, &error))?,
         None => {
-            return Err(Failure::usage(what).because("the file is encrypted").hint("pass --identity or --passphrase-file to decrypt it"));
+            return Err(Failure::usage(headline)
+                .because("the file is encrypted")
+                .hint("pass --identity or --passphrase-file to decrypt it"));
         }
     };
-    RootKey::from_text(&text).ok_or_else(|| Failure::usage(what).because("the file does not contain a root key"))
+    RootKey::from_text(&text).ok_or_else(|| Failure::usage(headline).because("the file does not contain a root key"))
 }
 
 fn read(path: &Path, max: usize) -> Result<Vec<u8>, Failure> {
@@ -171,9 +174,9 @@ fn read(path: &Path, max: usize) -> Result<Vec<u8>, Failure> {
 }
 
 fn read_passphrase_file(path: &Path) -> Result<String, Failure> {
-    let what = format!("cannot read the passphrase in {}", path.display());
+    let headline = format!("cannot read the passphrase in {}", path.display());
     let bytes = read(path, PASSPHRASE_MAX + 2)?;
-    let text = String::from_utf8(bytes).map_err(|_| Failure::usage(what).because("the file is not UTF-8 text"))?;
+    let text = String::from_utf8(bytes).map_err(|_| Failure::usage(headline).because("the file is not UTF-8 text"))?;
     Ok(text.lines().next().unwrap_or_default().to_owned())
 }
 

@@ -111,7 +111,7 @@ enum ClusterCommand {
 pub fn server_to_join(args: Args) -> Result<super::server::Args, Args> {
     match args.what {
         Some(ClusterCommand::Join { token, server }) => Ok(server.with_join_token(token)),
-        what => Err(Args { what }),
+        subcommand => Err(Args { what: subcommand }),
     }
 }
 
@@ -140,13 +140,13 @@ fn server_dir(given: Option<PathBuf>) -> Result<PathBuf, Failure> {
 }
 
 /// Converts an error and its chain of causes to a [`Failure`].
-fn failure_from_error(what: &str, error: &(dyn std::error::Error + 'static)) -> Failure {
-    let mut failure = Failure::new(Exit::Failed, what).because(error.to_string());
+fn failure_from_error(headline: &str, error: &(dyn std::error::Error + 'static)) -> Failure {
+    let mut failure = Failure::new(Exit::Failed, headline).because(error.to_string());
     let mut cause = error.source();
     while let Some(error) = cause {
         failure = failure.because(error.to_string());
         cause = error.source();
     }
-    tracing::debug!(error = %ErrorChain(error), "{what}");
+    tracing::debug!(error = %ErrorChain(error), "{headline}");
     failure
 }

@@ -44,34 +44,38 @@ struct RecoveryReport {
     term: u64,
     index: u64,
     committed: u64,
+    /// Number of commits missing from the end of the log.
     lost: u64,
     workloads: usize,
     nodes: usize,
+    /// IDs of the other servers that are reachable.
     answering: Vec<u64>,
+    /// IDs of the other servers that are unreachable.
     silent: Vec<u64>,
     new_server: Option<u64>,
     new_index: Option<u64>,
+    /// Directory to which the old store was moved.
     aside: Option<PathBuf>,
 }
 
 pub async fn run(args: Args, terminal: Terminal) -> Result<(), Failure> {
-    const WHAT: &str = "cannot recover the cluster";
+    const HEADLINE: &str = "cannot recover the cluster";
     let dir = server_dir(args.data_dir)?;
     RootKeyArgs::from_env().unlock()?;
-    let survivor = recover::inspect(&dir).map_err(|error| failure_from_error(WHAT, &error))?;
-    let given = match &args.root_key {
+    let survivor = recover::inspect(&dir).map_err(|error| failure_from_error(HEADLINE, &error))?;
+    let given_key = match &args.root_key {
         Some(path) if args.key.is_given() => Some(read_root_key(path, Some(&args.key.key(&terminal)?))?),
         Some(path) => Some(read_root_key(path, None)?),
         None => None,
     };
-    let root = survivor.root_key(given).map_err(|error| failure_from_error(WHAT, &error))?;
+    let root = survivor.root_key(given_key).map_err(|error| failure_from_error(HEADLINE, &error))?;
     terminal.note("checking whether the other servers are reachable...");
-    let reached = recover::refuse_reachable_majority(&survivor.found, &QuicProbe::default()).await;
-    let reached = reached.map_err(|error| failure_from_error(WHAT, &error))?;
+    let probe_result = recover::refuse_reachable_majority(&survivor.salvaged, &QuicProbe::default()).await;
+    let probe_result = probe_result.map_err(|error| failure_from_error(HEADLINE, &error))?;
 
-    let found = &survivor.found;
+    let found = &survivor.salvaged;
     let (term, index) = found.last;
-    let mut answer = RecoveryReport {
+    let mut report = RecoveryReport {
         server: found.node_id,
         term,
         index,
@@ -79,49 +83,49 @@ pub async fn run(args: Args, terminal: Terminal) -> Result<(), Failure> {
         lost: found.lost,
         workloads: found.machine.0.workloads.len(),
         nodes: found.machine.0.nodes.len(),
-        answering: reached.answering,
-        silent: reached.silent,
+        answering: probe_result.reachable,
+        silent: probe_result.unreachable,
         new_server: None,
         new_index: None,
         aside: None,
     };
     if !terminal.json {
-        print_report(&answer, &terminal)?;
+        print_report(&report, &terminal)?;
     }
     if !args.dry_run {
         let warning = format!(
             "This will make server {} the only member of its cluster. Writes that only the other servers hold will be lost.",
-            answer.server
+            report.server
         );
         confirm_required(&terminal, args.yes, &warning)?;
         let address = match args.address.or_else(|| survivor.addr().map(str::to_owned)) {
             Some(address) => address,
             None => {
-                return Err(Failure::usage(WHAT)
+                return Err(Failure::usage(HEADLINE)
                     .because("the data directory records no address for this server")
                     .hint("add --address HOST:PORT"));
             }
         };
-        let recovered = survivor.write(&root, &address, &HostEnv::new()).map_err(|error| failure_from_error(WHAT, &error))?;
-        answer.new_server = Some(recovered.timeline.server);
-        answer.new_index = Some(recovered.timeline.index);
+        let recovered = survivor.write(&root, &address, &HostEnv::new()).map_err(|error| failure_from_error(HEADLINE, &error))?;
+        report.new_server = Some(recovered.timeline.server);
+        report.new_index = Some(recovered.timeline.index);
         terminal.note(&format!(
             "recovered as server {}, the only member; the log continues at index {}",
             recovered.timeline.server, recovered.timeline.index
         ));
         terminal.note(&format!("the old store is kept in {}", recovered.old_store.display()));
         terminal.note("next: start this server, then join new servers; wipe the old servers before reusing them");
-        answer.aside = Some(recovered.old_store);
+        report.aside = Some(recovered.old_store);
     }
     if terminal.json {
-        terminal.json_document(&answer)?;
+        terminal.json_document(&report)?;
     }
     Ok(())
 }
 
-fn print_report(answer: &RecoveryReport, terminal: &Terminal) -> Result<(), Failure> {
+fn print_report(report: &RecoveryReport, terminal: &Terminal) -> Result<(), Failure> {
     let list = |ids: &[u64]| ids.iter().map(u64::to_string).collect::<Vec<_>>().join(", ");
-    let RecoveryReport { server, term, index, committed, lost, workloads, nodes, answering, silent, .. } = answer;
+    let RecoveryReport { server, term, index, committed, lost, workloads, nodes, answering, silent, .. } = report;
     terminal.line(&format!(
         "server      {server}: {}, {}",
         pluralize(*workloads as u64, "workload", "workloads"),

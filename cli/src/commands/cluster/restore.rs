@@ -58,6 +58,7 @@ struct RestoreReport {
     restored_index: u64,
     restored_to: String,
     replayed: u64,
+    /// Number of archive entries after the restore point, which were not replayed.
     left_out: u64,
     workloads: usize,
     nodes: usize,
@@ -66,7 +67,7 @@ struct RestoreReport {
 }
 
 pub fn run(args: Args, terminal: Terminal) -> Result<(), Failure> {
-    const WHAT: &str = "cannot restore the cluster";
+    const HEADLINE: &str = "cannot restore the cluster";
     let dir = server_dir(args.data_dir)?;
     let key = args.key.key(&terminal)?;
     let root = read_root_key(&args.root_key, Some(&key))?;
@@ -76,31 +77,31 @@ pub fn run(args: Args, terminal: Terminal) -> Result<(), Failure> {
         (None, None) => RestoreUntil::End,
     };
     let source = RestoreSource { export: &args.file, archives: &args.archives, until, key: &key };
-    let restored = restore::read(&source).map_err(|error| failure_from_error(WHAT, &error))?;
-    restored.check_root_key(&root).map_err(|error| failure_from_error(WHAT, &error))?;
+    let restored = restore::read(&source).map_err(|error| failure_from_error(HEADLINE, &error))?;
+    restored.check_root_key(&root).map_err(|error| failure_from_error(HEADLINE, &error))?;
     let to = restored.reached_at.unwrap_or(restored.export.taken_at);
-    let mut answer = RestoreReport {
+    let mut report = RestoreReport {
         cluster: restored.export.cluster.to_string(),
         exported_index: restored.export.index,
         restored_index: restored.reached,
         restored_to: to.to_string(),
         replayed: restored.replayed,
-        left_out: restored.left_out,
+        left_out: restored.skipped,
         workloads: restored.state.workloads.len(),
         nodes: restored.state.nodes.len(),
         server: None,
         data_dir: None,
     };
     if !args.dry_run {
-        let beginning =
-            restore::write(restored, &root, &dir, &args.address, &HostEnv::new()).map_err(|error| failure_from_error(WHAT, &error))?;
-        (answer.server, answer.data_dir) = (Some(beginning.server), Some(dir.clone()));
+        let timeline =
+            restore::write(restored, &root, &dir, &args.address, &HostEnv::new()).map_err(|error| failure_from_error(HEADLINE, &error))?;
+        (report.server, report.data_dir) = (Some(timeline.server), Some(dir.clone()));
     }
     if terminal.json {
-        terminal.json_document(&answer)?;
+        terminal.json_document(&report)?;
         return Ok(());
     }
-    let RestoreReport { cluster, exported_index, restored_index, replayed, left_out, workloads, nodes, server, .. } = answer;
+    let RestoreReport { cluster, exported_index, restored_index, replayed, left_out, workloads, nodes, server, .. } = report;
     let restored_to = local_time(to);
     let entries = |n: u64| pluralize(n, "archive entry", "archive entries");
     terminal.line(&format!(

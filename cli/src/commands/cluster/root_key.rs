@@ -49,7 +49,7 @@ enum RootKeyCommand {
 
 pub async fn run(args: Args, session: impl FnOnce() -> Result<Session, Failure>, terminal: Terminal) -> Result<(), Failure> {
     match args.what {
-        RootKeyCommand::Export { to, data_dir, lock } => export(&to, data_dir, &lock, terminal),
+        RootKeyCommand::Export { to, data_dir, lock: encrypt_args } => export(&to, data_dir, &encrypt_args, terminal),
         RootKeyCommand::Rotate { yes } => rotate(&session()?, yes).await,
     }
 }
@@ -57,11 +57,11 @@ pub async fn run(args: Args, session: impl FnOnce() -> Result<Session, Failure>,
 async fn rotate(session: &Session, yes: bool) -> Result<(), Failure> {
     let warning = "This will replace the root key on all servers. New snapshots and archives will need the new key to be restored.";
     confirm_if_interactive(&session.terminal, yes, warning)?;
-    let nothing = serde_json::json!({});
-    let what = "cannot rotate the root key";
-    let answer = session.client.post::<ActionResponse>("/v1/cluster:rotate-root-key", &nothing, what).await?.value;
+    let empty_body = serde_json::json!({});
+    let headline = "cannot rotate the root key";
+    let response = session.client.post::<ActionResponse>("/v1/cluster:rotate-root-key", &empty_body, headline).await?.value;
     if session.terminal.json {
-        return Ok(session.terminal.json_document(&answer)?);
+        return Ok(session.terminal.json_document(&response)?);
     }
     session.terminal.note(
         "rotated the root key; back it up with `optimus cluster root-key export`.\n\
@@ -70,19 +70,19 @@ async fn rotate(session: &Session, yes: bool) -> Result<(), Failure> {
     Ok(())
 }
 
-fn export(to: &Path, data_dir: Option<PathBuf>, lock: &EncryptArgs, terminal: Terminal) -> Result<(), Failure> {
-    const WHAT: &str = "cannot export the root key";
+fn export(to: &Path, data_dir: Option<PathBuf>, encryption: &EncryptArgs, terminal: Terminal) -> Result<(), Failure> {
+    const HEADLINE: &str = "cannot export the root key";
     let dir = server_dir(data_dir)?;
-    let lock = lock.lock(&terminal)?;
+    let encryption = encryption.encryption_key(&terminal)?;
     RootKeyArgs::from_env().unlock()?;
-    let key = RootKey::open(&dir).map_err(|error| failure_from_error(WHAT, &error))?;
+    let key = RootKey::open(&dir).map_err(|error| failure_from_error(HEADLINE, &error))?;
     let key = key.ok_or_else(|| {
-        Failure::new(Exit::NotFound, WHAT)
+        Failure::new(Exit::NotFound, HEADLINE)
             .because(format!("no root key found in {}", dir.display()))
             .hint("pass a server's data directory with --data-dir")
     })?;
-    let sealed = crypt::encrypt(&lock, key.to_text().as_bytes()).map_err(|error| failure_from_error(WHAT, &error))?;
-    files::write_private(to, &sealed).map_err(|error| failure_from_error(WHAT, &error))?;
+    let sealed = crypt::encrypt(&encryption, key.to_text().as_bytes()).map_err(|error| failure_from_error(HEADLINE, &error))?;
+    files::write_private(to, &sealed).map_err(|error| failure_from_error(HEADLINE, &error))?;
     terminal.note(&format!("wrote {}; store it separately from snapshots: together they give full access to the cluster", to.display()));
     Ok(())
 }

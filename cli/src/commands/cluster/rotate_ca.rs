@@ -55,9 +55,9 @@ pub(super) async fn run(session: &Session, args: Args) -> Result<(), Failure> {
             confirm_if_interactive(&session.terminal, yes, warning)?;
         }
         let request = RotateCaRequest { force, abort, overlap };
-        let answer = session.client.post::<ActionResponse>("/v1/cluster:rotate-ca", &request, "cannot rotate the CA").await?.value;
+        let response = session.client.post::<ActionResponse>("/v1/cluster:rotate-ca", &request, "cannot rotate the CA").await?.value;
         if session.terminal.json && !watch {
-            return Ok(session.terminal.json_document(&answer)?);
+            return Ok(session.terminal.json_document(&response)?);
         }
         session.terminal.note(match (force, abort) {
             (true, _) => "the rotation continues without the remaining nodes; `optimus events` lists them",
@@ -80,7 +80,7 @@ async fn fetch_cluster(session: &Session) -> Result<ClusterView, Failure> {
 /// Prints each status change until the rotation ends. Fails if the rotation was aborted.
 async fn watch_rotation(session: &Session, before: &ClusterView) -> Result<(), Failure> {
     let terminal = session.terminal;
-    let (mut last_status, mut to, mut failures) = (String::new(), before.rotation.as_ref().map(|r| r.to), 0);
+    let (mut last_status, mut next_ca, mut failures) = (String::new(), before.rotation.as_ref().map(|r| r.to), 0);
     let mut notice = WaitNotice::start();
     loop {
         let view = match fetch_cluster(session).await {
@@ -96,7 +96,7 @@ async fn watch_rotation(session: &Session, before: &ClusterView) -> Result<(), F
         failures = 0;
         let Some(rotation) = &view.rotation else {
             // The rotation may have finished before the first poll.
-            if to.map_or(view.ca == before.ca, |to| to != view.ca) {
+            if next_ca.map_or(view.ca == before.ca, |next_ca| next_ca != view.ca) {
                 return Err(Failure::new(Exit::Failed, "the CA rotation was aborted")
                     .because(format!("CA {} stays in use", view.ca))
                     .hint("`optimus events` shows the reason"));
@@ -107,7 +107,7 @@ async fn watch_rotation(session: &Session, before: &ClusterView) -> Result<(), F
             terminal.note(&format!("rotation complete: CA {} is in use, and the previous CA is no longer trusted", view.ca));
             return Ok(());
         };
-        to = Some(rotation.to);
+        next_ca = Some(rotation.to);
         if rotation.text != last_status {
             last_status.clone_from(&rotation.text);
             terminal.note(&last_status);

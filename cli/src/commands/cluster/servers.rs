@@ -68,16 +68,16 @@ pub(super) async fn show(session: &Session, with_summary: bool) -> Result<(), Fa
 pub(super) async fn join_token(session: &Session, ttl: Option<Span>, uses: Option<u32>) -> Result<(), Failure> {
     let terminal = session.terminal;
     let request = JoinTokenRequest { ttl, uses, role: Role::Server };
-    let answer = session.client.post::<JoinTokenResponse>("/v1/join-tokens", &request, "cannot create a join token").await?.value;
+    let response = session.client.post::<JoinTokenResponse>("/v1/join-tokens", &request, "cannot create a join token").await?.value;
     if terminal.json {
-        terminal.json_document(&answer)?;
+        terminal.json_document(&response)?;
         return Ok(());
     }
-    terminal.line(&answer.token)?;
+    terminal.line(&response.token)?;
     terminal.note(&format!(
         "valid for {} until {}\n  hint: on the new server, run `optimus server --agent-listen 0.0.0.0:7601 --advertise HOST:7601 --join TOKEN`",
-        pluralize(answer.uses.into(), "server", "servers"),
-        local_time(answer.expires_at)
+        pluralize(response.uses.into(), "server", "servers"),
+        local_time(response.expires_at)
     ));
     Ok(())
 }
@@ -87,40 +87,40 @@ pub(super) async fn leave(session: &Session, server: u64, yes: bool) -> Result<(
         format!("This will permanently remove server {server} from the cluster. It will lose its vote and its process will exit.");
     confirm_if_interactive(&session.terminal, yes, &warning)?;
     let path = format!("/v1/cluster/servers/{server}");
-    let answer = session.client.delete::<ActionResponse>(&path, "cannot remove the server").await?.value;
+    let response = session.client.delete::<ActionResponse>(&path, "cannot remove the server").await?.value;
     let terminal = session.terminal;
     if terminal.json {
-        terminal.json_document(&answer)?;
+        terminal.json_document(&response)?;
         return Ok(());
     }
-    terminal.note(&if answer.changed { format!("server {server} is leaving") } else { format!("server {server} is already leaving") });
+    terminal.note(&if response.changed { format!("server {server} is leaving") } else { format!("server {server} is already leaving") });
     Ok(())
 }
 
 pub(super) async fn transfer_leader(session: &Session, to: Option<u64>) -> Result<(), Failure> {
     let request = TransferRequest { to };
-    let answer =
+    let response =
         session.client.post::<TransferResponse>("/v1/cluster:transfer-leader", &request, "cannot transfer leadership").await?.value;
     let terminal = session.terminal;
     if terminal.json {
-        terminal.json_document(&answer)?;
+        terminal.json_document(&response)?;
         return Ok(());
     }
-    terminal.note(&format!("server {} is now the leader", answer.leader));
+    terminal.note(&format!("server {} is now the leader", response.leader));
     Ok(())
 }
 
 pub(super) async fn resume(session: &Session, yes: bool) -> Result<(), Failure> {
     let warning = "This will resume scheduling and stop the replicas that are not in the restored state. `optimus cluster` lists them.";
     confirm_if_interactive(&session.terminal, yes, warning)?;
-    let answer =
+    let response =
         session.client.post::<ActionResponse>("/v1/cluster:resume", &serde_json::json!({}), "cannot resume the cluster").await?.value;
     let terminal = session.terminal;
     if terminal.json {
-        terminal.json_document(&answer)?;
+        terminal.json_document(&response)?;
         return Ok(());
     }
-    terminal.note(if answer.changed {
+    terminal.note(if response.changed {
         "resumed scheduling from the restored state"
     } else {
         "scheduling is not paused; nothing to resume"

@@ -60,9 +60,9 @@ pub async fn run(args: Args, global: &GlobalArgs, terminal: Terminal) -> Result<
     }
 }
 
-async fn take_snapshot(to: Option<PathBuf>, lock: &EncryptArgs, global: &GlobalArgs, terminal: Terminal) -> Result<(), Failure> {
+async fn take_snapshot(to: Option<PathBuf>, encryption: &EncryptArgs, global: &GlobalArgs, terminal: Terminal) -> Result<(), Failure> {
     let to = to.ok_or_else(|| Failure::usage(EXPORT_ERROR).because("no output file was given").hint("add --to FILE"))?;
-    let (recipients, passphrase) = lock.recipients_or_passphrase(&terminal)?;
+    let (recipients, passphrase) = encryption.recipients_or_passphrase(&terminal)?;
     let session = Session::open(global, &ScopeArgs::default(), terminal)?;
     let mut out = AtomicFile::create(&to)?;
     let request = SnapshotRequest { recipients, passphrase };
@@ -132,15 +132,17 @@ struct SnapshotSummary {
     version: String,
     workloads: usize,
     nodes: usize,
+    /// Number of replicas.
     copies: usize,
+    /// Whether the given root key decrypts the snapshot's CA key. `None` if no key was given.
     root_key_fits: Option<bool>,
 }
 
 fn verify(file: &Path, key: &DecryptArgs, root: Option<&Path>, terminal: Terminal) -> Result<(), Failure> {
     let key = key.key(&terminal)?;
-    let what = format!("{} is not a restorable snapshot", file.display());
-    let export = export::read_file(file, &key).map_err(|error| failure_from_error(&what, &error))?;
-    let fits = match root {
+    let headline = format!("{} is not a restorable snapshot", file.display());
+    let export = export::read_file(file, &key).map_err(|error| failure_from_error(&headline, &error))?;
+    let key_matches = match root {
         Some(path) => {
             let root = read_root_key(path, Some(&key))?;
             Some(restore::check_root_key(&export.state, &root).is_ok())
@@ -156,13 +158,13 @@ fn verify(file: &Path, key: &DecryptArgs, root: Option<&Path>, terminal: Termina
         workloads: export.state.workloads.len(),
         nodes: export.state.nodes.len(),
         copies: export.state.allocs.len(),
-        root_key_fits: fits,
+        root_key_fits: key_matches,
     };
     if terminal.json {
         terminal.json_document(&verified)?;
     } else {
-        let SnapshotSummary { cluster, index, term, taken_at: _, version, workloads, nodes, copies, root_key_fits } = verified;
-        let counts = [(workloads, "workload", "workloads"), (copies, "replica", "replicas"), (nodes, "node", "nodes")];
+        let SnapshotSummary { cluster, index, term, taken_at: _, version, workloads, nodes, copies: replicas, root_key_fits } = verified;
+        let counts = [(workloads, "workload", "workloads"), (replicas, "replica", "replicas"), (nodes, "node", "nodes")];
         let root = match root_key_fits {
             Some(true) => "matches",
             Some(false) => "DOES NOT MATCH",
@@ -179,7 +181,7 @@ fn verify(file: &Path, key: &DecryptArgs, root: Option<&Path>, terminal: Termina
             terminal.line(&format!("{name:<12}{value}"))?;
         }
     }
-    match fits {
+    match key_matches {
         Some(false) => Err(Failure::new(Exit::Failed, "the root key cannot decrypt this snapshot's CA key")
             .hint("the key belongs to another cluster; use `root.key` from a server of this cluster")),
         _ => Ok(()),

@@ -38,15 +38,15 @@ pub struct Args {
 }
 
 pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result<(), Failure> {
-    let what = "cannot read the status";
-    let (session, status) = Session::open(global, &args.scope, terminal)?.with_stale_fallback(what).await?;
+    let headline = "cannot read the status";
+    let (session, status) = Session::open(global, &args.scope, terminal)?.with_stale_fallback(headline).await?;
     let mut query = session.scope.query();
     let workloads: Page<Workload> = if args.all || terminal.json {
-        session.client.list("/v1/workloads", &query, what).await?
+        session.client.list("/v1/workloads", &query, headline).await?
     } else {
         // Phases sort by name, which puts `degraded` and `deploying` first.
         query.extend([("page_size", SHOWN_MAX.to_string()), ("order_by", "phase".to_owned())]);
-        let mut first: Page<Workload> = session.client.get("/v1/workloads", &query, what).await?.value;
+        let mut first: Page<Workload> = session.client.get("/v1/workloads", &query, headline).await?.value;
         if first.next_page_token.is_none() {
             first.items.sort_by(|a, b| a.key.cmp(&b.key));
         }

@@ -82,8 +82,8 @@ fn relative_path(path: &str) -> Option<&str> {
 
 /// Adds an entry to a workload's `files` under an unused name.
 fn add_file(fields: &mut Map<String, Value>, name: &str, file: Value) {
-    let plain = |c: char| if c.is_ascii_alphanumeric() || "._-".contains(c) { c } else { '-' };
-    let mut name: String = name.rsplit('/').next().unwrap_or(name).chars().map(plain).collect();
+    let sanitize = |c: char| if c.is_ascii_alphanumeric() || "._-".contains(c) { c } else { '-' };
+    let mut name: String = name.rsplit('/').next().unwrap_or(name).chars().map(sanitize).collect();
     name = name.trim_start_matches('.').to_owned();
     let files = fields.entry("files").or_insert_with(|| json!({}));
     while name.is_empty() || files.get(&name).is_some() {
@@ -113,13 +113,13 @@ fn expand_merge_keys(value: &mut Value) {
 
 /// Replaces `${NAME:-default}` with its default. A variable without one is known only to the shell that ran compose,
 /// and produces a warning.
-fn interpolate(value: &mut Value, at: &str, imported: &mut Imported) {
+fn interpolate(value: &mut Value, location: &str, imported: &mut Imported) {
     match value {
-        Value::Array(items) => items.iter_mut().for_each(|item| interpolate(item, at, imported)),
+        Value::Array(items) => items.iter_mut().for_each(|item| interpolate(item, location, imported)),
         Value::Object(fields) => {
             for (key, value) in fields {
-                let at = if at.is_empty() { key.clone() } else { format!("{at}.{key}") };
-                interpolate(value, at.trim_start_matches("services."), imported);
+                let location = if location.is_empty() { key.clone() } else { format!("{location}.{key}") };
+                interpolate(value, location.trim_start_matches("services."), imported);
             }
         }
         Value::String(text) if text.contains('$') => {
@@ -141,7 +141,7 @@ fn interpolate(value: &mut Value, at: &str, imported: &mut Imported) {
                 let default = inner[name.len()..].trim_start_matches(':').strip_prefix('-');
                 out.push_str(default.unwrap_or(""));
                 if default.is_none() {
-                    imported.warn(at, format!("${name} comes from the shell environment; set its value, or use a secret"));
+                    imported.warn(location, format!("${name} comes from the shell environment; set its value, or use a secret"));
                 }
             }
             out.push_str(rest);
@@ -159,7 +159,7 @@ fn convert_service(
 ) -> ImportedWorkload {
     let mut fields = Map::new();
     let mut container = Map::new();
-    let at = |field: &str| format!("{name}.{field}");
+    let location = |field: &str| format!("{name}.{field}");
     for (field, value) in service.iter().filter(|(_, value)| !value.is_null()) {
         match field.as_str() {
             "image" if service.contains_key("build") => {} // only names the built image
@@ -167,11 +167,11 @@ fn convert_service(
             "build" => build(name, value, &mut fields, imported),
             "command" => match convert_command(value) {
                 Some(run) => _ = fields.insert("run".into(), run),
-                None => imported.warn(at(field), "not a valid command"),
+                None => imported.warn(location(field), "not a valid command"),
             },
             "entrypoint" => match to_argv(value) {
-                Some(words) => _ = container.insert("entrypoint".into(), json!(words)),
-                None => imported.warn(at(field), "shell syntax is not supported; use a list of arguments"),
+                Some(arguments) => _ = container.insert("entrypoint".into(), json!(arguments)),
+                None => imported.warn(location(field), "shell syntax is not supported; use a list of arguments"),
             },
             "environment" => environment(name, value, context, &mut fields, imported),
             "env_file" => env_file(name, value, context, &mut fields, imported),
@@ -188,7 +188,7 @@ fn convert_service(
             "healthcheck" => health(name, value, &mut fields, imported),
             "restart" => {
                 if matches!(scalar(value).as_deref(), Some("no" | "false")) {
-                    imported.warn(at(field), "services are always restarted; use [job.NAME] for a task that runs to completion");
+                    imported.warn(location(field), "services are always restarted; use [job.NAME] for a task that runs to completion");
                 }
             }
             "deploy" => deploy(name, value, &mut fields, imported),
@@ -204,17 +204,17 @@ fn convert_service(
                 stop[key] = value.clone();
             }
             "labels" => {
-                let known = |(key, _): &(String, String)| {
+                let is_valid_label = |(key, _): &(String, String)| {
                     !key.is_empty() && key.len() <= 63 && key.chars().all(|c| c.is_ascii_alphanumeric() || "_.-/".contains(c))
                 };
-                let (good, odd): (Vec<_>, Vec<_>) = pairs(value).into_iter().partition(known);
-                if !odd.is_empty() {
-                    imported.warn(at(field), "some label names are not valid in Optimus");
+                let (valid, invalid): (Vec<_>, Vec<_>) = pairs(value).into_iter().partition(is_valid_label);
+                if !invalid.is_empty() {
+                    imported.warn(location(field), "some label names are not valid in Optimus");
                 }
-                if good.iter().any(|(key, _)| key.starts_with("traefik.")) {
-                    imported.warn(at(field), "Traefik's rules are kept as labels, but have no effect");
+                if valid.iter().any(|(key, _)| key.starts_with("traefik.")) {
+                    imported.warn(location(field), "Traefik's rules are kept as labels, but have no effect");
                 }
-                fields.insert("labels".into(), Value::Object(good.into_iter().map(|(key, value)| (key, json!(value))).collect()));
+                fields.insert("labels".into(), Value::Object(valid.into_iter().map(|(key, value)| (key, json!(value))).collect()));
             }
             "network_mode" if matches!(value.as_str(), Some("host" | "none" | "bridge")) => {
                 _ = container.insert("network".into(), value.clone())
@@ -225,16 +225,19 @@ fn convert_service(
                     .map(|all| all.keys().cloned().collect())
                     .unwrap_or_else(|| value.as_array().into_iter().flatten().filter_map(scalar).collect::<Vec<_>>());
                 if named.iter().any(|name| name != "default") {
-                    imported.warn(at(field), "services reach each other by the address of a node and its port, on any network");
+                    imported.warn(location(field), "services reach each other by the address of a node and its port, on any network");
                 }
             }
             "profiles" => {
-                imported.warn(at(field), "all services are deployed; set `replicas = 0` in an environment overlay to disable one")
+                imported.warn(location(field), "all services are deployed; set `replicas = 0` in an environment overlay to disable one")
             }
             field if IGNORED_FIELDS.contains(&field) || field.starts_with("x-") => {}
             field => {
-                let why = UNSUPPORTED_FIELDS.iter().find(|(known, _)| *known == field).map_or("not supported", |(_, why)| why);
-                imported.warn(at(field), why);
+                let explanation = UNSUPPORTED_FIELDS
+                    .iter()
+                    .find(|(is_valid_label, _)| *is_valid_label == field)
+                    .map_or("not supported", |(_, explanation)| explanation);
+                imported.warn(location(field), explanation);
             }
         }
     }
@@ -257,16 +260,16 @@ fn dependency_names(depends_on: Option<&Value>) -> Vec<String> {
 fn convert_command(value: &Value) -> Option<Value> {
     match value {
         Value::String(text) => parse_line(text).is_ok().then(|| json!(text)),
-        Value::Array(words) => Some(json!(words.iter().filter_map(scalar).collect::<Vec<_>>())),
+        Value::Array(arguments) => Some(json!(arguments.iter().filter_map(scalar).collect::<Vec<_>>())),
         _ => None,
     }
 }
 
 fn to_argv(value: &Value) -> Option<Vec<String>> {
     match value {
-        Value::Array(words) => Some(words.iter().filter_map(scalar).collect()),
+        Value::Array(arguments) => Some(arguments.iter().filter_map(scalar).collect()),
         Value::String(text) => match parse_line(text).ok()? {
-            optimus_common::spec::CommandLine::Argv(words) => Some(words),
+            optimus_common::spec::CommandLine::Argv(arguments) => Some(arguments),
             optimus_common::spec::CommandLine::Shell(_) => None,
         },
         _ => None,
@@ -312,8 +315,8 @@ fn environment(name: &str, value: &Value, context: &mut ComposeContext<'_>, fiel
     }
     if !env.is_empty() {
         // `environment` overrides any variables already set by `env_file`.
-        let known = fields.entry("env").or_insert_with(|| json!({}));
-        known.as_object_mut().into_iter().for_each(|known| known.extend(std::mem::take(&mut env)));
+        let existing = fields.entry("env").or_insert_with(|| json!({}));
+        existing.as_object_mut().into_iter().for_each(|existing| existing.extend(std::mem::take(&mut env)));
     }
 }
 
@@ -324,16 +327,17 @@ fn env_file(name: &str, value: &Value, context: &ComposeContext<'_>, fields: &mu
         one => vec![one],
     };
     for path in files.into_iter().filter_map(|file| file.get("path").and_then(scalar).or_else(|| scalar(file))) {
-        let at = format!("{name}.env_file");
+        let location = format!("{name}.env_file");
         let Some(text) = read_project_text(context.dir, &path) else {
-            imported.warn(at, format!("{path} was not found; add its variables to `env`, or store them with `optimus secret set NAME`"));
+            imported
+                .warn(location, format!("{path} was not found; add its variables to `env`, or store them with `optimus secret set NAME`"));
             continue;
         };
         let mut variables = Vec::new();
         for line in text.lines() {
             match optimus_common::spec::config_template::parse_env_file(line.as_bytes()) {
                 Ok(found) => variables.extend(found),
-                Err(why) => imported.warn(&at, format!("{path}: {}", why.trim_start_matches("line 1: "))),
+                Err(error) => imported.warn(&location, format!("{path}: {}", error.trim_start_matches("line 1: "))),
             }
         }
         let looks_secret =
@@ -344,7 +348,7 @@ fn env_file(name: &str, value: &Value, context: &ComposeContext<'_>, fields: &mu
         }
         if !secret.is_empty() {
             let names: Vec<&str> = secret.iter().map(|(name, _)| name.as_str()).collect();
-            imported.warn(at, format!("{} from {path} became secrets; set each with `optimus secret set NAME`", names.join(", ")));
+            imported.warn(location, format!("{} from {path} became secrets; set each with `optimus secret set NAME`", names.join(", ")));
             fields.insert("secrets".into(), json!(names));
         }
     }
@@ -352,21 +356,22 @@ fn env_file(name: &str, value: &Value, context: &ComposeContext<'_>, fields: &mu
 
 /// Reads `secrets` or `configs` entries: names, or maps with `source` and `target`.
 fn sources(value: &Value) -> Vec<(String, Option<String>)> {
-    let one = |item: &Value| Some((item.get("source").and_then(scalar).or_else(|| scalar(item))?, item.get("target").and_then(scalar)));
-    value.as_array().into_iter().flatten().filter_map(one).collect()
+    let parse_entry =
+        |item: &Value| Some((item.get("source").and_then(scalar).or_else(|| scalar(item))?, item.get("target").and_then(scalar)));
+    value.as_array().into_iter().flatten().filter_map(parse_entry).collect()
 }
 
 /// Converts each secret to a file under `/run/secrets`, as in compose.
 fn secrets(name: &str, value: &Value, context: &ComposeContext<'_>, fields: &mut Map<String, Value>, imported: &mut Imported) {
     for (source, target) in sources(value) {
-        let plain = |c: char| if c.is_ascii_alphanumeric() { c.to_ascii_uppercase() } else { '_' };
-        let secret: String = source.chars().map(plain).collect();
+        let to_env_char = |c: char| if c.is_ascii_alphanumeric() { c.to_ascii_uppercase() } else { '_' };
+        let secret: String = source.chars().map(to_env_char).collect();
         let target = target.unwrap_or_else(|| source.clone());
-        let at = if target.starts_with('/') { target } else { format!("/run/secrets/{target}") };
+        let mount_path = if target.starts_with('/') { target } else { format!("/run/secrets/{target}") };
         let from = context.root.pointer(&format!("/secrets/{source}/file")).and_then(Value::as_str);
         let from = from.map_or_else(String::new, |file| format!(" --file {file}"));
         imported.warn(format!("{name}.secrets.{source}"), format!("set its value: `optimus secret set {secret}{from}`"));
-        add_file(fields, &source, json!({ "secret": secret, "at": at }));
+        add_file(fields, &source, json!({ "secret": secret, "at": mount_path }));
     }
 }
 
@@ -374,19 +379,19 @@ fn configs(name: &str, value: &Value, context: &ComposeContext<'_>, fields: &mut
     for (source, target) in sources(value) {
         let target = target.unwrap_or_else(|| format!("/{source}"));
         let config_value = |key: &str| context.root.pointer(&format!("/configs/{source}/{key}")).and_then(Value::as_str);
-        let at = format!("{name}.configs.{source}");
+        let location = format!("{name}.configs.{source}");
         match (config_value("file").and_then(relative_path), config_value("content")) {
-            (Some(path), _) => add_local_file(&at, path, &target, context.dir, fields, imported),
+            (Some(path), _) => add_local_file(&location, path, &target, context.dir, fields, imported),
             (None, Some(text)) => add_file(fields, &source, json!({ "text": escape_template(text), "at": target })),
-            (None, None) => imported.warn(at, "the content was not found; add it to `files`"),
+            (None, None) => imported.warn(location, "the content was not found; add it to `files`"),
         }
     }
 }
 
 /// Adds a file next to the project file as a config file, unchanged.
-fn add_local_file(at: &str, path: &str, target: &str, dir: &Path, fields: &mut Map<String, Value>, imported: &mut Imported) {
+fn add_local_file(location: &str, path: &str, target: &str, dir: &Path, fields: &mut Map<String, Value>, imported: &mut Imported) {
     if read_project_text(dir, path).is_some_and(|text| escape_template(&text) != text) {
-        imported.warn(at, format!("{path} is rendered as a template; wrap literal braces in {{% raw %}} and {{% endraw %}}"));
+        imported.warn(location, format!("{path} is rendered as a template; wrap literal braces in {{% raw %}} and {{% endraw %}}"));
     }
     add_file(fields, path, json!({ "template": path, "at": target }));
 }
@@ -424,23 +429,23 @@ fn ports(name: &str, value: &Value, fields: &mut Map<String, Value>, container: 
                 (parts.next(), target, protocol, parts.next())
             }
         };
-        let at = format!("{name}.ports");
+        let location = format!("{name}.ports");
         let Ok(target) = target.parse::<u16>() else {
-            imported.warn(at, format!("`{target}`: port ranges are not supported; list each port"));
+            imported.warn(location, format!("`{target}`: port ranges are not supported; list each port"));
             continue;
         };
         if protocol == "udp" {
-            imported.warn(at, format!("{target}/udp: only TCP ports are published"));
+            imported.warn(location, format!("{target}/udp: only TCP ports are published"));
             continue;
         }
         if let Some(address) = bound.filter(|address| address != "0.0.0.0") {
-            imported.warn(&at, format!("{target} was bound to {address} only; it is now published on the node's address"));
+            imported.warn(&location, format!("{target} was bound to {address} only; it is now published on the node's address"));
         }
         let host = match host.as_deref().map(str::parse::<u16>) {
             Some(Ok(port)) => json!(port),
             None => json!("auto"),
             Some(Err(_)) => {
-                imported.warn(at, format!("{target}: the host port is not a number"));
+                imported.warn(location, format!("{target}: the host port is not a number"));
                 json!("auto")
             }
         };
@@ -464,11 +469,11 @@ fn mounts(
 ) {
     let mut mounts = Vec::new();
     for item in value.as_array().into_iter().flatten() {
-        let at = format!("{name}.volumes");
+        let location = format!("{name}.volumes");
         let text = |key: &str| item.get(key).and_then(Value::as_str).unwrap_or("").to_owned();
         let (source, target, read_only) = match item {
             Value::Object(_) if text("type") == "tmpfs" => {
-                imported.warn(at, format!("{}: tmpfs is not supported", text("target")));
+                imported.warn(location, format!("{}: tmpfs is not supported", text("target")));
                 continue;
             }
             Value::Object(_) => (text("source"), text("target"), item.get("read_only") == Some(&json!(true))),
@@ -485,20 +490,20 @@ fn mounts(
             }
         };
         if source.is_empty() {
-            imported.warn(at, format!("{target} is an anonymous volume and would be empty for each replica; give it a name"));
+            imported.warn(location, format!("{target} is an anonymous volume and would be empty for each replica; give it a name"));
             continue;
         }
         // A file inside the project becomes a config file, so that it is available on every node.
         if source.starts_with('.')
             && let Some(path) = relative_path(&source).filter(|path| read_project_text(dir, path).is_some())
         {
-            add_local_file(&at, path, &target, dir, fields, imported);
+            add_local_file(&location, path, &target, dir, fields, imported);
             continue;
         }
         let is_path = source.starts_with(['.', '/', '~']);
         let source = if source.starts_with('.') { dir.join(source.trim_start_matches("./")).display().to_string() } else { source };
         if is_path {
-            imported.warn(at, format!("{source} must exist on every node that runs a replica"));
+            imported.warn(location, format!("{source} must exist on every node that runs a replica"));
         }
         mounts.push(format!("{source}:{target}{}", if read_only { ":ro" } else { "" }));
     }
@@ -515,8 +520,8 @@ fn health(name: &str, value: &Value, fields: &mut Map<String, Value>, imported: 
     }
     let command = match test {
         Some(Value::String(line)) => json!(["/bin/sh", "-c", line]),
-        Some(Value::Array(words)) => match (words.first().and_then(Value::as_str), words.get(1..)) {
-            (Some("CMD"), Some(words)) => json!(words),
+        Some(Value::Array(arguments)) => match (arguments.first().and_then(Value::as_str), arguments.get(1..)) {
+            (Some("CMD"), Some(arguments)) => json!(arguments),
             (Some("CMD-SHELL"), Some([line, ..])) => json!(["/bin/sh", "-c", line]),
             _ => return imported.warn(format!("{name}.healthcheck"), "`test` is not a command"),
         },
@@ -536,11 +541,13 @@ fn deploy(name: &str, value: &Value, fields: &mut Map<String, Value>, imported: 
         match field.as_str() {
             "replicas" => _ = fields.insert("replicas".into(), value.clone()),
             "resources" => {
-                let of = |pointer: &str| value.pointer(pointer).and_then(scalar);
-                if let Some(cpus) = of("/limits/cpus").or_else(|| of("/reservations/cpus")).and_then(|text| text.parse::<f64>().ok()) {
+                let scalar_at = |pointer: &str| value.pointer(pointer).and_then(scalar);
+                if let Some(cpus) =
+                    scalar_at("/limits/cpus").or_else(|| scalar_at("/reservations/cpus")).and_then(|text| text.parse::<f64>().ok())
+                {
                     fields.insert("cpu".into(), json!(cpus));
                 }
-                let memory = |pointer: &str| of(pointer).and_then(|text| convert_size(&text));
+                let memory = |pointer: &str| scalar_at(pointer).and_then(|text| convert_size(&text));
                 let memory = match (memory("/reservations/memory"), memory("/limits/memory")) {
                     (Some(Value::String(low)), Some(Value::String(high))) => Some(json!(format!("{low}..{high}"))),
                     (low, high) => high.or(low),

@@ -39,8 +39,8 @@ pub(super) fn service_ports(services: &Map<String, Value>) -> ServicePorts {
         let published = service.get("ports").and_then(Value::as_array).into_iter().flatten();
         let exposed = service.get("expose").and_then(Value::as_array).into_iter().flatten();
         let image = service.get("image").and_then(Value::as_str).unwrap_or("").rsplit('/').next().unwrap_or("");
-        let usual = DEFAULT_PORTS.iter().find(|(name, _)| image.starts_with(name)).map(|(_, port)| *port);
-        published.chain(exposed).filter_map(number).chain(usual).collect()
+        let default_port = DEFAULT_PORTS.iter().find(|(name, _)| image.starts_with(name)).map(|(_, port)| *port);
+        published.chain(exposed).filter_map(number).chain(default_port).collect()
     };
     services.iter().map(|(name, service)| (name.clone(), ports(service))).collect()
 }
@@ -58,7 +58,7 @@ pub(super) struct ServiceReference {
 /// Removes from `env` the variables that use services as host names, and returns them as template lines.
 pub(super) fn extract_host_variables(
     env: &mut Map<String, Value>,
-    own: &str,
+    own_name: &str,
     listening: &ServicePorts,
     references: &mut Vec<ServiceReference>,
 ) -> Vec<String> {
@@ -69,7 +69,7 @@ pub(super) fn extract_host_variables(
         if text.contains("{{") || text.contains("{%") || text.contains('\n') {
             continue;
         }
-        for (service, ports) in listening.iter().filter(|(service, _)| *service != own) {
+        for (service, ports) in listening.iter().filter(|(service, _)| *service != own_name) {
             // Handle `DB_HOST=db`, with an optional matching `DB_PORT`.
             let names_a_host = ["HOST", "HOSTNAME", "SERVER", "ADDR", "ADDRESS"].iter().any(|end| key.to_ascii_uppercase().ends_with(end));
             if text == *service && names_a_host {
@@ -85,8 +85,8 @@ pub(super) fn extract_host_variables(
                 env.remove(&key);
                 break;
             }
-            if let Some((with, port)) = replace_host(&text, service, ports) {
-                lines.push(format!("{key}={with}"));
+            if let Some((replaced, port)) = replace_host(&text, service, ports) {
+                lines.push(format!("{key}={replaced}"));
                 references.push(ServiceReference { service: service.clone(), port, fixed: false });
                 env.remove(&key);
                 break;
@@ -96,8 +96,8 @@ pub(super) fn extract_host_variables(
     lines
 }
 
-fn service_placeholder(service: &str, what: &str) -> String {
-    format!("{{{{ services.{}[0].{what} }}}}", sanitize_name(service).replace('-', "_"))
+fn service_placeholder(service: &str, field: &str) -> String {
+    format!("{{{{ services.{}[0].{field} }}}}", sanitize_name(service).replace('-', "_"))
 }
 
 fn port_placeholder(service: &str, port: u16, ports: &[u16]) -> String {
@@ -153,9 +153,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_service_is_replaced_where_it_is_a_host_and_nowhere_else() {
+    fn service_name_is_replaced_only_when_used_as_a_host() {
         let at = "{{ services.db[0].address }}:{{ services.db[0].port }}";
-        for (text, with) in [
+        for (text, expected) in [
             ("postgres://app:db@db/shop", Some(format!("postgres://app:db@{at}/shop"))),
             ("db:5432", Some(at.to_owned())),
             ("redis://db:6379/0", Some(format!("redis://{at}/0"))),
@@ -164,7 +164,7 @@ mod tests {
             ("mydb:5432", None),
             ("http://db.example/x", None),
         ] {
-            assert_eq!(replace_host(text, "db", &[5432]).map(|(text, _)| text), with, "{text}");
+            assert_eq!(replace_host(text, "db", &[5432]).map(|(text, _)| text), expected, "{text}");
         }
         assert_eq!(replace_host("db:9000", "db", &[80, 9000]).map(|(_, port)| port), Some(9000));
     }

@@ -19,6 +19,7 @@ use serde_json::{Map, Value, json};
 #[derive(Debug, Default, Serialize)]
 pub struct Imported {
     pub workloads: Vec<ImportedWorkload>,
+    /// Settings that were dropped or changed in the conversion.
     pub lost: Vec<ImportWarning>,
 }
 
@@ -36,6 +37,7 @@ pub struct ImportedWorkload {
 pub struct ImportWarning {
     /// Location in the original file, such as `web.ports`.
     pub what: String,
+    /// Explanation for the user.
     pub why: String,
 }
 
@@ -85,8 +87,8 @@ fn inline_toml(value: &Value) -> String {
         Value::String(_) => value.to_string(), // JSON string escapes are valid in TOML
         Value::Array(items) => format!("[{}]", items.iter().map(inline_toml).collect::<Vec<_>>().join(", ")),
         Value::Object(fields) => {
-            let plain = |key: &str| !key.is_empty() && key.chars().all(|c| c.is_ascii_alphanumeric() || "_-".contains(c));
-            let key = |key: &str| if plain(key) { key.to_owned() } else { toml::Value::String(key.into()).to_string() };
+            let is_bare_key = |key: &str| !key.is_empty() && key.chars().all(|c| c.is_ascii_alphanumeric() || "_-".contains(c));
+            let key = |key: &str| if is_bare_key(key) { key.to_owned() } else { toml::Value::String(key.into()).to_string() };
             let all: Vec<String> = fields.iter().map(|(name, value)| format!("{} = {}", key(name), inline_toml(value))).collect();
             format!("{{ {} }}", all.join(", "))
         }
@@ -95,8 +97,8 @@ fn inline_toml(value: &Value) -> String {
 
 /// Converts text to the closest valid Optimus name.
 fn sanitize_name(text: &str) -> String {
-    let plain = |c: char| if c.is_ascii_lowercase() || c.is_ascii_digit() { c } else { '-' };
-    let text: String = text.to_lowercase().chars().map(plain).take(NAME_MAX).collect();
+    let sanitize = |c: char| if c.is_ascii_lowercase() || c.is_ascii_digit() { c } else { '-' };
+    let text: String = text.to_lowercase().chars().map(sanitize).take(NAME_MAX).collect();
     let text = text.trim_start_matches(|c: char| !c.is_ascii_lowercase()).trim_end_matches('-');
     if text.is_empty() { "app".into() } else { text.to_owned() }
 }
@@ -138,7 +140,7 @@ fn convert_size(text: &str) -> Option<Value> {
         _ => return None,
     };
     let bytes = (number * 1024f64.powi(power)) as u64;
-    let whole =
+    let exact_unit =
         [(40, 'T'), (30, 'G'), (20, 'M'), (10, 'K')].into_iter().find(|(shift, _)| bytes > 0 && bytes.is_multiple_of(1u64 << shift));
-    Some(whole.map_or(json!(bytes), |(shift, unit)| json!(format!("{}{unit}", bytes >> shift))))
+    Some(exact_unit.map_or(json!(bytes), |(shift, unit)| json!(format!("{}{unit}", bytes >> shift))))
 }

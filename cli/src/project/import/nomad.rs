@@ -33,8 +33,8 @@ const MHZ_PER_CORE: f64 = 2500.0;
 pub(super) fn read(text: &str, _: &Path) -> Result<Imported, String> {
     let mut root: Value = hcl::from_str(text).map_err(|error| error.to_string())?;
     let mut imported = Imported::default();
-    let known = collect_variables(&root, &mut imported);
-    interpolate(&mut root, &known, &mut imported);
+    let variables = collect_variables(&root, &mut imported);
+    interpolate(&mut root, &variables, &mut imported);
     let jobs = root.get("job").and_then(Value::as_object).ok_or("the file has no `job`")?;
     for (job_name, job) in jobs {
         for (group_name, group) in blocks(job, "group") {
@@ -66,34 +66,34 @@ pub(super) fn read(text: &str, _: &Path) -> Result<Imported, String> {
 
 /// Collects the values of `var.NAME` and `local.NAME` that the file defines.
 fn collect_variables(root: &Value, imported: &mut Imported) -> BTreeMap<String, Value> {
-    let default = |(name, said): (&String, &Value)| Some((format!("var.{name}"), said.get("default")?.clone()));
-    let mut known: BTreeMap<String, Value> = blocks(root, "variable").into_iter().filter_map(default).collect();
+    let default = |(name, definition): (&String, &Value)| Some((format!("var.{name}"), definition.get("default")?.clone()));
+    let mut variables: BTreeMap<String, Value> = blocks(root, "variable").into_iter().filter_map(default).collect();
     let mut locals = root.get("locals").cloned().unwrap_or_default();
-    interpolate(&mut locals, &known, imported);
-    known.extend(locals.as_object().into_iter().flatten().map(|(name, value)| (format!("local.{name}"), value.clone())));
-    known
+    interpolate(&mut locals, &variables, imported);
+    variables.extend(locals.as_object().into_iter().flatten().map(|(name, value)| (format!("local.{name}"), value.clone())));
+    variables
 }
 
 /// Substitutes variables throughout `value`. Nomad's runtime variables are left in place.
-fn interpolate(value: &mut Value, known: &BTreeMap<String, Value>, imported: &mut Imported) {
+fn interpolate(value: &mut Value, variables: &BTreeMap<String, Value>, imported: &mut Imported) {
     match value {
-        Value::Array(items) => items.iter_mut().for_each(|item| interpolate(item, known, imported)),
-        Value::Object(fields) => fields.values_mut().for_each(|field| interpolate(field, known, imported)),
+        Value::Array(items) => items.iter_mut().for_each(|item| interpolate(item, variables, imported)),
+        Value::Object(fields) => fields.values_mut().for_each(|field| interpolate(field, variables, imported)),
         Value::String(text) => {
-            let alone = text.strip_prefix("${").and_then(|rest| known.get(rest.strip_suffix('}')?));
-            *value = alone.cloned().unwrap_or_else(|| json!(interpolate_str(text, known, imported)));
+            let whole_value = text.strip_prefix("${").and_then(|rest| variables.get(rest.strip_suffix('}')?));
+            *value = whole_value.cloned().unwrap_or_else(|| json!(interpolate_str(text, variables, imported)));
         }
         _ => {}
     }
 }
 
-fn interpolate_str(text: &str, known: &BTreeMap<String, Value>, imported: &mut Imported) -> String {
+fn interpolate_str(text: &str, variables: &BTreeMap<String, Value>, imported: &mut Imported) -> String {
     let (mut out, mut rest) = (String::new(), text);
     while let Some((before, (name, after))) = rest.split_once("${").and_then(|(before, after)| Some((before, after.split_once('}')?))) {
         out.push_str(before);
         rest = after;
-        match known.get(name).and_then(scalar) {
-            Some(said) => out.push_str(&said),
+        match variables.get(name).and_then(scalar) {
+            Some(substitution) => out.push_str(&substitution),
             None if name.starts_with("var.") || name.starts_with("local.") => {
                 if !imported.lost.iter().any(|lost| lost.what == name) {
                     imported.warn(name, "the variable has no literal default; set its value where it is used, or use a secret");
@@ -119,15 +119,15 @@ fn repeated_blocks<'v>(value: &'v Value, kind: &str) -> Vec<&'v Value> {
     }
 }
 
-fn warn_unsupported(at: &str, value: &Value, known: &[&str], imported: &mut Imported) {
+fn warn_unsupported(location: &str, value: &Value, supported: &[&str], imported: &mut Imported) {
     for field in value
         .as_object()
         .into_iter()
         .flat_map(|all| all.keys())
-        .filter(|f| !known.contains(&f.as_str()) && !IGNORED_BLOCKS.contains(&f.as_str()))
+        .filter(|f| !supported.contains(&f.as_str()) && !IGNORED_BLOCKS.contains(&f.as_str()))
     {
-        let why = UNSUPPORTED_BLOCKS.iter().find(|(name, _)| name == field).map_or("not supported", |(_, why)| why);
-        imported.warn(format!("{at}.{field}"), why);
+        let explanation = UNSUPPORTED_BLOCKS.iter().find(|(name, _)| name == field).map_or("not supported", |(_, explanation)| explanation);
+        imported.warn(format!("{location}.{field}"), explanation);
     }
 }
 
@@ -138,44 +138,44 @@ fn convert_task(job_name: &str, job: &Value, group: &Value, name: &str, task: &V
         Some("system") => "daemon",
         _ => "service",
     };
-    let at = format!("{job_name}.{name}");
+    let location = format!("{job_name}.{name}");
     let config = task.get("config").cloned().unwrap_or_default();
     let text = |key: &str| config.get(key).and_then(Value::as_str);
     let args: Vec<String> = config.get("args").and_then(Value::as_array).into_iter().flatten().filter_map(scalar).collect();
-    let words: Vec<String> = text("command").map(str::to_owned).into_iter().chain(args).collect();
+    let argv: Vec<String> = text("command").map(str::to_owned).into_iter().chain(args).collect();
     let in_container = matches!(task.get("driver").and_then(Value::as_str), Some("docker" | "podman"));
     match task.get("driver").and_then(Value::as_str) {
         Some("docker" | "podman") => {
             fields.insert("image".into(), json!(text("image").unwrap_or("")));
-            if !words.is_empty() {
-                fields.insert("run".into(), json!(words));
+            if !argv.is_empty() {
+                fields.insert("run".into(), json!(argv));
             }
         }
         Some("java") => _ = fields.insert("run".into(), json!(["java", "-jar", text("jar_path").unwrap_or("app.jar")])),
-        _ => _ = fields.insert("run".into(), json!(words)),
+        _ => _ = fields.insert("run".into(), json!(argv)),
     }
     let mut unknown: Vec<String> = config.as_object().into_iter().flat_map(|all| all.keys().cloned()).collect();
     unknown.retain(|key| !["image", "command", "args", "ports", "jar_path", "volumes", "network_mode"].contains(&key.as_str()));
-    unknown.iter().for_each(|key| imported.warn(format!("{at}.config.{key}"), "not supported"));
+    unknown.iter().for_each(|key| imported.warn(format!("{location}.config.{key}"), "not supported"));
 
     if let Some(count) = group.get("count").filter(|_| kind != "daemon") {
         fields.insert("replicas".into(), count.clone());
     }
     let (mut ports, mut inner) = (Vec::new(), Map::new());
     for network in repeated_blocks(group, "network") {
-        for (port, said) in blocks(network, "port") {
-            let number = |key: &str| said.get(key).and_then(Value::as_u64);
+        for (port, definition) in blocks(network, "port") {
+            let number = |key: &str| definition.get(key).and_then(Value::as_u64);
             ports.push((sanitize_name(port), number("static").map_or(json!("auto"), |port| json!(port))));
             if let Some(to) = number("to").filter(|_| in_container) {
                 inner.insert(sanitize_name(port), json!(to));
             }
         }
     }
-    let (first, alone) = (ports.first().map(|(name, _)| name.clone()), ports.len() == 1);
+    let (first, is_single_port) = (ports.first().map(|(name, _)| name.clone()), ports.len() == 1);
     let mut container = Map::new();
     if !inner.is_empty() {
         // Optimus names a single port `http`.
-        let named = inner.into_iter().map(|(name, port)| (if alone { "http".to_owned() } else { name }, port));
+        let named = inner.into_iter().map(|(name, port)| (if is_single_port { "http".to_owned() } else { name }, port));
         container.insert("ports".into(), Value::Object(named.collect()));
     }
     if let Some(mounts) = config.get("volumes").filter(|_| in_container) {
@@ -197,8 +197,8 @@ fn convert_task(job_name: &str, job: &Value, group: &Value, name: &str, task: &V
             fields.insert("health".into(), path.clone());
         }
     }
-    resources(&at, task, &mut fields, imported);
-    environment(&at, task, &mut fields, imported);
+    resources(&location, task, &mut fields, imported);
+    environment(&location, task, &mut fields, imported);
     if let Some(user) = task.get("user") {
         fields.insert("user".into(), user.clone());
     }
@@ -214,8 +214,8 @@ fn convert_task(job_name: &str, job: &Value, group: &Value, name: &str, task: &V
     if job.get("parameterized").is_some() {
         fields.insert("runs".into(), json!({ "on": "request" }));
     }
-    update(&at, job, group, kind, &mut fields, imported);
-    constraints(&at, &[job, group, task], &mut fields, imported);
+    update(&location, job, group, kind, &mut fields, imported);
+    constraints(&location, &[job, group, task], &mut fields, imported);
     let known = [
         "driver",
         "config",
@@ -231,37 +231,37 @@ fn convert_task(job_name: &str, job: &Value, group: &Value, name: &str, task: &V
         "network",
         "task",
     ];
-    warn_unsupported(&at, task, &known, imported);
-    warn_unsupported(&at, group, &known, imported);
+    warn_unsupported(&location, task, &known, imported);
+    warn_unsupported(&location, group, &known, imported);
     imported.workloads.push(ImportedWorkload { kind, name: sanitize_name(name), fields });
 }
 
-fn resources(at: &str, task: &Value, fields: &mut Map<String, Value>, imported: &mut Imported) {
-    let of = |key: &str| task.pointer(&format!("/resources/{key}")).and_then(Value::as_f64);
-    if let Some(cores) = of("cores") {
+fn resources(location: &str, task: &Value, fields: &mut Map<String, Value>, imported: &mut Imported) {
+    let resource = |key: &str| task.pointer(&format!("/resources/{key}")).and_then(Value::as_f64);
+    if let Some(cores) = resource("cores") {
         fields.insert("cpu".into(), json!(cores));
-    } else if let Some(mhz) = of("cpu") {
+    } else if let Some(mhz) = resource("cpu") {
         let cores = ((mhz / MHZ_PER_CORE * 100.0).round() / 100.0).max(0.05);
         fields.insert("cpu".into(), json!(cores));
-        imported.warn(format!("{at}.resources.cpu"), format!("{mhz} MHz was converted to `cpu = {cores}`, which is a hard limit"));
+        imported.warn(format!("{location}.resources.cpu"), format!("{mhz} MHz was converted to `cpu = {cores}`, which is a hard limit"));
     }
-    if let Some(memory) = of("memory") {
-        let text = of("memory_max").map_or(format!("{memory}M"), |most| format!("{memory}M..{most}M"));
+    if let Some(memory) = resource("memory") {
+        let text = resource("memory_max").map_or(format!("{memory}M"), |max| format!("{memory}M..{max}M"));
         fields.insert("memory".into(), json!(text));
     }
 }
 
-fn environment(at: &str, task: &Value, fields: &mut Map<String, Value>, imported: &mut Imported) {
+fn environment(location: &str, task: &Value, fields: &mut Map<String, Value>, imported: &mut Imported) {
     let mut env = Map::new();
     for (key, value) in task.get("env").and_then(Value::as_object).into_iter().flatten() {
         let text = scalar(value).unwrap_or_default();
         if text.contains("${") {
             imported.warn(
-                format!("{at}.env.{key}"),
+                format!("{location}.env.{key}"),
                 format!("`{text}` is specific to Nomad; use the $PORT and OPTIMUS_* environment variables"),
             );
         } else if key == "PORT" {
-            imported.warn(format!("{at}.env.{key}"), "this variable is set by Optimus");
+            imported.warn(format!("{location}.env.{key}"), "this variable is set by Optimus");
         } else {
             env.insert(key.clone(), json!(text));
         }
@@ -271,36 +271,36 @@ fn environment(at: &str, task: &Value, fields: &mut Map<String, Value>, imported
     }
 }
 
-fn update(at: &str, job: &Value, group: &Value, kind: &str, fields: &mut Map<String, Value>, imported: &mut Imported) {
+fn update(location: &str, job: &Value, group: &Value, kind: &str, fields: &mut Map<String, Value>, imported: &mut Imported) {
     let Some(update) = group.get("update").or_else(|| job.get("update")).filter(|_| kind != "job") else { return };
-    let mut ours = Map::new();
+    let mut converted = Map::new();
     if let Some(parallel) = update.get("max_parallel").filter(|n| n.as_u64().is_some_and(|n| n > 0)) {
-        ours.insert("parallel".into(), parallel.clone());
+        converted.insert("parallel".into(), parallel.clone());
     }
     for (from, to) in [("min_healthy_time", "min_ready"), ("progress_deadline", "deadline")] {
         if let Some(value) = update.get(from) {
-            ours.insert(to.into(), value.clone());
+            converted.insert(to.into(), value.clone());
         }
     }
     if let Some(canary) = update.get("canary").filter(|n| n.as_u64().is_some_and(|n| n > 0) && kind == "service") {
-        ours.insert("strategy".into(), json!("canary"));
-        ours.insert("canary".into(), canary.clone());
-        ours.insert("auto_promote".into(), update.get("auto_promote").cloned().unwrap_or(json!(false)));
+        converted.insert("strategy".into(), json!("canary"));
+        converted.insert("canary".into(), canary.clone());
+        converted.insert("auto_promote".into(), update.get("auto_promote").cloned().unwrap_or(json!(false)));
     }
     if update.get("auto_revert") != Some(&json!(true)) {
         imported.warn(
-            format!("{at}.update"),
+            format!("{location}.update"),
             "a failed release is rolled back automatically; set `update.auto_rollback = false` to disable this",
         );
     }
-    if !ours.is_empty() {
-        fields.insert("update".into(), Value::Object(ours));
+    if !converted.is_empty() {
+        fields.insert("update".into(), Value::Object(converted));
     }
 }
 
-fn constraints(at: &str, places: &[&Value], fields: &mut Map<String, Value>, imported: &mut Imported) {
+fn constraints(location: &str, scopes: &[&Value], fields: &mut Map<String, Value>, imported: &mut Imported) {
     let mut rules = Vec::new();
-    for constraint in places.iter().flat_map(|place| repeated_blocks(place, "constraint")) {
+    for constraint in scopes.iter().flat_map(|scope| repeated_blocks(scope, "constraint")) {
         let text = |key: &str| constraint.get(key).and_then(scalar).unwrap_or_default();
         let (attribute, operator, value) = (text("attribute"), text("operator"), text("value"));
         if operator == "distinct_hosts" || constraint.get("distinct_hosts") == Some(&json!(true)) {
@@ -308,7 +308,7 @@ fn constraints(at: &str, places: &[&Value], fields: &mut Map<String, Value>, imp
             continue;
         }
         let name = attribute.trim_start_matches("${").trim_end_matches('}');
-        let ours = match name {
+        let converted = match name {
             "attr.kernel.name" => Some("kernel.name".to_owned()),
             "attr.kernel.version" => Some("kernel.version".to_owned()),
             "attr.cpu.arch" => Some("arch".to_owned()),
@@ -323,10 +323,10 @@ fn constraints(at: &str, places: &[&Value], fields: &mut Map<String, Value>, imp
             other @ ("!=" | "<" | "<=" | ">" | ">=" | "version") => other,
             _ => "",
         };
-        match ours.filter(|_| !operator.is_empty()) {
+        match converted.filter(|_| !operator.is_empty()) {
             Some(name) => rules.push(format!("{name} {operator} {value}")),
             None => imported.warn(
-                format!("{at}.constraint"),
+                format!("{location}.constraint"),
                 format!("`{attribute}` is not a known attribute; label the nodes and use `constraints = [\"label.NAME = VALUE\"]`"),
             ),
         }

@@ -13,10 +13,10 @@ use super::{Imported, ImportedWorkload};
 const DEFAULT_NAME: &str = "web";
 
 pub(super) fn read(_: &str, dir: &Path) -> Result<Imported, String> {
-    let found =
+    let detected =
         detect::detect(&Directory(dir.to_owned()), &Options::default()).map_err(|error| format!("{}; {}", error.message, error.hint))?;
-    let alone = Name::new(DEFAULT_NAME).map_err(|error| error.to_string())?;
-    let file: Map<String, Value> = toml::from_str(&detect::project_file(&alone, &found)).map_err(|error| error.to_string())?;
+    let default_name = Name::new(DEFAULT_NAME).map_err(|error| error.to_string())?;
+    let file: Map<String, Value> = toml::from_str(&detect::project_file(&default_name, &detected)).map_err(|error| error.to_string())?;
     let services = match file.get("service") {
         Some(Value::Object(several)) => several.clone(),
         _ => Map::from_iter([(DEFAULT_NAME.to_owned(), Value::Object(file))]),
@@ -27,7 +27,7 @@ pub(super) fn read(_: &str, dir: &Path) -> Result<Imported, String> {
         let fields = fields.map(|(key, value)| (key.clone(), value.clone())).collect();
         imported.workloads.push(ImportedWorkload { kind: "service", name, fields });
     }
-    for note in found.notes {
+    for note in detected.notes {
         imported.warn("Procfile", note);
     }
     Ok(imported)

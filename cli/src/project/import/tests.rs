@@ -19,7 +19,7 @@ fn files_of_other_tools_become_valid_project_files() {
     files.retain(|path| path.extension().is_some_and(|e| e != "txt"));
     files.sort();
     assert!(files.len() >= 4, "{files:?}");
-    let mut wrong = Vec::new();
+    let mut mismatches = Vec::new();
     for path in files {
         let name = path.file_name().unwrap().to_string_lossy().into_owned();
         let imported = reader(&path).unwrap()(&fs::read_to_string(&path).unwrap(), Path::new("/srv/shop")).unwrap();
@@ -28,22 +28,22 @@ fn files_of_other_tools_become_valid_project_files() {
         let parsed = parse_toml("optimus.toml", &shown, &context).unwrap_or_else(|errors| panic!("{errors}\n{shown}"));
         assert_eq!(check(&parsed.spec), [], "{shown}");
         shown.push_str("\nwarnings:\n");
-        for lost in &imported.lost {
-            let _ = writeln!(shown, "  {}: {}", lost.what, lost.why);
+        for warning in &imported.lost {
+            let _ = writeln!(shown, "  {}: {}", warning.what, warning.why);
         }
         let expected = path.with_file_name(format!("{name}.txt"));
         if std::env::var_os("UPDATE_EXPECT").is_some() {
             fs::write(&expected, &shown).unwrap();
         }
         if fs::read_to_string(&expected).unwrap_or_default() != shown {
-            wrong.push(format!("{name} becomes\n{shown}"));
+            mismatches.push(format!("{name} becomes\n{shown}"));
         }
     }
-    assert!(wrong.is_empty(), "{}\nUPDATE_EXPECT=1 rewrites them", wrong.join("\n"));
+    assert!(mismatches.is_empty(), "{}\nUPDATE_EXPECT=1 rewrites them", mismatches.join("\n"));
 }
 
 #[test]
-fn a_procfile_becomes_what_init_writes() {
+fn procfile_import_matches_init_output() {
     let web = Name::new("web").unwrap();
     let procfile = "web: ./serve $PORT\nworker: ./work\nrelease: ./migrate\n";
     for files in [

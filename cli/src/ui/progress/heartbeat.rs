@@ -11,8 +11,8 @@ use crate::ui::output::Terminal;
 pub const SILENCE_MAX: Duration = Duration::from_secs(8);
 
 /// Formats the report of a wait that has lasted `waited`.
-pub fn still_waiting(waited: Span, what: &str) -> String {
-    format!("still waiting ({}): {what}", whole_seconds(waited))
+pub fn still_waiting(waited: Span, message: &str) -> String {
+    format!("still waiting ({}): {message}", whole_seconds(waited))
 }
 
 pub(super) fn whole_seconds(span: Span) -> Span {
@@ -37,14 +37,14 @@ impl Heartbeat {
         self.due = Instant::now() + SILENCE_MAX;
     }
 
-    /// Awaits `work`, and prints `what` to stderr whenever the command has been silent for [`SILENCE_MAX`].
-    pub async fn during<T>(&mut self, what: &str, work: impl Future<Output = T>) -> T {
+    /// Awaits `work`, and prints `message` to stderr whenever the command has been silent for [`SILENCE_MAX`].
+    pub async fn during<T>(&mut self, message: &str, work: impl Future<Output = T>) -> T {
         let mut work = Box::pin(work);
         loop {
             if let Ok(result) = tokio::time::timeout_at(self.due, &mut work).await {
                 return result;
             }
-            self.terminal.note(&still_waiting(Span(self.started.elapsed().as_secs() * 1000), what));
+            self.terminal.note(&still_waiting(Span(self.started.elapsed().as_secs() * 1000), message));
             self.reset();
         }
     }

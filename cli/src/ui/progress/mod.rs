@@ -92,7 +92,7 @@ fn problem(replica: &Allocation) -> Option<String> {
 /// Formats the status line of a deployment.
 pub fn headline(deployment: &Deployment) -> String {
     let Deployment { key, release, ready, wanted, phase, from_release, reason, weight, .. } = deployment;
-    let doing = match phase {
+    let progress_text = match phase {
         // The API reports the workload's present replica counts, which say nothing about a finished deployment.
         DeploymentPhase::Succeeded => "succeeded".to_owned(),
         DeploymentPhase::Failed => "failed".to_owned(),
@@ -115,11 +115,11 @@ pub fn headline(deployment: &Deployment) -> String {
                 other => format!("{}, {ready}/{wanted} ready", other.as_str()),
             };
             let share = weight.map(|weight| format!(", {weight}% of traffic")).unwrap_or_default();
-            let waits = reason.as_ref().map(|reason| format!("; {}", reason_text(reason))).unwrap_or_default();
-            format!("{status}{share}{waits}")
+            let wait_reason = reason.as_ref().map(|reason| format!("; {}", reason_text(reason))).unwrap_or_default();
+            format!("{status}{share}{wait_reason}")
         }
     };
-    format!("{key} release {release}: {doing}")
+    format!("{key} release {release}: {progress_text}")
 }
 
 /// Shows progress on stderr until it is dropped.
@@ -137,14 +137,14 @@ impl ProgressView {
         }
     }
 
-    pub fn show(&mut self, all: &BTreeMap<DeploymentId, Progress>, now: Timestamp) {
+    pub fn show(&mut self, states: &BTreeMap<DeploymentId, Progress>, now: Timestamp) {
         match self {
             ProgressView::Lines(lines) => {
-                for line in lines.changes(all, now) {
+                for line in lines.changes(states, now) {
                     lines.terminal.note(&line);
                 }
             }
-            ProgressView::Redrawn(redrawn) => redrawn.draw(all, now),
+            ProgressView::Redrawn(redrawn) => redrawn.draw(states, now),
         }
     }
 
@@ -155,7 +155,7 @@ impl ProgressView {
                 lines.terminal.note(&format!("  | {}", clean_line(text, lines.terminal.stderr_paint())));
                 lines.last_output = now();
             }
-            ProgressView::Redrawn(redrawn) => drop(redrawn.all.println(format!("  | {}", clean_line(text, redrawn.paint)))),
+            ProgressView::Redrawn(redrawn) => drop(redrawn.multi_progress.println(format!("  | {}", clean_line(text, redrawn.paint)))),
         }
     }
 
@@ -164,7 +164,7 @@ impl ProgressView {
         match self {
             ProgressView::Lines(lines) => lines.terminal.note(&format!("{} {text}", clock_time(now()))),
             // Fails only if stderr is closed.
-            ProgressView::Redrawn(redrawn) => drop(redrawn.all.println(text)),
+            ProgressView::Redrawn(redrawn) => drop(redrawn.multi_progress.println(text)),
         }
     }
 }
@@ -182,10 +182,10 @@ impl PlainRenderer {
         PlainRenderer { terminal, deployments: BTreeMap::new(), replicas: BTreeMap::new(), last_output: now() }
     }
 
-    fn changes(&mut self, all: &BTreeMap<DeploymentId, Progress>, now: Timestamp) -> Vec<String> {
+    fn changes(&mut self, states: &BTreeMap<DeploymentId, Progress>, now: Timestamp) -> Vec<String> {
         let mut lines = Vec::new();
         let time = clock_time(now);
-        for (id, progress) in all {
+        for (id, progress) in states {
             let headline = headline(&progress.deployment);
             if self.deployments.get(id) != Some(&headline) {
                 lines.push(format!("{time} {headline}"));
@@ -196,13 +196,13 @@ impl PlainRenderer {
                 let code = replica.reason.as_ref().map_or("", |reason| reason.code.as_str());
                 let state = format!("{}{node} {} {code}", stage(replica), replica.restarts);
                 if self.replicas.insert(replica.id, state.clone()).as_ref() != Some(&state) {
-                    let why = problem(replica).map(|why| format!(": {why}")).unwrap_or_default();
-                    lines.push(format!("{time}   {} {}{node}{why}", replica.name, stage(replica)));
+                    let cause = problem(replica).map(|cause| format!(": {cause}")).unwrap_or_default();
+                    lines.push(format!("{time}   {} {}{node}{cause}", replica.name, stage(replica)));
                 }
             }
         }
         if lines.is_empty() && now.since(self.last_output).as_duration() >= SILENCE_MAX {
-            for progress in all.values().filter(|progress| !progress.deployment.is_settled()) {
+            for progress in states.values().filter(|progress| !progress.deployment.is_settled()) {
                 lines.push(format!("{time} {}", still_waiting(now.since(progress.deployment.created_at), &progress.status_line())));
             }
         }
@@ -216,7 +216,7 @@ impl PlainRenderer {
 /// Renderer for terminals, which redraws its lines in place and erases them when dropped.
 pub struct TtyRenderer {
     paint: Paint,
-    all: MultiProgress,
+    multi_progress: MultiProgress,
     bars: BTreeMap<DeploymentId, ProgressBar>,
     style: ProgressStyle,
 }
@@ -224,12 +224,13 @@ pub struct TtyRenderer {
 impl TtyRenderer {
     fn new(terminal: Terminal) -> Self {
         let style = ProgressStyle::with_template("{prefix} {wide_msg}").expect("a constant template");
-        TtyRenderer { paint: terminal.stderr_paint(), all: MultiProgress::new(), bars: BTreeMap::new(), style }
+        TtyRenderer { paint: terminal.stderr_paint(), multi_progress: MultiProgress::new(), bars: BTreeMap::new(), style }
     }
 
-    fn draw(&mut self, all: &BTreeMap<DeploymentId, Progress>, now: Timestamp) {
-        for (id, progress) in all {
-            let bar = self.bars.entry(*id).or_insert_with(|| self.all.add(ProgressBar::new_spinner().with_style(self.style.clone())));
+    fn draw(&mut self, states: &BTreeMap<DeploymentId, Progress>, now: Timestamp) {
+        for (id, progress) in states {
+            let bar =
+                self.bars.entry(*id).or_insert_with(|| self.multi_progress.add(ProgressBar::new_spinner().with_style(self.style.clone())));
             // Only the prefix is coloured, because the message is cut to the width of the terminal.
             let (prefix, message) = (elapsed(&progress.deployment, now, self.paint), progress.status_line());
             if bar.message() != message {
@@ -355,30 +356,30 @@ mod tests {
         let mut plain = PlainRenderer::new(Terminal::detect(crate::ui::output::ColorChoice::Never, false));
         let progress =
             Progress { deployment: deployment(DeploymentPhase::Starting, 0), replicas: vec![allocation(0, 2, Phase::Starting, false)] };
-        let all = BTreeMap::from([(progress.deployment.id, progress)]);
-        plain.changes(&all, Timestamp(1_000));
-        assert!(plain.changes(&all, Timestamp(8_000)).is_empty());
-        let lines = plain.changes(&all, Timestamp(10_000));
+        let states = BTreeMap::from([(progress.deployment.id, progress)]);
+        plain.changes(&states, Timestamp(1_000));
+        assert!(plain.changes(&states, Timestamp(8_000)).is_empty());
+        let lines = plain.changes(&states, Timestamp(10_000));
         assert!(lines[0].ends_with("still waiting (9s): shop/dev/web release 2: 0/2 ready; web-0: starting"), "{lines:?}");
-        assert!(plain.changes(&all, Timestamp(11_000)).is_empty());
-        assert_eq!(plain.changes(&all, Timestamp(19_000)).len(), 1);
+        assert!(plain.changes(&states, Timestamp(11_000)).is_empty());
+        assert_eq!(plain.changes(&states, Timestamp(19_000)).len(), 1);
     }
 
     #[test]
     fn plain_lines_appear_once_for_each_change() {
         let mut plain = PlainRenderer::new(Terminal::detect(crate::ui::output::ColorChoice::Never, false));
         let id = DeploymentId(Uuid::from_u128(1));
-        let mut all = BTreeMap::from([(
+        let mut states = BTreeMap::from([(
             id,
             Progress { deployment: deployment(DeploymentPhase::Starting, 0), replicas: vec![allocation(0, 2, Phase::Starting, false)] },
         )]);
-        assert_eq!(plain.changes(&all, Timestamp(0)).len(), 2);
-        assert!(plain.changes(&all, Timestamp(1)).is_empty());
-        if let Some(progress) = all.get_mut(&id) {
+        assert_eq!(plain.changes(&states, Timestamp(0)).len(), 2);
+        assert!(plain.changes(&states, Timestamp(1)).is_empty());
+        if let Some(progress) = states.get_mut(&id) {
             progress.replicas[0].phase = Phase::Running;
             progress.replicas[0].ready = true;
         }
-        let lines = plain.changes(&all, Timestamp(2));
+        let lines = plain.changes(&states, Timestamp(2));
         assert!(lines.len() == 1 && lines[0].ends_with("web-0 ready on host-1"), "{lines:?}");
     }
 }

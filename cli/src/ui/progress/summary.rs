@@ -16,8 +16,8 @@ pub fn summary_lines(deployments: &[Deployment], unchanged: &[WorkloadKey], pain
         deployments.iter().map(|deployment| (&deployment.key, outcome(deployment), describe(deployment))).collect();
     rows.extend(unchanged.iter().map(|key| (key, ("unchanged", Paint::dim as Style), format!("{key}: already up to date"))));
     rows.sort_by_key(|(key, ..)| *key);
-    let width = rows.iter().map(|(_, (word, _), _)| word.len()).max().unwrap_or(0);
-    rows.into_iter().map(|(_, (word, style), text)| format!("{} {text}", style(paint, &format!("{word:<width$}")))).collect()
+    let width = rows.iter().map(|(_, (label, _), _)| label.len()).max().unwrap_or(0);
+    rows.into_iter().map(|(_, (label, style), text)| format!("{} {text}", style(paint, &format!("{label:<width$}")))).collect()
 }
 
 fn outcome(deployment: &Deployment) -> (&'static str, Style) {

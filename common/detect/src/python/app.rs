@@ -8,7 +8,7 @@ use toml::{Table, Value};
 
 use super::{Dependencies, MAINS};
 use crate::tree::SourceTree;
-use crate::{DetectError, Draft, Health, MORE_MEMORY, Port, port_of};
+use crate::{DetectError, Draft, FRAMEWORK_MEMORY, Health, Port, port_of};
 
 fn pattern(text: &str) -> Regex {
     Regex::new(text).expect("the built-in regex is valid")
@@ -20,7 +20,8 @@ static ASGI: LazyLock<Regex> =
 static WSGI: LazyLock<Regex> = LazyLock::new(|| pattern(r"(?m)^(\w+)\s*(?::[^=\n]+)?=\s*(?:\w+\.)*(Flask|Bottle)\("));
 /// Matches a factory such as `def create_app():`. It counts only in a file that also creates an application object.
 static FACTORY: LazyLock<Regex> = LazyLock::new(|| pattern(r"(?m)^def\s+((?:create|make|build|get)_app\w*|create_application)\("));
-static MADE: LazyLock<Regex> = LazyLock::new(|| pattern(r"(?m)=\s*(?:\w+\.)*(FastAPI|Starlette|Litestar|Quart|FastHTML|Flask|Bottle)\("));
+static CONSTRUCTOR_CALL: LazyLock<Regex> =
+    LazyLock::new(|| pattern(r"(?m)=\s*(?:\w+\.)*(FastAPI|Starlette|Litestar|Quart|FastHTML|Flask|Bottle)\("));
 static SETTINGS: LazyLock<Regex> = LazyLock::new(|| pattern(r#"DJANGO_SETTINGS_MODULE["']\s*,\s*["']([\w.]+)["']"#));
 static WSGI_APPLICATION: LazyLock<Regex> = LazyLock::new(|| pattern(r#"(?m)^WSGI_APPLICATION\s*=\s*["']([\w.]+)\.(\w+)["']"#));
 static ASGI_APPLICATION: LazyLock<Regex> = LazyLock::new(|| pattern(r#"(?m)^ASGI_APPLICATION\s*=\s*["']([\w.]+)\.(\w+)["']"#));
@@ -84,13 +85,13 @@ fn find_app(tree: &SourceTree<'_>) -> Option<App> {
     let mut factory = None;
     for (file, module, dir) in candidates(tree) {
         let Some(source) = tree.peek(&file) else { continue };
-        if let Some(made) = ASGI.captures(&source).or_else(|| WSGI.captures(&source)) {
-            return Some(App { file, module, object: made[1].into(), factory: false, class: made[2].into(), dir });
+        if let Some(constructor) = ASGI.captures(&source).or_else(|| WSGI.captures(&source)) {
+            return Some(App { file, module, object: constructor[1].into(), factory: false, class: constructor[2].into(), dir });
         }
         if factory.is_none()
-            && let (Some(function), Some(made)) = (FACTORY.captures(&source), MADE.captures(&source))
+            && let (Some(function), Some(constructor)) = (FACTORY.captures(&source), CONSTRUCTOR_CALL.captures(&source))
         {
-            factory = Some(App { file, module, object: function[1].into(), factory: true, class: made[1].into(), dir });
+            factory = Some(App { file, module, object: function[1].into(), factory: true, class: constructor[1].into(), dir });
         }
     }
     factory
@@ -118,17 +119,17 @@ pub(super) fn start(tree: &SourceTree<'_>, project: &Table, all: &Dependencies, 
     // Scripts exist only if the package itself is installed.
     let installed = draft.build.steps.iter().any(|step| step.name == "package" || step.run.argv().last().is_some_and(|word| word == "."));
     if let (Some(script), true) = (script, installed) {
-        return draft.starts(script.as_str(), "[project.scripts] in pyproject.toml", Port::None, "no listening port detected");
+        return draft.set_start(script.as_str(), "[project.scripts] in pyproject.toml", Port::None, "no listening port detected");
     }
     let package = tree.dirs("").into_iter().find(|dir| tree.has(&format!("{dir}/__main__.py")));
     let python = if draft.build.path.is_empty() { "python3" } else { "python" };
     if let Some(file) = tree.first(&MAINS) {
         let (port, because) = port_of(file, &tree.peek(file).unwrap_or_default());
-        draft.starts(format!("{python} {file}"), file, port, because);
+        draft.set_start(format!("{python} {file}"), file, port, because);
     } else if let Some(package) = package {
         let file = format!("{package}/__main__.py");
         let (port, because) = port_of(&file, &tree.peek(&file).unwrap_or_default());
-        draft.starts(format!("{python} -m {package}"), file.as_str(), port, because);
+        draft.set_start(format!("{python} -m {package}"), file.as_str(), port, because);
     } else {
         let mut files = tree.files("");
         files.retain(|name| name.ends_with(".py") && name != "setup.py");
@@ -143,7 +144,7 @@ pub(super) fn start(tree: &SourceTree<'_>, project: &Table, all: &Dependencies, 
 }
 
 /// Starts the application with a server from the dependencies, or else with the framework's own.
-fn serve(app: &App, all: &Dependencies, draft: &mut Draft) {
+fn serve(app: &App, deps: &Dependencies, draft: &mut Draft) {
     let App { file, module, object, factory, class, dir } = app;
     draft.title = format!("Python with {class}");
     if let Some(dir) = *dir {
@@ -154,53 +155,55 @@ fn serve(app: &App, all: &Dependencies, draft: &mut Draft) {
     } else {
         format!("defines the {class} application `{object}`")
     };
-    let because = format!("{file} {what}; {}", all.from);
+    let because = format!("{file} {what}; {}", deps.from);
     let target = format!("{module}:{object}");
     let call = if *factory { format!("\"{target}()\"") } else { target.clone() };
     if app.is_asgi() {
         let kind = if *factory { "--factory " } else { "" };
-        match all.first(&["uvicorn", "hypercorn", "granian"]) {
+        match deps.first(&["uvicorn", "hypercorn", "granian"]) {
             Some("uvicorn") => {
                 let run = format!("uvicorn {kind}{target} --host 0.0.0.0 --port $PORT");
-                draft.serves(run, format!("{because} lists uvicorn"));
+                draft.set_web_start(run, format!("{because} lists uvicorn"));
             }
-            Some("hypercorn") => draft.serves(format!("hypercorn --bind 0.0.0.0:$PORT {call}"), format!("{because} lists hypercorn")),
+            Some("hypercorn") => {
+                draft.set_web_start(format!("hypercorn --bind 0.0.0.0:$PORT {call}"), format!("{because} lists hypercorn"))
+            }
             Some(_) => {
                 let run = format!("granian {kind}--interface asgi --host 0.0.0.0 --port $PORT {target}");
-                draft.serves(run, format!("{because} lists granian"));
+                draft.set_web_start(run, format!("{because} lists granian"));
             }
             None => {
                 draft.no_start = Some(DetectError::new(
                     format!("{file} defines a {class} application, but the dependencies include no ASGI server"),
-                    format!("add `uvicorn` to {}", all.from),
+                    format!("add `uvicorn` to {}", deps.from),
                 ));
             }
         }
         return;
     }
-    match all.first(&["gunicorn", "waitress"]) {
+    match deps.first(&["gunicorn", "waitress"]) {
         // gunicorn reads $PORT itself.
-        Some("gunicorn") => draft.serves(format!("gunicorn {call}"), format!("{because} lists gunicorn")),
+        Some("gunicorn") => draft.set_web_start(format!("gunicorn {call}"), format!("{because} lists gunicorn")),
         Some(_) => {
             let kind = if *factory { "--call " } else { "" };
-            draft.serves(format!("waitress-serve --port=$PORT {kind}{target}"), format!("{because} lists waitress"));
+            draft.set_web_start(format!("waitress-serve --port=$PORT {kind}{target}"), format!("{because} lists waitress"));
         }
         None if class == "Flask" => {
             let target = if *factory { module } else { &target };
-            draft.serves(format!("flask --app {target} run --host 0.0.0.0 --port $PORT"), format!("{because} lists no server"));
-            draft.notes.push(format!("Flask's built-in server is for development only: add `gunicorn` to {}", all.from));
+            draft.set_web_start(format!("flask --app {target} run --host 0.0.0.0 --port $PORT"), format!("{because} lists no server"));
+            draft.notes.push(format!("Flask's built-in server is for development only: add `gunicorn` to {}", deps.from));
         }
         None => {
             draft.no_start = Some(DetectError::new(
                 format!("{file} defines a {class} application, but the dependencies include no WSGI server"),
-                format!("add `gunicorn` to {}", all.from),
+                format!("add `gunicorn` to {}", deps.from),
             ));
         }
     }
 }
 
 fn serve_dashboard(tree: &SourceTree<'_>, framework: &str, draft: &mut Draft) {
-    draft.memory = Some(MORE_MEMORY);
+    draft.memory = Some(FRAMEWORK_MEMORY);
     let imports = |file: &String| tree.peek(file).is_some_and(|source| source.contains(&format!("import {framework}")));
     let mut files: Vec<String> = tree.files("").into_iter().filter(|name| name.ends_with(".py")).collect();
     files.sort_by_key(|name| MAINS.iter().position(|main| main == name).unwrap_or(MAINS.len()));
@@ -211,7 +214,7 @@ fn serve_dashboard(tree: &SourceTree<'_>, framework: &str, draft: &mut Draft) {
     };
     if framework == "streamlit" {
         draft.title = "Python with Streamlit".into();
-        draft.serves(
+        draft.set_web_start(
             format!("streamlit run {file} --server.address 0.0.0.0 --server.port $PORT --server.headless true"),
             format!("{file} imports streamlit"),
         );
@@ -221,7 +224,7 @@ fn serve_dashboard(tree: &SourceTree<'_>, framework: &str, draft: &mut Draft) {
     } else {
         draft.title = "Python with Gradio".into();
         draft.run_env(&[("GRADIO_SERVER_NAME", "0.0.0.0")]);
-        draft.serves(format!("GRADIO_SERVER_PORT=$PORT exec python {file}"), format!("{file} imports gradio"));
+        draft.set_web_start(format!("GRADIO_SERVER_PORT=$PORT exec python {file}"), format!("{file} imports gradio"));
     }
 }
 
@@ -234,36 +237,42 @@ fn find_manage_py(tree: &SourceTree<'_>) -> Option<String> {
     dirs.map(|dir| format!("{dir}/manage.py")).find(|path| tree.has(path))
 }
 
-fn django(tree: &SourceTree<'_>, manage: &str, all: &Dependencies, draft: &mut Draft) {
+fn django(tree: &SourceTree<'_>, manage: &str, deps: &Dependencies, draft: &mut Draft) {
     draft.title = "Python with Django".into();
     let dir = manage.strip_suffix("manage.py").unwrap_or("").trim_end_matches('/');
-    let below = |path: String| if dir.is_empty() { path } else { format!("{dir}/{path}") };
+    let in_project_dir = |path: String| if dir.is_empty() { path } else { format!("{dir}/{path}") };
     let settings = SETTINGS.captures(&tree.peek(manage).unwrap_or_default()).map(|found| found[1].to_owned()).unwrap_or_default();
     let project = settings.split('.').next().unwrap_or("").to_owned();
     let path = settings.replace('.', "/");
     // `settings/production.py` often only extends `settings/base.py`.
     let parent = path.rsplit_once('/').map_or("", |(parent, _)| parent).to_owned();
     let files = [format!("{path}.py"), format!("{path}/__init__.py"), format!("{parent}/base.py"), format!("{path}/base.py")];
-    let text: String = files.into_iter().filter_map(|file| tree.peek(&below(file))).collect();
+    let text: String = files.into_iter().filter_map(|file| tree.peek(&in_project_dir(file))).collect();
     let named = |pattern: &Regex| pattern.captures(&text).map(|found| (found[1].to_owned(), found[2].to_owned()));
 
-    let asgi = named(&ASGI_APPLICATION).filter(|_| all.first(&["uvicorn", "daphne", "hypercorn"]).is_some());
+    let asgi = named(&ASGI_APPLICATION).filter(|_| deps.first(&["uvicorn", "daphne", "hypercorn"]).is_some());
     let chdir = if dir.is_empty() { String::new() } else { format!("--chdir {dir} ") };
     if let Some((module, object)) = asgi {
-        let because = format!("ASGI_APPLICATION in the settings, {}", all.from);
+        let because = format!("ASGI_APPLICATION in the settings, {}", deps.from);
         let target = format!("{module}:{object}");
-        let within = if dir.is_empty() { String::new() } else { format!("--app-dir {dir} ") };
-        match all.first(&["uvicorn", "daphne", "hypercorn"]) {
-            Some("daphne") => draft.serves(format!("daphne -b 0.0.0.0 -p $PORT {target}"), format!("{because} lists daphne")),
-            Some("hypercorn") => draft.serves(format!("hypercorn --bind 0.0.0.0:$PORT {target}"), format!("{because} lists hypercorn")),
-            _ => draft.serves(format!("uvicorn {within}{target} --host 0.0.0.0 --port $PORT"), format!("{because} lists uvicorn")),
+        let app_dir_flag = if dir.is_empty() { String::new() } else { format!("--app-dir {dir} ") };
+        match deps.first(&["uvicorn", "daphne", "hypercorn"]) {
+            Some("daphne") => draft.set_web_start(format!("daphne -b 0.0.0.0 -p $PORT {target}"), format!("{because} lists daphne")),
+            Some("hypercorn") => {
+                draft.set_web_start(format!("hypercorn --bind 0.0.0.0:$PORT {target}"), format!("{because} lists hypercorn"))
+            }
+            _ => draft
+                .set_web_start(format!("uvicorn {app_dir_flag}{target} --host 0.0.0.0 --port $PORT"), format!("{because} lists uvicorn")),
         }
-    } else if all.has("gunicorn") {
+    } else if deps.has("gunicorn") {
         let (module, object) = named(&WSGI_APPLICATION).unwrap_or((format!("{project}.wsgi"), "application".into()));
-        draft.serves(format!("gunicorn {chdir}{module}:{object}"), format!("{manage}, {} lists gunicorn", all.from));
+        draft.set_web_start(format!("gunicorn {chdir}{module}:{object}"), format!("{manage}, {} lists gunicorn", deps.from));
     } else {
-        draft.serves(format!("python {manage} runserver --noreload 0.0.0.0:$PORT"), format!("{manage}, {} lists no server", all.from));
-        draft.notes.push(format!("Django's built-in server is for development only: add `gunicorn` to {}", all.from));
+        draft.set_web_start(
+            format!("python {manage} runserver --noreload 0.0.0.0:$PORT"),
+            format!("{manage}, {} lists no server", deps.from),
+        );
+        draft.notes.push(format!("Django's built-in server is for development only: add `gunicorn` to {}", deps.from));
     }
     // Migrations change state that all replicas share, so they run once per deployment, before the first replica.
     draft.release = Some((format!("python {manage} migrate --noinput"), manage.to_owned()));

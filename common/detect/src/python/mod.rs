@@ -119,13 +119,13 @@ pub(super) fn misspelt(tree: &SourceTree<'_>) -> Option<DetectError> {
     if tree.first(&MANIFESTS[..7]).is_some() {
         return None;
     }
-    let near = |name: &String| {
+    let is_misspelling = |name: &String| {
         let plain = name.to_lowercase().replace(['_', '-', ' '], "");
         let is_other = matches!(name.as_str(), "requirements.in");
         !is_other
             && (strsim::damerau_levenshtein(&plain, "requirements.txt") <= 2 || plain == "requirements" || plain == "requirements.txt.txt")
     };
-    let name = tree.files("").into_iter().find(near)?;
+    let name = tree.files("").into_iter().find(is_misspelling)?;
     let quoted = if name.contains(' ') { format!("\"{name}\"") } else { name.clone() };
     Some(DetectError::new(
         format!("`{name}` is ignored; the file must be named requirements.txt"),
@@ -167,9 +167,9 @@ fn version(tree: &SourceTree<'_>, project: &Table, pipfile: &Table) -> (Option<S
     if let Some(text) = of_pipfile {
         return (versions::pin(text, 2), "Pipfile".into());
     }
-    let asked =
+    let requested =
         value_at(project, &["project", "requires-python"]).or_else(|| value_at(project, &["tool", "poetry", "dependencies", "python"]));
-    match asked.and_then(Value::as_str) {
+    match requested.and_then(Value::as_str) {
         Some(text) => (versions::range(text), "pyproject.toml".into()),
         None => (None, "no version is specified".into()),
     }
@@ -196,7 +196,7 @@ pub(super) fn plan(tree: &SourceTree<'_>, draft: &mut Draft) -> Result<(), Detec
         None if tree.has("Pipfile") => (Manager::Pipenv, "Pipfile".into()),
         None => (Manager::Pip, marker_file(tree).unwrap_or_default()),
     };
-    let mut all = Dependencies::default();
+    let mut deps = Dependencies::default();
     if manager == Manager::Pip && !requirements {
         // A misspelt file matters only in this case.
         if let Some(error) = misspelt(tree) {
@@ -204,21 +204,21 @@ pub(super) fn plan(tree: &SourceTree<'_>, draft: &mut Draft) -> Result<(), Detec
         }
     }
     if requirements {
-        all.read(tree, "requirements.txt");
-        all.from = "requirements.txt".into();
+        deps.read(tree, "requirements.txt");
+        deps.from = "requirements.txt".into();
     }
     let listed = texts(value_at(&project, &["project", "dependencies"]));
-    listed.iter().for_each(|one| all.add(one));
+    listed.iter().for_each(|one| deps.add(one));
     for path in [&["tool", "poetry", "dependencies"][..], &["packages"]] {
         let from = if path.len() == 1 { &pipfile } else { &project };
         for (name, value) in value_at(from, path).and_then(Value::as_table).into_iter().flatten() {
-            all.installs_source |= value.get("path").is_some();
+            deps.installs_source |= value.get("path").is_some();
             let extras = texts(value.get("extras")).join(",");
-            all.add(&format!("{name}[{extras}]"));
+            deps.add(&format!("{name}[{extras}]"));
         }
     }
-    if all.from.is_empty() || !locks.is_empty() {
-        all.from = if tree.has("Pipfile") && manager == Manager::Pipenv { "Pipfile" } else { "pyproject.toml" }.into();
+    if deps.from.is_empty() || !locks.is_empty() {
+        deps.from = if tree.has("Pipfile") && manager == Manager::Pipenv { "Pipfile" } else { "pyproject.toml" }.into();
     }
     if requirements && manager != Manager::Pip {
         draft.notes.push(format!("requirements.txt is not used: {because} takes precedence"));
@@ -236,11 +236,11 @@ pub(super) fn plan(tree: &SourceTree<'_>, draft: &mut Draft) -> Result<(), Detec
     ]);
     draft.build.path.push(".venv/bin".into());
     let packaged = project.contains_key("build-system");
-    install(tree, draft, manager, &because, &all, &listed, packaged);
+    install(tree, draft, manager, &because, &deps, &listed, packaged);
     if locks.is_empty() && manager != Manager::Pip {
         draft.notes.push("no lock file found, so dependency versions may change between builds".into());
     }
-    app::start(tree, &project, &all, draft);
+    app::start(tree, &project, &deps, draft);
     Ok(())
 }
 
@@ -249,7 +249,7 @@ fn install(
     draft: &mut Draft,
     manager: Manager,
     because: &str,
-    all: &Dependencies,
+    deps: &Dependencies,
     listed: &[String],
     packaged: bool,
 ) {
@@ -265,20 +265,20 @@ fn install(
         Manager::Pip => {
             draft.build_env(&[("PIP_DISABLE_PIP_VERSION_CHECK", "1"), ("PIP_NO_INPUT", "1")]);
             let venv = ["python3", "-m", "venv", ".venv"];
-            let files: Vec<&str> = all.files.iter().map(String::as_str).collect();
+            let files: Vec<&str> = deps.files.iter().map(String::as_str).collect();
             if !files.is_empty() {
-                let fills = if all.installs_source { None } else { keyed(draft, &files) };
-                draft.step_that_fills(fills, "install", because, &venv);
-                draft.step_that_fills(fills, "install", because, &["pip", "install", "-r", "requirements.txt"]);
+                let fills = if deps.installs_source { None } else { keyed(draft, &files) };
+                draft.cached_step(fills, "install", because, &venv);
+                draft.cached_step(fills, "install", because, &["pip", "install", "-r", "requirements.txt"]);
             } else if packaged || tree.has("setup.py") {
                 draft.step("install", because, &venv);
                 draft.step("install", because, &["pip", "install", "."]);
             } else if !listed.is_empty() {
                 // An application rather than a package: install its dependencies and run it in place.
                 let fills = keyed(draft, &["pyproject.toml"]);
-                draft.step_that_fills(fills, "install", because, &venv);
+                draft.cached_step(fills, "install", because, &venv);
                 let argv: Vec<&str> = ["pip", "install"].into_iter().chain(listed.iter().map(String::as_str)).collect();
-                draft.step_that_fills(fills, "install", because, &argv);
+                draft.cached_step(fills, "install", because, &argv);
             } else {
                 draft.build.path.clear();
                 return;
@@ -292,8 +292,8 @@ fn install(
             let locked = tree.has("uv.lock");
             let sync = if locked { vec!["uv", "sync", "--locked", "--no-dev"] } else { vec!["uv", "sync", "--no-dev"] };
             let with = |more: &[&'static str]| sync.iter().copied().chain(more.iter().copied()).collect::<Vec<_>>();
-            let fills = if locked && !all.installs_source { keyed(draft, &["uv.lock", "pyproject.toml"]) } else { None };
-            draft.step_that_fills(fills, "install", because, &with(&["--no-install-project"]));
+            let fills = if locked && !deps.installs_source { keyed(draft, &["uv.lock", "pyproject.toml"]) } else { None };
+            draft.cached_step(fills, "install", because, &with(&["--no-install-project"]));
             if packaged {
                 draft.step("package", "[build-system] in pyproject.toml", &with(&["--no-editable"]));
             }
@@ -303,9 +303,9 @@ fn install(
             draft.tool("poetry", None, because, AtRun::No);
             draft.build_env(&[("POETRY_VIRTUALENVS_IN_PROJECT", "true")]);
             let fills =
-                if tree.has("poetry.lock") && !all.installs_source { keyed(draft, &["poetry.lock", "pyproject.toml"]) } else { None };
+                if tree.has("poetry.lock") && !deps.installs_source { keyed(draft, &["poetry.lock", "pyproject.toml"]) } else { None };
             let argv = ["poetry", "install", "--no-interaction", "--no-ansi", "--only", "main", "--no-root"];
-            draft.step_that_fills(fills, "install", because, &argv);
+            draft.cached_step(fills, "install", because, &argv);
             draft.cache("packages", ".cache/pypoetry");
         }
         Manager::Pdm => {
@@ -324,10 +324,10 @@ fn install(
             draft.tool("pipenv", None, because, AtRun::No);
             draft.build_env(&[("PIPENV_VENV_IN_PROJECT", "1")]);
             let locked = tree.has("Pipfile.lock");
-            let fills = if locked && !all.installs_source { keyed(draft, &["Pipfile.lock", "Pipfile"]) } else { None };
+            let fills = if locked && !deps.installs_source { keyed(draft, &["Pipfile.lock", "Pipfile"]) } else { None };
             let argv: &[&str] =
                 if locked { &["pipenv", "install", "--deploy", "--ignore-pipfile"] } else { &["pipenv", "install", "--skip-lock"] };
-            draft.step_that_fills(fills, "install", because, argv);
+            draft.cached_step(fills, "install", because, argv);
             draft.cache("packages", ".cache/pipenv");
         }
     }

@@ -78,12 +78,12 @@ pub enum UnpackError {
 }
 
 /// Reads `from` to the end and returns its digest and size. Blocking.
-pub fn compute_digest(mut from: impl io::Read) -> io::Result<(Digest, Bytes)> {
+pub fn compute_digest(mut reader: impl io::Read) -> io::Result<(Digest, Bytes)> {
     let mut hash = sha2::Sha256::new();
     let mut buffer = vec![0; 256 << 10];
     let mut size = 0;
     loop {
-        match from.read(&mut buffer) {
+        match reader.read(&mut buffer) {
             Ok(0) => return Ok((Digest(hash.finalize().into()), Bytes(size))),
             Ok(n) => {
                 hash.update(&buffer[..n]);
@@ -108,15 +108,15 @@ pub fn write_tar_with_edit(
     path: &str,
     mut change: impl FnMut(String) -> String,
 ) -> io::Result<()> {
-    let mut from = zstd::Decoder::new(bundle)?;
-    while let Some(mut entry) = tar::read_header(&mut from)? {
+    let mut reader = zstd::Decoder::new(bundle)?;
+    while let Some(mut entry) = tar::read_header(&mut reader)? {
         let tar::Kind::File { size, executable } = entry.kind else {
             tar::write_header(out, &entry)?;
             continue;
         };
         let written = if entry.path == path && size <= EDITED_FILE_MAX {
             let mut bytes = Vec::new();
-            (&mut from).take(size).read_to_end(&mut bytes)?;
+            (&mut reader).take(size).read_to_end(&mut bytes)?;
             let bytes = String::from_utf8(bytes).map_or_else(|other| other.into_bytes(), |text| change(text).into_bytes());
             entry.kind = tar::Kind::File { size: bytes.len() as u64, executable };
             tar::write_header(out, &entry)?;
@@ -124,9 +124,9 @@ pub fn write_tar_with_edit(
             bytes.len() as u64
         } else {
             tar::write_header(out, &entry)?;
-            io::copy(&mut (&mut from).take(size), out)?
+            io::copy(&mut (&mut reader).take(size), out)?
         };
-        tar::skip_padding(&mut from, size)?;
+        tar::skip_padding(&mut reader, size)?;
         tar::pad(out, written)?;
     }
     tar::finish(out)

@@ -69,7 +69,7 @@ pub struct PackedBundle {
 
 struct ListedEntry {
     path: String,
-    at: PathBuf,
+    full_path: PathBuf,
     kind: Kind,
     target: String,
 }
@@ -81,11 +81,11 @@ pub fn pack(dir: &Path, out: &mut File, options: &PackOptions) -> Result<PackedB
     let hashed = HashingWriter { out, hash: sha2::Sha256::new(), size: 0 };
     let mut packer = zstd::Encoder::new(hashed, COMPRESSION_LEVEL).map_err(PackError::Write)?;
     packer.include_checksum(true).map_err(PackError::Write)?;
-    for ListedEntry { path, at, kind, target } in &found {
+    for ListedEntry { path, full_path: source_path, kind, target } in &found {
         let entry = Entry { path: path.clone(), target: target.clone(), kind: *kind };
         tar::write_header(&mut packer, &entry).map_err(PackError::Write)?;
         if let Kind::File { size, .. } = *kind {
-            copy(at, size, &mut packer)?;
+            copy(source_path, size, &mut packer)?;
             tar::pad(&mut packer, size).map_err(PackError::Write)?;
         }
     }
@@ -132,14 +132,15 @@ fn list_entries(dir: &Path, options: &PackOptions) -> Result<Vec<ListedEntry>, P
         if entry.depth() == 0 {
             continue;
         }
-        let at = entry.into_path();
-        let read = |source| PackError::Read { path: at.clone(), source };
-        let path = at.strip_prefix(dir).unwrap_or(&at).to_str().ok_or_else(|| PackError::Name(at.clone()))?.to_owned();
-        let meta = fs::symlink_metadata(&at).map_err(read)?;
+        let source_path = entry.into_path();
+        let read_error = |source| PackError::Read { path: source_path.clone(), source };
+        let path =
+            source_path.strip_prefix(dir).unwrap_or(&source_path).to_str().ok_or_else(|| PackError::Name(source_path.clone()))?.to_owned();
+        let meta = fs::symlink_metadata(&source_path).map_err(read_error)?;
         if let FileSelection::Built { owner, .. } = &options.selection
             && meta.uid() != *owner
         {
-            return Err(PackError::Foreign(at));
+            return Err(PackError::Foreign(source_path));
         }
         let kind = meta.file_type();
         let (kind, target) = if kind.is_dir() {
@@ -147,8 +148,8 @@ fn list_entries(dir: &Path, options: &PackOptions) -> Result<Vec<ListedEntry>, P
         } else if kind.is_file() {
             (Kind::File { size: meta.len(), executable: meta.mode() & 0o100 != 0 }, String::new())
         } else if kind.is_symlink() {
-            let target = fs::read_link(&at).map_err(read)?;
-            let target = target.to_str().ok_or_else(|| PackError::Name(at.clone()))?.to_owned();
+            let target = fs::read_link(&source_path).map_err(read_error)?;
+            let target = target.to_str().ok_or_else(|| PackError::Name(source_path.clone()))?.to_owned();
             if options.selection == FileSelection::Source && !link_stays_inside(&path, &target) {
                 return Err(PackError::LinkOut { path, target });
             }
@@ -165,7 +166,7 @@ fn list_entries(dir: &Path, options: &PackOptions) -> Result<Vec<ListedEntry>, P
             };
             return Err(PackError::Special { path, what });
         };
-        found.push(ListedEntry { path, at, kind, target });
+        found.push(ListedEntry { path, full_path: source_path, kind, target });
     }
     found.sort_unstable_by(|a, b| a.path.cmp(&b.path));
     Ok(found)
@@ -203,21 +204,21 @@ fn check_size(found: &[ListedEntry], options: &PackOptions) -> Result<Bytes, Pac
 }
 
 fn copy(path: &Path, size: u64, out: &mut impl Write) -> Result<(), PackError> {
-    let read = |source| PackError::Read { path: path.to_owned(), source };
+    let read_error = |source| PackError::Read { path: path.to_owned(), source };
     // The file may have been replaced by a link since it was listed.
     let opened = fs::OpenOptions::new().read(true).custom_flags(libc::O_NOFOLLOW | libc::O_NONBLOCK).open(path);
-    let mut file = opened.map_err(read)?.take(size);
+    let mut file = opened.map_err(read_error)?.take(size);
     let mut buffer = vec![0; 128 << 10];
-    let mut left = size;
-    while left > 0 {
+    let mut remaining = size;
+    while remaining > 0 {
         match file.read(&mut buffer) {
             Ok(0) => return Err(PackError::Changed(path.to_owned())),
             Ok(n) => {
                 out.write_all(&buffer[..n]).map_err(PackError::Write)?;
-                left -= n as u64;
+                remaining -= n as u64;
             }
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-            Err(error) => return Err(read(error)),
+            Err(error) => return Err(read_error(error)),
         }
     }
     Ok(())

@@ -56,8 +56,8 @@ fn append_pax_record(records: &mut String, key: &str, value: &str) {
 
 fn header(path: &str, target: &str, flag: u8, mode: u32, size: u64) -> [u8; BLOCK] {
     let mut block = [0u8; BLOCK];
-    let mut put = |at: usize, text: &[u8], most: usize| {
-        let text = &text[..text.len().min(most)];
+    let mut put = |at: usize, text: &[u8], max_len: usize| {
+        let text = &text[..text.len().min(max_len)];
         block[at..at + text.len()].copy_from_slice(text);
     };
     put(0, path.as_bytes(), 100);
@@ -94,21 +94,21 @@ pub fn finish(out: &mut impl Write) -> io::Result<()> {
     out.write_all(&[0; 2 * BLOCK])
 }
 
-fn malformed(what: impl Into<String>) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, what.into())
+fn malformed(message: impl Into<String>) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, message.into())
 }
 
 /// Reads the next entry, or `None` at the end of the archive. Anything that [`write_header`] would not produce fails
 /// with [`io::ErrorKind::InvalidData`]. Before the next call, the caller must read a file's content and call
 /// [`skip_padding`].
-pub fn read_header(from: &mut impl Read) -> io::Result<Option<Entry>> {
+pub fn read_header(reader: &mut impl Read) -> io::Result<Option<Entry>> {
     let (mut path, mut target) = (None, None);
     loop {
         let mut block = [0u8; BLOCK];
-        from.read_exact(&mut block).map_err(|e| eof_as_malformed(e, "the end-of-archive marker is missing"))?;
+        reader.read_exact(&mut block).map_err(|e| eof_as_malformed(e, "the end-of-archive marker is missing"))?;
         if block == [0; BLOCK] {
             let mut rest = Vec::new();
-            from.take(2 * BLOCK as u64).read_to_end(&mut rest)?;
+            reader.take(2 * BLOCK as u64).read_to_end(&mut rest)?;
             return if path.is_none() && rest == [0; BLOCK] { Ok(None) } else { Err(malformed("invalid data at the end of the archive")) };
         }
         if parse_octal(&block[148..154])? != u64::from(checksum(&block)) || &block[257..262] != b"ustar" {
@@ -121,8 +121,8 @@ pub fn read_header(from: &mut impl Read) -> io::Result<Option<Entry>> {
                     return Err(malformed("the path of an entry is too long"));
                 }
                 let mut records = vec![0; size as usize];
-                from.read_exact(&mut records).map_err(|e| eof_as_malformed(e, "truncated in the middle of a path"))?;
-                skip_padding(from, size)?;
+                reader.read_exact(&mut records).map_err(|e| eof_as_malformed(e, "truncated in the middle of a path"))?;
+                skip_padding(reader, size)?;
                 (path, target) = parse_pax_records(&records)?;
                 continue;
             }
@@ -138,13 +138,13 @@ pub fn read_header(from: &mut impl Read) -> io::Result<Option<Entry>> {
     }
 }
 
-pub fn skip_padding(from: &mut impl Read, size: u64) -> io::Result<()> {
+pub fn skip_padding(reader: &mut impl Read, size: u64) -> io::Result<()> {
     let mut rest = [0u8; BLOCK];
-    from.read_exact(&mut rest[..padding(size)]).map_err(|e| eof_as_malformed(e, "truncated after a file"))
+    reader.read_exact(&mut rest[..padding(size)]).map_err(|e| eof_as_malformed(e, "truncated after a file"))
 }
 
-fn eof_as_malformed(error: io::Error, what: &str) -> io::Error {
-    if error.kind() == io::ErrorKind::UnexpectedEof { malformed(what) } else { error }
+fn eof_as_malformed(error: io::Error, message: &str) -> io::Error {
+    if error.kind() == io::ErrorKind::UnexpectedEof { malformed(message) } else { error }
 }
 
 fn parse_pax_records(bytes: &[u8]) -> io::Result<(Option<String>, Option<String>)> {

@@ -25,20 +25,20 @@ fn packed(dir: &Path, options: &PackOptions) -> Result<(PackedBundle, File), Pac
 /// Describes each path under `dir` as `d`, `-> target`, `x content` or `f content`.
 fn tree(dir: &Path) -> BTreeMap<String, String> {
     let mut found = BTreeMap::new();
-    let mut open = vec![dir.to_owned()];
-    while let Some(at) = open.pop() {
+    let mut pending = vec![dir.to_owned()];
+    while let Some(at) = pending.pop() {
         for entry in fs::read_dir(&at).unwrap() {
             let path = entry.unwrap().path();
             let meta = fs::symlink_metadata(&path).unwrap();
-            let what = if meta.is_dir() {
-                open.push(path.clone());
+            let description = if meta.is_dir() {
+                pending.push(path.clone());
                 "d".into()
             } else if meta.is_symlink() {
                 format!("-> {}", fs::read_link(&path).unwrap().display())
             } else {
                 format!("{} {}", if meta.mode() & 0o100 != 0 { 'x' } else { 'f' }, fs::read_to_string(&path).unwrap())
             };
-            found.insert(path.strip_prefix(dir).unwrap().to_str().unwrap().to_owned(), what);
+            found.insert(path.strip_prefix(dir).unwrap().to_str().unwrap().to_owned(), description);
         }
     }
     found
@@ -79,7 +79,7 @@ fn source_round_trips_without_ignored_files() {
 
     let (first, file) = packed(&from, &PackOptions::source()).unwrap();
     assert!(unpack(&file, &to, UnpackLimits::SOURCE).unwrap().0 > 0);
-    let shown: Vec<String> = tree(&to).into_iter().map(|(path, what)| format!("{path}: {what}")).collect();
+    let shown: Vec<String> = tree(&to).into_iter().map(|(path, description)| format!("{path}: {description}")).collect();
     let expected = [
         ".env.example: f A=1",
         ".gitignore: f *.log\nbuild/\n",
@@ -95,11 +95,11 @@ fn source_round_trips_without_ignored_files() {
         "run: x #!/bin/sh",
     ];
     assert_eq!(shown, expected);
-    assert_eq!(fs::metadata(to.join("run")).unwrap().mode() & 0o7777, 0o755, "no rights but the plain ones");
+    assert_eq!(fs::metadata(to.join("run")).unwrap().mode() & 0o7777, 0o755, "setuid and extra write bits must be dropped");
 
     // The same content has the same digest, regardless of location and time.
-    let (again, _) = packed(&to, &PackOptions::source()).unwrap();
-    assert_eq!(again.digest, first.digest);
+    let (repacked, _) = packed(&to, &PackOptions::source()).unwrap();
+    assert_eq!(repacked.digest, first.digest);
 }
 
 #[test]
@@ -163,11 +163,11 @@ fn build_output_may_link_outside_the_bundle() {
     write(&from, "keep", "1");
     write(&from, "cache/x", "1");
     symlink("/usr/bin/python3", from.join("python")).unwrap();
-    let own = fs::metadata(&from).unwrap().uid();
-    let (_, file) = packed(&from, &PackOptions::built(vec!["cache".into()], own)).unwrap();
+    let uid = fs::metadata(&from).unwrap().uid();
+    let (_, file) = packed(&from, &PackOptions::built(vec!["cache".into()], uid)).unwrap();
     let strict = unpack(&file, &to, UnpackLimits::SOURCE).unwrap_err();
     assert!(strict.to_string().contains("points outside the bundle"), "{strict}");
-    assert!(!to.exists(), "nothing is left of it");
+    assert!(!to.exists(), "a failed unpack must remove its directory");
     (&file).rewind().unwrap();
     unpack(&file, &to, UnpackLimits::BUILT).unwrap();
     assert_eq!(tree(&to).into_keys().collect::<Vec<_>>(), ["keep", "python"]);
@@ -258,7 +258,7 @@ fn special_entry_types_and_modes_are_rejected() {
     }
 }
 
-fn some_tree() -> impl Strategy<Value = BTreeMap<String, Option<String>>> {
+fn arbitrary_tree() -> impl Strategy<Value = BTreeMap<String, Option<String>>> {
     let part = prop_oneof!["[a-c.é-]{1,3}x", "[a-z]{60}x"];
     let path = proptest::collection::vec(part, 1..6).prop_map(|parts| parts.join("/"));
     proptest::collection::btree_map(path, proptest::option::of(".{0,40}"), 0..20)
@@ -268,7 +268,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
     #[test]
-    fn packed_tree_round_trips(files in some_tree()) {
+    fn packed_tree_round_trips(files in arbitrary_tree()) {
         let dir = tempfile::tempdir().unwrap();
         let (from, to) = (dir.path().join("from"), dir.path().join("to"));
         fs::create_dir(&from).unwrap();
@@ -280,14 +280,14 @@ proptest! {
                 None => fs::create_dir_all(&at),
             };
         }
-        let own = fs::metadata(&from).unwrap().uid();
-        let (_, file) = packed(&from, &PackOptions::built(vec![], own)).unwrap();
+        let uid = fs::metadata(&from).unwrap().uid();
+        let (_, file) = packed(&from, &PackOptions::built(vec![], uid)).unwrap();
         unpack(&file, &to, UnpackLimits::BUILT).unwrap();
         prop_assert_eq!(tree(&from), tree(&to));
     }
 
     #[test]
-    fn damage_is_an_error_and_never_a_panic(at in 0usize..400, with in any::<u8>(), cut in 0usize..400) {
+    fn corrupt_bundle_fails_cleanly_without_panic(at in 0usize..400, with in any::<u8>(), cut in 0usize..400) {
         let dir = tempfile::tempdir().unwrap();
         let mut tar = Vec::new();
         let long = "l".repeat(150);

@@ -73,28 +73,28 @@ fn unpack_entries(bundle: &File, packed: u64, root: OwnedFd, limits: UnpackLimit
     let mut parents = ParentDirCache { root, last: None };
     // Disk errors carry an OS error code. Any other error comes from zstd or the tar reader and means a malformed
     // bundle.
-    let read = |error: io::Error| match error.raw_os_error() {
+    let read_error = |error: io::Error| match error.raw_os_error() {
         None => UnpackError::Malformed(error.to_string()),
         Some(_) => UnpackError::Io { step: "read the bundle", source: error },
     };
-    while let Some(Entry { path, target, kind }) = tar::read_header(&mut from).map_err(read)? {
+    while let Some(Entry { path, target, kind }) = tar::read_header(&mut from).map_err(read_error)? {
         let refuse = |why| UnpackError::Refused { path: path.chars().take(200).collect(), why };
         files += 1;
         if files > limits.files_max {
             return Err(UnpackError::TooLarge(format!("{} files", limits.files_max)));
         }
         check_path(&path).map_err(refuse)?;
-        let (above, name) = path.rsplit_once('/').unwrap_or(("", &path));
-        let parent = parents.open(above).map_err(|error| match error {
+        let (parent_path, name) = path.rsplit_once('/').unwrap_or(("", &path));
+        let parent = parents.open(parent_path).map_err(|error| match error {
             Errno::NOENT | Errno::NOTDIR | Errno::LOOP => refuse("is in a directory that is not in the bundle"),
             error => UnpackError::Io { step: "open a directory", source: error.into() },
         })?;
-        let made = |error: Errno| match error {
+        let create_error = |error: Errno| match error {
             Errno::EXIST => refuse("appears twice"),
             error => UnpackError::Io { step: "create a file", source: error.into() },
         };
         match kind {
-            Kind::Directory => rustix::fs::mkdirat(parent, name, Mode::from_raw_mode(0o755)).map_err(made)?,
+            Kind::Directory => rustix::fs::mkdirat(parent, name, Mode::from_raw_mode(0o755)).map_err(create_error)?,
             Kind::Link => {
                 if limits.links == LinkPolicy::Inside && !link_stays_inside(&path, &target) {
                     return Err(refuse("is a symlink that points outside the bundle"));
@@ -102,7 +102,7 @@ fn unpack_entries(bundle: &File, packed: u64, root: OwnedFd, limits: UnpackLimit
                 if target.is_empty() || target.len() > PATH_MAX || target.contains('\0') {
                     return Err(refuse("is a symlink with an invalid target"));
                 }
-                rustix::fs::symlinkat(target.as_str(), parent, name).map_err(made)?;
+                rustix::fs::symlinkat(target.as_str(), parent, name).map_err(create_error)?;
             }
             Kind::File { size, executable } => {
                 total = total.saturating_add(size);
@@ -114,28 +114,28 @@ fn unpack_entries(bundle: &File, packed: u64, root: OwnedFd, limits: UnpackLimit
                 }
                 let mode = Mode::from_raw_mode(if executable { 0o755 } else { 0o644 });
                 let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-                let mut file = File::from(rustix::fs::openat(parent, name, flags, mode).map_err(made)?);
-                copy(&mut from, &mut file, size, read)?;
-                tar::skip_padding(&mut from, size).map_err(read)?;
+                let mut file = File::from(rustix::fs::openat(parent, name, flags, mode).map_err(create_error)?);
+                copy(&mut from, &mut file, size, read_error)?;
+                tar::skip_padding(&mut from, size).map_err(read_error)?;
             }
         }
     }
     Ok(Bytes(total))
 }
 
-fn copy(from: &mut impl Read, to: &mut File, size: u64, read: impl Fn(io::Error) -> UnpackError) -> Result<(), UnpackError> {
+fn copy(from: &mut impl Read, to: &mut File, size: u64, read_error: impl Fn(io::Error) -> UnpackError) -> Result<(), UnpackError> {
     let mut buffer = vec![0; size.min(128 << 10) as usize];
-    let mut left = size;
-    while left > 0 {
-        let most = left.min(buffer.len() as u64) as usize;
-        match from.read(&mut buffer[..most]) {
+    let mut remaining = size;
+    while remaining > 0 {
+        let chunk_len = remaining.min(buffer.len() as u64) as usize;
+        match from.read(&mut buffer[..chunk_len]) {
             Ok(0) => return Err(UnpackError::Malformed("truncated in the middle of a file".into())),
             Ok(n) => {
                 to.write_all(&buffer[..n]).map_err(|source| UnpackError::Io { step: "write a file", source })?;
-                left -= n as u64;
+                remaining -= n as u64;
             }
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-            Err(error) => return Err(read(error)),
+            Err(error) => return Err(read_error(error)),
         }
     }
     Ok(())
@@ -170,14 +170,14 @@ impl ParentDirCache {
         if path.is_empty() {
             return Ok(&self.root);
         }
-        if self.last.as_ref().is_none_or(|(known, _)| known != path) {
+        if self.last.as_ref().is_none_or(|(cached_path, _)| cached_path != path) {
             let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-            let mut at: Option<OwnedFd> = None;
+            let mut fd: Option<OwnedFd> = None;
             for part in path.split('/') {
-                at = Some(rustix::fs::openat(at.as_ref().unwrap_or(&self.root), part, flags, Mode::empty())?);
+                fd = Some(rustix::fs::openat(fd.as_ref().unwrap_or(&self.root), part, flags, Mode::empty())?);
             }
-            self.last = at.map(|at| (path.to_owned(), at));
+            self.last = fd.map(|fd| (path.to_owned(), fd));
         }
-        Ok(self.last.as_ref().map_or(&self.root, |(_, at)| at))
+        Ok(self.last.as_ref().map_or(&self.root, |(_, fd)| fd))
     }
 }

@@ -78,17 +78,20 @@ impl CustomCertificate {
 
 impl ResolvesServerCert for CustomCertificate {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        let held = self.current.read().unwrap_or_else(PoisonError::into_inner).clone();
-        if hello.server_name().is_some_and(|name| is_valid_for_name(&held, name)) {
-            return Some(held);
+        let certified_key = self.current.read().unwrap_or_else(PoisonError::into_inner).clone();
+        if hello.server_name().is_some_and(|name| is_valid_for_name(&certified_key, name)) {
+            return Some(certified_key);
         }
         self.fallback.resolve(hello)
     }
 }
 
-fn is_valid_for_name(held: &CertifiedKey, name: &str) -> bool {
+fn is_valid_for_name(certified_key: &CertifiedKey, name: &str) -> bool {
     let Ok(name) = ServerName::try_from(name) else { return false };
-    held.end_entity_cert().and_then(ParsedCertificate::try_from).is_ok_and(|certificate| verify_server_name(&certificate, &name).is_ok())
+    certified_key
+        .end_entity_cert()
+        .and_then(ParsedCertificate::try_from)
+        .is_ok_and(|certificate| verify_server_name(&certificate, &name).is_ok())
 }
 
 fn load_certified_key(certificate: &Path, key: &Path) -> Result<CertifiedKey, CustomCertificateError> {
@@ -130,17 +133,17 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let (certificate, key) = (dir.path().join("cert.pem"), dir.path().join("key.pem"));
         write(dir.path(), "a.example");
-        let held = CustomCertificate::open(&certificate, &key, Arc::new(NoCertificate)).unwrap();
-        let is = |name: &str| is_valid_for_name(&held.current.read().unwrap(), name);
+        let custom = CustomCertificate::open(&certificate, &key, Arc::new(NoCertificate)).unwrap();
+        let is = |name: &str| is_valid_for_name(&custom.current.read().unwrap(), name);
         assert!(is("a.example") && !is("b.example"));
-        assert!(!held.refresh().unwrap(), "nothing changed");
+        assert!(!custom.refresh().unwrap(), "nothing changed");
         write(dir.path(), "b.example");
-        *held.modified.lock().unwrap() = [None; 2]; // file system timestamps are coarse
-        assert!(held.refresh().unwrap());
+        *custom.modified.lock().unwrap() = [None; 2]; // file system timestamps are coarse
+        assert!(custom.refresh().unwrap());
         assert!(is("b.example"));
         std::fs::write(&key, "junk").unwrap();
-        *held.modified.lock().unwrap() = [None; 2];
-        assert!(held.refresh().is_err());
-        assert!(is("b.example"), "the old one stays");
+        *custom.modified.lock().unwrap() = [None; 2];
+        assert!(custom.refresh().is_err());
+        assert!(is("b.example"), "the previous certificate should stay in use");
     }
 }

@@ -358,14 +358,14 @@ impl ClientCertVerifier for MemberVerifier {
         let verifier = WebPkiClientVerifier::builder_with_provider(self.roots.current(), provider())
             .build()
             .map_err(|e| rustls::Error::General(e.to_string()))?;
-        let on_record = || match PeerIdentity::from_certificate(end_entity) {
+        let has_registered_key = || match PeerIdentity::from_certificate(end_entity) {
             Ok(PeerIdentity { role: Role::Agent(node), key_fingerprint, .. }) => self.pins.node_key(node) == Some(key_fingerprint),
             _ => false,
         };
         let check = |at| match verifier.verify_client_cert(end_entity, intermediates, at) {
             // The handshake proves possession of the registered key, which is stronger evidence than a CA that may be
             // retired.
-            Err(InvalidCertificate(CertificateError::UnknownIssuer)) if on_record() => Ok(()),
+            Err(InvalidCertificate(CertificateError::UnknownIssuer)) if has_registered_key() => Ok(()),
             checked => checked.map(drop),
         };
         let checked = check(now);
@@ -376,17 +376,17 @@ impl ClientCertVerifier for MemberVerifier {
         }
         let unusable = || InvalidCertificate(CertificateError::ApplicationVerificationFailure);
         let identity = PeerIdentity::from_certificate(end_entity).map_err(|_| unusable())?;
-        let again = match identity.role {
+        let needs_recheck = match identity.role {
             Role::Server(_) => peers::check_membership(&identity, &*self.pins, checked)?,
             Role::Agent(_) => {
-                let ago = Timestamp(now.as_secs().saturating_mul(1000)).since(identity.not_after);
-                if checked.is_err() && ago > RENEWAL_GRACE {
+                let expired_for = Timestamp(now.as_secs().saturating_mul(1000)).since(identity.not_after);
+                if checked.is_err() && expired_for > RENEWAL_GRACE {
                     return Err(InvalidCertificate(CertificateError::Expired));
                 }
                 checked.is_err()
             }
         };
-        if again {
+        if needs_recheck {
             // All other checks must pass as of the certificate's last valid moment.
             check(peers::last_valid_time(&identity))?;
         }
@@ -461,14 +461,14 @@ mod tests {
             matches!(server.process_new_packets(), Err(rustls::Error::PeerIncompatible(_)))
         };
         assert!(refused(&rustls::version::TLS12));
-        assert!(!refused(&rustls::version::TLS13), "there is only no certificate for it");
+        assert!(!refused(&rustls::version::TLS13), "TLS 1.3 should fail only for lack of a certificate");
     }
 
     #[test]
     fn a_key_keeps_its_fingerprint_through_storage() {
         let key = Key::generate().unwrap();
-        let again = Key::from_pkcs8(&key.to_pkcs8()).unwrap();
-        assert_eq!(key.fingerprint(), again.fingerprint());
+        let restored = Key::from_pkcs8(&key.to_pkcs8()).unwrap();
+        assert_eq!(key.fingerprint(), restored.fingerprint());
         assert!(Key::from_pkcs8(b"junk").is_err());
     }
 

@@ -24,7 +24,7 @@ impl PinnedRuntime {
 
 impl Runtime for PinnedRuntime {
     fn new_timer(&self, at: Instant) -> Pin<Box<dyn AsyncTimer>> {
-        let _home = self.0.enter();
+        let _guard = self.0.enter();
         TokioRuntime.new_timer(at)
     }
 
@@ -33,7 +33,7 @@ impl Runtime for PinnedRuntime {
     }
 
     fn wrap_udp_socket(&self, socket: std::net::UdpSocket) -> io::Result<Arc<dyn AsyncUdpSocket>> {
-        let _home = self.0.enter();
+        let _guard = self.0.enter();
         Ok(Arc::new(Socket::new(socket)?))
     }
 

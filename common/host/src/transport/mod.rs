@@ -247,11 +247,11 @@ impl FrameReader {
     /// Reads the next message, or `None` at the end of the stream. Not cancel-safe: a frame may be partly read.
     pub async fn next(&mut self) -> Result<Option<Message>, FrameError> {
         let mut head = [0u8; FRAME_HEAD];
-        let mut have = 0;
-        while have < FRAME_HEAD {
-            match self.stream.read(&mut head[have..]).await? {
-                Some(n) => have += n,
-                None if have == 0 => return Ok(None),
+        let mut filled = 0;
+        while filled < FRAME_HEAD {
+            match self.stream.read(&mut head[filled..]).await? {
+                Some(n) => filled += n,
+                None if filled == 0 => return Ok(None),
                 None => return Err(FrameError::CutOff),
             }
         }

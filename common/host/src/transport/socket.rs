@@ -134,7 +134,7 @@ mod tests {
 
     /// After a read drains the socket, the next packet must still cause a wake-up.
     #[tokio::test]
-    async fn no_packet_is_missed_whenever_it_comes() {
+    async fn no_packet_is_missed_after_socket_is_drained() {
         let (socket, address) = open();
         let sender = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
         let send = std::thread::spawn(move || {
@@ -160,7 +160,7 @@ mod tests {
         assert!(poll_fn(|cx| Poll::Ready(poller.as_mut().poll_writable(cx))).await.is_ready());
         socket.full.store(true, Ordering::Release);
         let waited = tokio::time::timeout(Duration::from_secs(20), poll_fn(|cx| poller.as_mut().poll_writable(cx)));
-        waited.await.expect("there is room").unwrap();
+        waited.await.expect("the socket should be writable").unwrap();
         assert!(!socket.full.load(Ordering::Acquire));
     }
 }

@@ -53,8 +53,8 @@ impl BackupDestination {
             return Err(format!("a backup destination must be a single line of at most {DESTINATION_MAX} bytes"));
         }
         if let Some(name) = text.strip_prefix("node:") {
-            let good = !name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c));
-            return if good {
+            let valid = !name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c));
+            return if valid {
                 Ok(BackupDestination::Node(name.to_owned()))
             } else {
                 Err("expected node:NAME, with a name from `optimus nodes`".into())
@@ -80,7 +80,7 @@ fn parse_bucket(text: &str) -> Result<Bucket, String> {
     let (path, options) = text.split_once('?').unwrap_or((text, ""));
     let (name, prefix) = path.split_once('/').unwrap_or((path, ""));
     let prefix = prefix.trim_matches('/');
-    let plain = |text: &str, more: &str| text.chars().all(|c| c.is_ascii_alphanumeric() || more.contains(c));
+    let plain = |text: &str, extra_chars: &str| text.chars().all(|c| c.is_ascii_alphanumeric() || extra_chars.contains(c));
     if !(3..=63).contains(&name.len()) || !plain(name, "-.") {
         return Err(format!("`{name}` is not a valid bucket name"));
     }
@@ -133,15 +133,15 @@ mod tests {
         assert_eq!(BackupDestination::parse("/mnt/backup"), Ok(BackupDestination::Directory("/mnt/backup".into())));
         assert_eq!(BackupDestination::parse("node:backup-1"), Ok(BackupDestination::Node("backup-1".into())));
         let BackupDestination::S3(aws) = BackupDestination::parse("s3://acme/optimus/?region=eu-central-1").unwrap() else {
-            panic!("it is a bucket")
+            panic!("expected an S3 destination")
         };
         assert_eq!((aws.name.as_str(), aws.prefix.as_str()), ("acme", "optimus"));
         assert_eq!(aws.endpoint(), "https://s3.eu-central-1.amazonaws.com");
         assert_eq!(aws.secret_names(), ("AWS_ACCESS_KEY_ID".into(), "AWS_SECRET_ACCESS_KEY".into()));
-        let own = BackupDestination::parse("s3://acme?endpoint=http://10.0.0.7:9000/&credentials=OFFSITE").unwrap();
-        let BackupDestination::S3(bucket) = &own else { panic!("it is a bucket") };
+        let custom = BackupDestination::parse("s3://acme?endpoint=http://10.0.0.7:9000/&credentials=OFFSITE").unwrap();
+        let BackupDestination::S3(bucket) = &custom else { panic!("expected an S3 destination") };
         assert_eq!((bucket.endpoint(), bucket.secret_names().0), ("http://10.0.0.7:9000".into(), "OFFSITE_ACCESS_KEY_ID".into()));
-        assert_eq!(own.to_string(), "s3://acme");
+        assert_eq!(custom.to_string(), "s3://acme");
     }
 
     #[test]

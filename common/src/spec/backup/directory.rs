@@ -12,9 +12,10 @@ const VOLUME_NAME_MAX: usize = 40;
 
 /// Validates a directory path. The error is a message for the user.
 pub fn check(path: &str) -> Result<(), String> {
-    let parts = || path.strip_prefix('/').is_some_and(|rest| rest.split('/').all(|part| !matches!(part, "" | "." | "..")));
-    let good = path.len() <= PATH_MAX && parts() && !path.chars().any(|c| c == '@' || c.is_control());
-    good.then_some(())
+    let is_normalized = || path.strip_prefix('/').is_some_and(|rest| rest.split('/').all(|part| !matches!(part, "" | "." | "..")));
+    let valid = path.len() <= PATH_MAX && is_normalized() && !path.chars().any(|c| c == '@' || c.is_control());
+    valid
+        .then_some(())
         .ok_or_else(|| format!("expected an absolute path of at most {PATH_MAX} bytes without `..` or `@`, such as /srv/uploads"))
 }
 

@@ -27,7 +27,7 @@ pub const KEEP_MAX: u32 = 1000;
 /// Maximum number of paths in `tolerate` or `exclude`.
 const PATHS_MAX: usize = 100;
 /// Maximum number of additional backup destinations.
-pub const COPIES_MAX: usize = 4;
+pub const SECONDARY_DESTINATIONS_MAX: usize = 4;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct BackupPolicy {
@@ -222,7 +222,7 @@ impl SpecReader<'_> {
             policy.directories = f.get("directories").map(|n| r.list("directories", n)).unwrap_or_default();
             policy.tolerate = f.get("tolerate").map(|n| r.list("tolerate", n)).unwrap_or_default();
             policy.exclude = f.get("exclude").map(|n| r.list("exclude", n)).unwrap_or_default();
-            policy.keep = f.get("keep").map(|n| r.keep_backups(n)).unwrap_or_default();
+            policy.keep = f.get("keep").map(|n| r.retention_policy(n)).unwrap_or_default();
             policy.pre = f.get("pre").and_then(|n| r.command_line("pre", n));
             policy.post = f.get("post").and_then(|n| r.command_line("post", n));
             policy.to = f.get("to").and_then(|n| r.text("to", n));
@@ -255,9 +255,9 @@ impl SpecReader<'_> {
                     "stopped" => policy.consistency = Consistency::Stopped,
                     "live" => policy.consistency = Consistency::Live,
                     other => {
-                        let near = nearest(other, &CONSISTENCY).map(|k| format!("did you mean \"{k}\"?"));
+                        let suggestion = nearest(other, &CONSISTENCY).map(|k| format!("did you mean \"{k}\"?"));
                         r.error(&node.span, Some("consistency"), format!("`backup.consistency` cannot be \"{}\"", printable(other))).hint =
-                            near.or_else(|| Some("valid values: frozen, stopped, live".into()));
+                            suggestion.or_else(|| Some("valid values: frozen, stopped, live".into()));
                     }
                 }
             }
@@ -282,7 +282,7 @@ impl SpecReader<'_> {
         drill
     }
 
-    fn keep_backups(&mut self, node: &Node) -> RetentionPolicy {
+    fn retention_policy(&mut self, node: &Node) -> RetentionPolicy {
         let mut keep = RetentionPolicy { last: 1, hourly: 0, daily: 0, weekly: 0, monthly: 0, yearly: 0, within: None };
         let Some(entries) = self.table("keep", node) else { return keep };
         self.within("keep", |r| {
@@ -332,8 +332,8 @@ impl Validator {
         for (field, run) in commands {
             let Some(run) = run else { continue };
             let argv = run.argv();
-            let good = argv.first().is_some_and(|program| !program.is_empty()) && argv.iter().all(|word| !word.contains('\0'));
-            self.require(good && argv.iter().map(String::len).sum::<usize>() <= 16 << 10, field, || {
+            let valid = argv.first().is_some_and(|program| !program.is_empty()) && argv.iter().all(|word| !word.contains('\0'));
+            self.require(valid && argv.iter().map(String::len).sum::<usize>() <= 16 << 10, field, || {
                 format!("`{field}` must be a command of at most 16 KiB")
             });
         }
@@ -381,15 +381,15 @@ impl Validator {
         self.require(*consistency != Consistency::Stopped || !commands, "backup.consistency", || {
             "`backup.consistency` is \"stopped\", but commands need a running replica; remove `pre`, `post` and `dump`".into()
         });
-        let times = [("backup.restore_test", drill.as_ref().map(|d| d.every)), ("backup.rpo", *rpo)];
-        for (field, span) in times {
+        let intervals = [("backup.restore_test", drill.as_ref().map(|d| d.every)), ("backup.rpo", *rpo)];
+        for (field, span) in intervals {
             self.require(span.is_none_or(|span| (EVERY_MIN..=SPAN_MAX).contains(&span)), field, || {
                 format!("`{field}` must be a duration from {EVERY_MIN} to {SPAN_MAX}")
             });
         }
         let jitter = schedule.as_ref().map(|schedule| schedule.jitter).filter(|jitter| *jitter > Span(0));
-        let longest = [("backup.restore_test", drill.as_ref().map(|d| d.within)), ("backup.rto", *rto), ("backup.jitter", jitter)];
-        for (field, span) in longest {
+        let max_durations = [("backup.restore_test", drill.as_ref().map(|d| d.within)), ("backup.rto", *rto), ("backup.jitter", jitter)];
+        for (field, span) in max_durations {
             self.require(span.is_none_or(|span| span > Span(0) && span <= SPAN_MAX), field, || {
                 format!("`{field}` must be greater than 0 and at most {SPAN_MAX}")
             });
@@ -426,12 +426,13 @@ impl Validator {
                 self.require(false, field, || format!("`{field}`: {why}"));
             }
         }
-        let again = copies_to.iter().enumerate().any(|(n, place)| copies_to[..n].contains(place) || to.as_ref() == Some(place));
-        self.require(!again, "backup.secondary_destinations", || {
+        let has_duplicate =
+            copies_to.iter().enumerate().any(|(n, secondary)| copies_to[..n].contains(secondary) || to.as_ref() == Some(secondary));
+        self.require(!has_duplicate, "backup.secondary_destinations", || {
             "`backup.secondary_destinations`: destinations must be unique and differ from `backup.to`".into()
         });
-        self.require(copies_to.len() <= COPIES_MAX, "backup.secondary_destinations", || {
-            format!("`backup.secondary_destinations` can list at most {COPIES_MAX} destinations")
+        self.require(copies_to.len() <= SECONDARY_DESTINATIONS_MAX, "backup.secondary_destinations", || {
+            format!("`backup.secondary_destinations` can list at most {SECONDARY_DESTINATIONS_MAX} destinations")
         });
     }
 }

@@ -55,12 +55,12 @@ impl CronSchedule {
         let parser = CronParser::builder().seconds(Seconds::Disallowed).year(Year::Disallowed).build();
         let cron = parser.parse(line).map_err(|error| CronError::Line(error.to_string().to_lowercase()))?;
         let zone = zone(&schedule.timezone)?;
-        let table = CronSchedule { cron, zone };
+        let parsed = CronSchedule { cron, zone };
         // An expression such as `0 0 30 2 *` is well formed but never matches.
-        if table.after(Timestamp(0)).is_none() {
+        if parsed.after(Timestamp(0)).is_none() {
             return Err(CronError::Line(format!("`{line}` never matches any date")));
         }
-        Ok(table)
+        Ok(parsed)
     }
 
     /// Returns the first occurrence after `at`, if there is one.
@@ -84,18 +84,18 @@ impl CronSchedule {
     pub fn between(&self, after: Timestamp, until: Timestamp, keep: usize) -> (Vec<CronOccurrence>, bool) {
         // Search backwards from the end, widening only while there are too few results, because one of the clocks may
         // have been wrong by years.
-        let mut near = INITIAL_LOOKBACK_MS;
+        let mut lookback = INITIAL_LOOKBACK_MS;
         let found = loop {
-            let from = Timestamp(until.0.saturating_sub(near)).max(after);
-            let found = self.all(from, until);
+            let from = Timestamp(until.0.saturating_sub(lookback)).max(after);
+            let found = self.occurrences(from, until);
             if found.len() > keep || from == after {
                 break found;
             }
-            near = near.saturating_mul(8);
+            lookback = lookback.saturating_mul(8);
         };
-        let more = found.len() > keep;
+        let truncated = found.len() > keep;
         let surplus = found.len().saturating_sub(keep);
-        (found.into_iter().skip(surplus).collect(), more)
+        (found.into_iter().skip(surplus).collect(), truncated)
     }
 
     /// Returns when `window` next opens in the schedule's time zone, or `None` if it is open at `at`.
@@ -108,7 +108,7 @@ impl CronSchedule {
         window.closes(&self.zone, at)
     }
 
-    fn all(&self, after: Timestamp, until: Timestamp) -> Vec<CronOccurrence> {
+    fn occurrences(&self, after: Timestamp, until: Timestamp) -> Vec<CronOccurrence> {
         let first = self.after(after);
         std::iter::successors(first, |last| self.after(last.at)).take_while(|next| next.at <= until).collect()
     }

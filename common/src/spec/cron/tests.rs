@@ -6,7 +6,7 @@ use proptest::prelude::*;
 
 use super::*;
 
-fn table(cron: &str, zone: &str) -> CronSchedule {
+fn cron_schedule(cron: &str, zone: &str) -> CronSchedule {
     CronSchedule::parse(&Schedule { timezone: zone.into(), ..Schedule::from_cron(cron) }).unwrap()
 }
 
@@ -15,13 +15,13 @@ fn at(text: &str) -> Timestamp {
 }
 
 fn locals(cron: &str, zone: &str, after: &str, n: usize) -> Vec<String> {
-    let table = table(cron, zone);
+    let table = cron_schedule(cron, zone);
     let first = table.after(at(after));
     std::iter::successors(first, |last| table.after(last.at)).take(n).map(|i| i.local).collect()
 }
 
 #[test]
-fn a_fixed_time_in_the_gap_runs_right_after_it() {
+fn fixed_time_in_dst_gap_runs_after_the_gap() {
     assert_eq!(
         locals("30 2 * * *", "Europe/Berlin", "2026-03-28T00:00:00Z", 3),
         [
@@ -41,7 +41,7 @@ fn a_fixed_time_in_the_repeated_hour_runs_once() {
 }
 
 #[test]
-fn an_interval_goes_on_through_the_repeated_hour() {
+fn interval_continues_through_repeated_dst_hour() {
     let found = locals("*/30 * * * *", "Europe/Berlin", "2026-10-24T23:59:00Z", 5);
     assert_eq!(found[..4].iter().map(|l| &l[11..22]).collect::<Vec<_>>(), ["02:00:00+02", "02:30:00+02", "02:00:00+01", "02:30:00+01"]);
     assert!(found[4].contains("T03:00"));
@@ -60,16 +60,16 @@ fn invalid_expression_or_zone_is_rejected() {
 }
 
 #[test]
-fn the_newest_of_many_are_found_without_reading_all() {
-    let table = table("* * * * *", "UTC");
-    let (newest, more) = table.between(at("2020-01-01T00:00:00Z"), at("2026-01-01T00:00:30Z"), 3);
-    assert!(more);
+fn between_returns_newest_occurrences_without_a_full_scan() {
+    let table = cron_schedule("* * * * *", "UTC");
+    let (newest, truncated) = table.between(at("2020-01-01T00:00:00Z"), at("2026-01-01T00:00:30Z"), 3);
+    assert!(truncated);
     assert_eq!(
         newest.iter().map(|i| i.at).collect::<Vec<_>>(),
         ["23:58", "23:59"].map(|t| at(&format!("2025-12-31T{t}:00Z"))).into_iter().chain([at("2026-01-01T00:00:00Z")]).collect::<Vec<_>>()
     );
-    let (none, more) = table.between(at("2026-01-01T00:00:00Z"), at("2026-01-01T00:00:59Z"), 3);
-    assert!(none.is_empty() && !more);
+    let (none, truncated) = table.between(at("2026-01-01T00:00:00Z"), at("2026-01-01T00:00:59Z"), 3);
+    assert!(none.is_empty() && !truncated);
 }
 
 const ZONES: [&str; 8] = [
@@ -113,16 +113,16 @@ proptest! {
     fn a_daily_run_happens_once_each_day(zone in 0..ZONES.len(), hour in 0i8..24, minute in 0i8..60, day in 0u64..300) {
         let from = Timestamp(at("2026-01-01T00:00:00Z").0 + day * 86_400_000);
         let zone_of = zone_of(ZONES[zone]);
-        let table = table(&format!("{minute} {hour} * * *"), ZONES[zone]);
+        let table = cron_schedule(&format!("{minute} {hour} * * *"), ZONES[zone]);
         let until = Timestamp(from.0 + 120 * 86_400_000);
-        let found: Vec<Timestamp> = table.all(from, until).iter().map(|i| i.at).collect();
+        let found: Vec<Timestamp> = table.occurrences(from, until).iter().map(|i| i.at).collect();
         prop_assert_eq!(found, expected(hour, minute, &zone_of, from, 120));
     }
 
     /// The next occurrence is later than the starting time, and there is none in between.
     #[test]
     fn next_occurrence_is_the_earliest_later_one(zone in 0..ZONES.len(), step in 1u32..60, offset in 0u64..31_536_000) {
-        let table = table(&format!("*/{step} * * * *"), ZONES[zone]);
+        let table = cron_schedule(&format!("*/{step} * * * *"), ZONES[zone]);
         let from = Timestamp(at("2026-01-01T00:00:00Z").0 + offset * 1000);
         let next = table.after(from).unwrap();
         prop_assert!(next.at > from);

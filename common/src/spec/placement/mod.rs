@@ -196,9 +196,9 @@ impl FromStr for Attribute {
             ("attr", name) => Ok(Attribute::Attr(name.into())),
             ("node", name) => NODE_FIELDS.iter().find(|(known, _)| *known == name).map(|(_, f)| Attribute::Node(*f)).ok_or_else(|| {
                 let known: Vec<&str> = NODE_FIELDS.iter().map(|(name, _)| *name).collect();
-                let near = nearest(name, &known)
+                let suggestion = nearest(name, &known)
                     .map_or_else(|| format!("valid fields: {}", known.join(", ")), |k| format!("did you mean `node.{k}`?"));
-                RuleError::new(format!("unknown node field `{}`", printable(name))).hint(near)
+                RuleError::new(format!("unknown node field `{}`", printable(name))).hint(suggestion)
             }),
             ("arch", "") => Ok(Attribute::Node(NodeField::Arch)),
             ("hostname", "") => Ok(Attribute::Attr("hostname".into())),
@@ -254,15 +254,15 @@ pub enum ComparisonOperator {
     Less,
     LessOrEqual,
     Equal,
-    MoreOrEqual,
-    More,
+    GreaterOrEqual,
+    Greater,
 }
 
 const COMPARISON_OPERATORS: [(&str, ComparisonOperator); 5] = [
     ("<=", ComparisonOperator::LessOrEqual),
-    (">=", ComparisonOperator::MoreOrEqual),
+    (">=", ComparisonOperator::GreaterOrEqual),
     ("<", ComparisonOperator::Less),
-    (">", ComparisonOperator::More),
+    (">", ComparisonOperator::Greater),
     ("=", ComparisonOperator::Equal),
 ];
 
@@ -272,12 +272,12 @@ impl ComparisonOperator {
             ComparisonOperator::Less => found.is_lt(),
             ComparisonOperator::LessOrEqual => found.is_le(),
             ComparisonOperator::Equal => found.is_eq(),
-            ComparisonOperator::MoreOrEqual => found.is_ge(),
-            ComparisonOperator::More => found.is_gt(),
+            ComparisonOperator::GreaterOrEqual => found.is_ge(),
+            ComparisonOperator::Greater => found.is_gt(),
         }
     }
     fn symbol(self) -> &'static str {
-        COMPARISON_OPERATORS.iter().find(|(_, order)| *order == self).map_or("", |(sign, _)| sign)
+        COMPARISON_OPERATORS.iter().find(|(_, operator)| *operator == self).map_or("", |(symbol_text, _)| symbol_text)
     }
 }
 
@@ -304,11 +304,11 @@ fn quantity(text: &str) -> Option<Vec<u64>> {
 }
 
 /// Compares two versions. Returns `None` if either does not start with a number.
-fn compare(one: &str, other: &str) -> Option<Ordering> {
-    let (one, other) = (quantity(one)?, quantity(other)?);
-    let parts = one.len().max(other.len());
+fn compare(left: &str, right: &str) -> Option<Ordering> {
+    let (left, right) = (quantity(left)?, quantity(right)?);
+    let parts = left.len().max(right.len());
     let at = |list: &[u64], n: usize| list.get(n).copied().unwrap_or(0);
-    Some((0..parts).map(|n| at(&one, n).cmp(&at(&other, n))).find(|o| o.is_ne()).unwrap_or(Ordering::Equal))
+    Some((0..parts).map(|n| at(&left, n).cmp(&at(&right, n))).find(|o| o.is_ne()).unwrap_or(Ordering::Equal))
 }
 
 /// Compiles a pattern as ASCII only, so that all servers agree regardless of their Unicode tables.
@@ -322,19 +322,20 @@ fn pattern(text: &str) -> Result<regex::bytes::Regex, String> {
 impl ValuePredicate {
     /// Evaluates the predicate. `None` means that the node does not have the attribute.
     pub fn evaluate(&self, value: Option<&str>) -> bool {
-        let is = |wanted: &String| value == Some(wanted.as_str());
+        let is = |expected: &String| value == Some(expected.as_str());
         let matches = |text: &str| value.is_some_and(|v| pattern(text).is_ok_and(|p| p.is_match(v.as_bytes())));
-        let compares = |order: &ComparisonOperator, to: &str| value.and_then(|v| compare(v, to)).is_some_and(|found| order.accepts(found));
+        let compares =
+            |operator: &ComparisonOperator, to: &str| value.and_then(|v| compare(v, to)).is_some_and(|found| operator.accepts(found));
         match self {
-            ValuePredicate::Equal(wanted) => is(wanted),
+            ValuePredicate::Equal(expected) => is(expected),
             ValuePredicate::NotEqual(other) => !is(other),
-            ValuePredicate::Compare(order, to) => compares(order, to),
+            ValuePredicate::Compare(operator, to) => compares(operator, to),
             ValuePredicate::Matches(text) => matches(text),
             ValuePredicate::DoesNotMatch(text) => !matches(text),
             ValuePredicate::In(list) => list.iter().any(is),
             ValuePredicate::NotIn(list) => !list.iter().any(is),
-            ValuePredicate::Contains(wanted) => value.is_some_and(|v| wanted.iter().all(|w| v.split(',').any(|part| part.trim() == w))),
-            ValuePredicate::Version(range) => range.iter().all(|(order, to)| compares(order, to)),
+            ValuePredicate::Contains(expected) => value.is_some_and(|v| expected.iter().all(|w| v.split(',').any(|part| part.trim() == w))),
+            ValuePredicate::Version(range) => range.iter().all(|(operator, to)| compares(operator, to)),
             ValuePredicate::Exists => value.is_some(),
             ValuePredicate::NotExists => value.is_none(),
         }
@@ -426,13 +427,13 @@ impl FromStr for VolumeEntry {
 pub(super) fn mount_path_error(path: &str) -> Option<&'static str> {
     const SYSTEM_DIRS: [&str; 4] = ["/proc", "/sys", "/dev", "/run"];
     let parts: Vec<&str> = path.trim_end_matches('/').split('/').skip(1).collect();
-    let below = |root: &str| path.strip_prefix(root).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'));
+    let is_under = |root: &str| path.strip_prefix(root).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'));
     match path {
         path if !path.starts_with('/') => Some("the path must start with /"),
         path if path.len() > RULE_MAX || path.contains(char::is_control) => Some("the path is too long or contains control characters"),
         _ if parts.is_empty() => Some("the root directory cannot be a mount point"),
         _ if parts.iter().any(|part| matches!(*part, "" | "." | "..")) => Some("the path must not contain `.`, `..` or double slashes"),
-        _ if SYSTEM_DIRS.iter().any(|root| below(root)) => Some("/proc, /sys, /dev and /run are reserved for the system"),
+        _ if SYSTEM_DIRS.iter().any(|root| is_under(root)) => Some("/proc, /sys, /dev and /run are reserved for the system"),
         _ => None,
     }
 }
@@ -482,25 +483,27 @@ fn split_list(text: &str) -> Result<Vec<String>, RuleError> {
 const OPERATORS: &str = "=, !=, <, <=, >, >=, ~, !~, in, not in, contains, version, exists, not exists";
 
 /// Parses `OPERATOR VALUE`.
-fn parse_predicate(of: &str, text: &str) -> Result<ValuePredicate, RuleError> {
-    let shown = printable(of);
-    let wanted = |value: &str, sign: &str| match value.trim() {
-        "" => Err(RuleError::new(format!("missing value after `{shown} {sign}`")).hint(format!("write `{shown} {sign} VALUE`"))),
+fn parse_predicate(subject: &str, text: &str) -> Result<ValuePredicate, RuleError> {
+    let shown = printable(subject);
+    let required_value = |value: &str, symbol_text: &str| match value.trim() {
+        "" => {
+            Err(RuleError::new(format!("missing value after `{shown} {symbol_text}`")).hint(format!("write `{shown} {symbol_text} VALUE`")))
+        }
         value => Ok(value.to_owned()),
     };
-    let number = |value: &str, sign: &str| {
-        let value = wanted(value, sign)?;
+    let number = |value: &str, symbol_text: &str| {
+        let value = required_value(value, symbol_text)?;
         match quantity(&value) {
             Some(_) => Ok(value),
             None => Err(RuleError::new(format!(
-                "`{}` is not a number, version or size, so it cannot be compared with {sign}",
+                "`{}` is not a number, version or size, so it cannot be compared with {symbol_text}",
                 printable(&value)
             ))
             .hint("for example `5.10` or `16G`")),
         }
     };
-    let matcher = |value: &str, sign: &str| {
-        let value = wanted(value, sign)?;
+    let matcher = |value: &str, symbol_text: &str| {
+        let value = required_value(value, symbol_text)?;
         match pattern(&value) {
             Ok(_) => Ok(value),
             Err(why) => Err(RuleError::new(format!("`{}` is not a valid regular expression: {why}", printable(&value)))),
@@ -514,24 +517,26 @@ fn parse_predicate(of: &str, text: &str) -> Result<ValuePredicate, RuleError> {
         ["exists", ..] | ["not", "exists", ..] => {
             return Err(RuleError::new(format!("`{shown} exists` does not take a value")));
         }
-        ["in", ..] => return Ok(ValuePredicate::In(split_list(&wanted(after("in"), "in")?)?)),
+        ["in", ..] => return Ok(ValuePredicate::In(split_list(&required_value(after("in"), "in")?)?)),
         ["not", "in", ..] => {
-            return Ok(ValuePredicate::NotIn(split_list(&wanted(after("not").strip_prefix("in").unwrap_or(""), "not in")?)?));
+            return Ok(ValuePredicate::NotIn(split_list(&required_value(after("not").strip_prefix("in").unwrap_or(""), "not in")?)?));
         }
-        ["contains", ..] => return Ok(ValuePredicate::Contains(split_list(&wanted(after("contains"), "contains")?)?)),
+        ["contains", ..] => return Ok(ValuePredicate::Contains(split_list(&required_value(after("contains"), "contains")?)?)),
         ["version", ..] => {
             let mut range = Vec::new();
-            for part in split_list(&wanted(after("version"), "version")?)? {
-                let (sign, order) =
-                    *COMPARISON_OPERATORS.iter().find(|(sign, _)| part.starts_with(sign)).unwrap_or(&("", ComparisonOperator::Equal));
-                range.push((order, number(&part[sign.len()..], "version")?));
+            for part in split_list(&required_value(after("version"), "version")?)? {
+                let (symbol_text, operator) = *COMPARISON_OPERATORS
+                    .iter()
+                    .find(|(symbol_text, _)| part.starts_with(symbol_text))
+                    .unwrap_or(&("", ComparisonOperator::Equal));
+                range.push((operator, number(&part[symbol_text.len()..], "version")?));
             }
             return Ok(ValuePredicate::Version(range));
         }
         _ => {}
     }
     let signs = ["==", "!=", "!~", "<=", ">=", "=", "<", ">", "~"];
-    let Some(sign) = signs.into_iter().find(|sign| text.starts_with(sign)) else {
+    let Some(symbol_text) = signs.into_iter().find(|symbol_text| text.starts_with(symbol_text)) else {
         let first = words.first().copied().unwrap_or("");
         let message = match first {
             "" => format!("missing operator after `{shown}`"),
@@ -539,16 +544,18 @@ fn parse_predicate(of: &str, text: &str) -> Result<ValuePredicate, RuleError> {
         };
         return Err(RuleError::new(message).hint(format!("valid operators: {OPERATORS}")));
     };
-    let value = &text[sign.len()..];
-    Ok(match sign {
-        "=" | "==" => ValuePredicate::Equal(wanted(value, "=")?),
-        "!=" => ValuePredicate::NotEqual(wanted(value, sign)?),
-        "~" => ValuePredicate::Matches(matcher(value, sign)?),
-        "!~" => ValuePredicate::DoesNotMatch(matcher(value, sign)?),
+    let value = &text[symbol_text.len()..];
+    Ok(match symbol_text {
+        "=" | "==" => ValuePredicate::Equal(required_value(value, "=")?),
+        "!=" => ValuePredicate::NotEqual(required_value(value, symbol_text)?),
+        "~" => ValuePredicate::Matches(matcher(value, symbol_text)?),
+        "!~" => ValuePredicate::DoesNotMatch(matcher(value, symbol_text)?),
         _ => {
-            let order =
-                COMPARISON_OPERATORS.iter().find(|(known, _)| *known == sign).map_or(ComparisonOperator::Equal, |(_, order)| *order);
-            ValuePredicate::Compare(order, number(value, sign)?)
+            let operator = COMPARISON_OPERATORS
+                .iter()
+                .find(|(known, _)| *known == symbol_text)
+                .map_or(ComparisonOperator::Equal, |(_, operator)| *operator);
+            ValuePredicate::Compare(operator, number(value, symbol_text)?)
         }
     })
 }
@@ -558,14 +565,14 @@ impl fmt::Display for ValuePredicate {
         match self {
             ValuePredicate::Equal(value) => write!(f, "= {value}"),
             ValuePredicate::NotEqual(value) => write!(f, "!= {value}"),
-            ValuePredicate::Compare(order, value) => write!(f, "{} {value}", order.symbol()),
+            ValuePredicate::Compare(operator, value) => write!(f, "{} {value}", operator.symbol()),
             ValuePredicate::Matches(text) => write!(f, "~ {text}"),
             ValuePredicate::DoesNotMatch(text) => write!(f, "!~ {text}"),
             ValuePredicate::In(list) => write!(f, "in {}", list.join(", ")),
             ValuePredicate::NotIn(list) => write!(f, "not in {}", list.join(", ")),
             ValuePredicate::Contains(list) => write!(f, "contains {}", list.join(", ")),
             ValuePredicate::Version(range) => {
-                let parts: Vec<String> = range.iter().map(|(order, value)| format!("{} {value}", order.symbol())).collect();
+                let parts: Vec<String> = range.iter().map(|(operator, value)| format!("{} {value}", operator.symbol())).collect();
                 write!(f, "version {}", parts.join(", "))
             }
             ValuePredicate::Exists => write!(f, "exists"),
@@ -699,7 +706,7 @@ impl fmt::Display for DeviceRequest {
 }
 
 /// Implements the string conversions that serialize a rule as its text form.
-macro_rules! as_line {
+macro_rules! impl_string_conversions {
     ($($rule:ty),+) => {$(
         impl TryFrom<String> for $rule {
             type Error = RuleError;
@@ -714,7 +721,7 @@ macro_rules! as_line {
         }
     )+};
 }
-as_line!(Constraint, Affinity, Spread, DeviceRequest);
+impl_string_conversions!(Constraint, Affinity, Spread, DeviceRequest);
 
 /// Normalizes the aliases of an architecture to one name.
 pub fn architecture(text: &str) -> &str {

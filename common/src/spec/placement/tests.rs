@@ -13,7 +13,7 @@ fn holds(text: &str, value: Option<&str>) -> bool {
 
 #[test]
 fn each_operator_matches_expected_values() {
-    for (text, yes, no) in [
+    for (text, matching, non_matching) in [
         ("label.a = x", vec![Some("x")], vec![Some("y"), None]),
         ("label.a != x", vec![Some("y"), None], vec![Some("x")]),
         ("label.a < 10", vec![Some("9"), Some("9.99")], vec![Some("10"), Some("11"), Some("word"), None]),
@@ -29,10 +29,10 @@ fn each_operator_matches_expected_values() {
         ("label.a exists", vec![Some("")], vec![None]),
         ("label.a not exists", vec![None], vec![Some("")]),
     ] {
-        for value in yes {
+        for value in matching {
             assert!(holds(text, value), "{text}: {value:?}");
         }
-        for value in no {
+        for value in non_matching {
             assert!(!holds(text, value), "{text}: {value:?}");
         }
     }
@@ -80,26 +80,26 @@ fn default_placement_serializes_as_empty_object() {
 
 #[test]
 fn invalid_rules_have_messages_and_hints() {
-    let wrong = |text: &str| {
+    let error_for = |text: &str| {
         let error = text.parse::<Constraint>().unwrap_err();
         format!("{error}; {}", error.hint.clone().unwrap_or_default())
     };
-    assert_eq!(wrong(""), "the rule is empty; ");
+    assert_eq!(error_for(""), "the rule is empty; ");
     assert_eq!(
-        wrong("zone = a"),
+        error_for("zone = a"),
         "unknown node attribute `zone`; write `label.zone` for a label, or `attr.zone` for an attribute that the agent detects"
     );
-    assert_eq!(wrong("node.poole = a"), "unknown node field `poole`; did you mean `node.pool`?");
-    assert_eq!(wrong("label.zone"), format!("missing operator after `label.zone`; valid operators: {OPERATORS}"));
-    assert_eq!(wrong("label.zone is a"), format!("unknown operator `is`; valid operators: {OPERATORS}"));
-    assert_eq!(wrong("label.zone ="), "missing value after `label.zone =`; write `label.zone = VALUE`");
+    assert_eq!(error_for("node.poole = a"), "unknown node field `poole`; did you mean `node.pool`?");
+    assert_eq!(error_for("label.zone"), format!("missing operator after `label.zone`; valid operators: {OPERATORS}"));
+    assert_eq!(error_for("label.zone is a"), format!("unknown operator `is`; valid operators: {OPERATORS}"));
+    assert_eq!(error_for("label.zone ="), "missing value after `label.zone =`; write `label.zone = VALUE`");
     assert_eq!(
-        wrong("label.n > many"),
+        error_for("label.n > many"),
         "`many` is not a number, version or size, so it cannot be compared with >; for example `5.10` or `16G`"
     );
-    assert_eq!(wrong("label.a in x,,y"), "the list has an empty item; separate the values with commas: a, b");
-    assert!(wrong("label.a ~ (").starts_with("`(` is not a valid regular expression: "), "{}", wrong("label.a ~ ("));
-    assert_eq!(wrong("label.a ~ ((((.{99}){99}){99}){99}){99}").lines().count(), 1);
+    assert_eq!(error_for("label.a in x,,y"), "the list has an empty item; separate the values with commas: a, b");
+    assert!(error_for("label.a ~ (").starts_with("`(` is not a valid regular expression: "), "{}", error_for("label.a ~ ("));
+    assert_eq!(error_for("label.a ~ ((((.{99}){99}){99}){99}){99}").lines().count(), 1);
 }
 
 #[test]

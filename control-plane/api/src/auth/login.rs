@@ -99,30 +99,30 @@ impl Auth {
         &self,
         store: &Store,
         user: &str,
-        typed: PlainPassword,
+        plaintext: PlainPassword,
         attempt: AuthRequest<'_>,
     ) -> Result<UserName, LoginError> {
         let client_network = throttle_key(attempt.address);
         let account = (user.chars().take(ACCOUNT_MAX).collect::<String>(), client_network);
         let throttled_error = |retry_after| AuthError::Throttled { retry_after };
         lock(&self.failures).take(client_network, attempt.now).map_err(throttled_error)?;
-        lock(&self.guesses).take(account.clone(), attempt.now).map_err(throttled_error)?;
+        lock(&self.password_failures).take(account.clone(), attempt.now).map_err(throttled_error)?;
         let name = UserName::new(user).ok();
         let state = store.read().await?;
         let row = name.as_ref().and_then(|name| state.access.users.get(name)).filter(|row| !row.disabled);
         let password = row.and_then(|row| row.password.clone());
-        if !self.passwords.matches(typed, password).await? {
+        if !self.passwords.matches(plaintext, password).await? {
             return Err(LoginError::WrongCredentials);
         }
-        lock(&self.guesses).reset(&account);
+        lock(&self.password_failures).reset(&account);
         lock(&self.failures).refund(&client_network);
         name.ok_or(LoginError::WrongCredentials)
     }
 
     /// Validates a new password and returns the hash to store.
-    pub async fn hash_new_password(&self, store: &Store, typed: PlainPassword) -> Result<PasswordHash, LoginError> {
-        validate_new_password(&typed)?;
-        Ok(self.passwords.hash(typed, &*store.env.entropy).await?)
+    pub async fn hash_new_password(&self, store: &Store, plaintext: PlainPassword) -> Result<PasswordHash, LoginError> {
+        validate_new_password(&plaintext)?;
+        Ok(self.passwords.hash(plaintext, &*store.env.entropy).await?)
     }
 
     /// Runs a login that counts as a failure for its address until it succeeds. Used where every attempt calls an
@@ -147,8 +147,8 @@ impl Auth {
         let VerifiedIdentity { issuer, subject, name, groups } = verified;
         let state = store.read().await?;
         let identity = Some((issuer.clone(), subject.clone()));
-        let known = state.access.users.iter().find(|(_, row)| row.identity == identity).map(|(known, _)| known.clone());
-        let name = known.unwrap_or(name);
+        let existing = state.access.users.iter().find(|(_, row)| row.identity == identity).map(|(existing, _)| existing.clone());
+        let name = existing.unwrap_or(name);
         check_applied(store.propose(Command::Access(AccessChange::Vouched { name: name.clone(), issuer, subject, groups })).await?)?;
         Ok(name)
     }
@@ -211,25 +211,32 @@ impl Auth {
 
     /// Exchanges a refresh token for new tokens. The old refresh token is consumed.
     pub async fn refresh(&self, store: &Store, text: &str, attempt: AuthRequest<'_>) -> Result<(UserName, TokenPair), LoginError> {
-        let wrong = || match self.record_failure(attempt) {
+        let invalid_token = || match self.record_failure(attempt) {
             AuthError::Invalid => LoginError::InvalidRefreshToken,
             throttled => throttled.into(),
         };
-        let given = Credential::parse(CredentialKind::Refresh, text).ok_or_else(wrong)?;
-        let id = SessionId(given.id);
+        let presented_token = Credential::parse(CredentialKind::Refresh, text).ok_or_else(invalid_token)?;
+        let id = SessionId(presented_token.id);
         // Anyone can forge a well-formed token, so check it before writing to the Raft log.
-        let known = |state: &State| state.access.sessions.get(&id).is_some_and(|row| row.family_hash == given.family_hash());
-        if !known(&store.state()) && !known(&*store.read().await?) {
-            return Err(wrong());
+        let has_session =
+            |state: &State| state.access.sessions.get(&id).is_some_and(|row| row.family_hash == presented_token.family_hash());
+        if !has_session(&store.state()) && !has_session(&*store.read().await?) {
+            return Err(invalid_token());
         }
-        let next = given.next(self.tokens.next_secret(given.secret()));
+        let next = presented_token.next(self.tokens.next_secret(presented_token.secret()));
         let expires_at = attempt.at + SESSION_TTL;
-        let change = AccessChange::Refresh { id, family: given.family_hash(), presented: given.hash(), next: next.hash(), expires_at };
+        let change = AccessChange::Refresh {
+            id,
+            family: presented_token.family_hash(),
+            presented: presented_token.hash(),
+            next: next.hash(),
+            expires_at,
+        };
         check_applied(store.propose(Command::Access(change)).await?)?;
         // The stored session shows whether the refresh was accepted.
         let state = store.read().await?;
         let session = state.access.sessions.get(&id).filter(|session| session.secret_hash == next.hash());
-        let session = session.filter(|s| state.access.users.get(&s.user).is_some_and(|row| !row.disabled)).ok_or_else(wrong)?;
+        let session = session.filter(|s| state.access.users.get(&s.user).is_some_and(|row| !row.disabled)).ok_or_else(invalid_token)?;
         let opened = NewSession { session: id, credential: next.expose(CredentialKind::Refresh), expires_at: session.expires_at };
         Ok((session.user.clone(), self.issue_tokens(store, &session.user, opened).await?))
     }
@@ -237,8 +244,8 @@ impl Auth {
     /// Returns a change that replaces all signing keys with new ones.
     pub fn replace_signing_keys(&self, store: &Store) -> Result<AccessChange, LoginError> {
         let key = signing::new_key(&*self.tokens, &store.env).ok_or(LoginError::NoSigner)?;
-        let vouching = workload_identity::new_key(&*self.tokens, &store.env).ok_or(LoginError::NoSigner)?;
-        Ok(AccessChange::ReplaceSigningKeys { key, vouching })
+        let identity_key = workload_identity::new_key(&*self.tokens, &store.env).ok_or(LoginError::NoSigner)?;
+        Ok(AccessChange::ReplaceSigningKeys { key, vouching: identity_key })
     }
 }
 

@@ -114,8 +114,8 @@ impl Principal {
         Principal { name: format!("root@{server}").into(), kind: PrincipalKind::Root, grants: Arc::default(), key: None }
     }
 
-    fn for_user(name: UserName, by: AuthMethod, grants: Arc<Grants>, key: Option<Arc<ApiKey>>) -> Self {
-        Principal { name: format!("user:{name}").into(), kind: PrincipalKind::User(name, by), grants, key }
+    fn for_user(name: UserName, auth_method: AuthMethod, grants: Arc<Grants>, key: Option<Arc<ApiKey>>) -> Self {
+        Principal { name: format!("user:{name}").into(), kind: PrincipalKind::User(name, auth_method), grants, key }
     }
 
     /// Returns the principal's unique name. A user's name starts with `user:`.
@@ -172,9 +172,9 @@ impl Principal {
         match (&self.kind, &self.key) {
             (PrincipalKind::User(..), None) => permission == Permission::Own || self.grants.allows_anywhere(permission),
             (PrincipalKind::User(..), Some(key)) => {
-                let places = self.grants.0.iter().filter(|grant| grant.permissions.contains(permission)).map(|grant| &grant.binding.scope);
+                let scopes = self.grants.0.iter().filter(|grant| grant.permissions.contains(permission)).map(|grant| &grant.binding.scope);
                 // If two scopes overlap, one contains the other, so testing each scope is enough.
-                places.chain(&key.places).any(|place| self.may(permission, place))
+                scopes.chain(&key.places).any(|key_scope| self.may(permission, key_scope))
             }
             _ => self.may(permission, &Scope::Everything),
         }
@@ -193,7 +193,8 @@ impl Principal {
             PrincipalKind::AdminToken | PrincipalKind::Root => true,
             PrincipalKind::Anonymous => false,
             PrincipalKind::User(..) => {
-                let within = |key: &ApiKey| key.places.is_empty() || key.places.iter().any(|place| place.covers(at) || at.covers(place));
+                let within =
+                    |key: &ApiKey| key.places.is_empty() || key.places.iter().any(|key_scope| key_scope.covers(at) || at.covers(key_scope));
                 self.grants.can_see(at) && self.key.as_ref().is_none_or(|key| within(key))
             }
         }
@@ -202,7 +203,7 @@ impl Principal {
 
 fn key_allows(key: &ApiKey, permission: Permission, at: &Scope) -> bool {
     key.permissions.as_ref().is_none_or(|names| names.contains(permission.as_str()))
-        && (key.places.is_empty() || key.places.iter().any(|place| place.covers(at)))
+        && (key.places.is_empty() || key.places.iter().any(|key_scope| key_scope.covers(at)))
 }
 
 /// The reason a request failed authentication or authorization.
@@ -256,8 +257,8 @@ enum PresentedCredential<'a> {
 
 impl<'a> PresentedCredential<'a> {
     fn from_headers(headers: &'a HeaderMap) -> Option<Self> {
-        let mut given = headers.get_all(AUTHORIZATION).iter();
-        match (given.next(), given.next()) {
+        let mut presented = headers.get_all(AUTHORIZATION).iter();
+        match (presented.next(), presented.next()) {
             (None, _) => session::cookie(headers).map(PresentedCredential::Cookie),
             (Some(value), None) => {
                 Some(value.to_str().ok().and_then(bearer).map_or(PresentedCredential::Unreadable, PresentedCredential::Bearer))
@@ -275,12 +276,12 @@ pub struct Auth {
     passwords: PasswordHasher,
     failures: Mutex<Throttle<IpAddr>>,
     /// Failed password attempts, by account and address.
-    guesses: Mutex<Throttle<(String, IpAddr)>>,
+    password_failures: Mutex<Throttle<(String, IpAddr)>>,
     /// Access tokens with a verified signature, by token hash, with the id of the signing key.
     verified: Mutex<BTreeMap<[u8; 32], (Claims, String)>>,
     /// Cached grants by user, valid as of [`Access::changed`].
     grants: Mutex<(u64, BTreeMap<UserName, Arc<Grants>>)>,
-    used: Mutex<PendingUsage>,
+    pending_usage: Mutex<PendingUsage>,
     pub freshness: StateFreshness,
     pub providers: oidc::OidcClient,
 }
@@ -311,10 +312,10 @@ impl Auth {
             tokens,
             passwords: PasswordHasher::new(),
             failures: Mutex::new(Throttle::new(FAILURES_BURST, FAILURES_PER_SECOND)),
-            guesses: Mutex::new(Throttle::new(throttle::PASSWORDS_BURST, throttle::PASSWORDS_PER_SECOND)),
+            password_failures: Mutex::new(Throttle::new(throttle::PASSWORDS_BURST, throttle::PASSWORDS_PER_SECOND)),
             verified: Mutex::default(),
             grants: Mutex::default(),
-            used: Mutex::default(),
+            pending_usage: Mutex::default(),
             freshness: StateFreshness::default(),
             providers: oidc::OidcClient::default(),
         }
@@ -328,10 +329,12 @@ impl Auth {
     /// Returns whether the request's credential is only accepted while the state is fresh. This holds for everything
     /// except the admin token and its sessions, used from this server's own host.
     pub fn requires_fresh_state(&self, headers: &HeaderMap, address: IpAddr) -> bool {
-        let here = address.to_canonical().is_loopback();
+        let is_local = address.to_canonical().is_loopback();
         match PresentedCredential::from_headers(headers) {
-            Some(PresentedCredential::Bearer(text)) => !here || text.starts_with(CredentialKind::Key.prefix()) || jwt::looks_like_jwt(text),
-            Some(PresentedCredential::Cookie(text)) => !here || text.starts_with(CredentialKind::Session.prefix()),
+            Some(PresentedCredential::Bearer(text)) => {
+                !is_local || text.starts_with(CredentialKind::Key.prefix()) || jwt::looks_like_jwt(text)
+            }
+            Some(PresentedCredential::Cookie(text)) => !is_local || text.starts_with(CredentialKind::Session.prefix()),
             Some(PresentedCredential::Unreadable) | None => false,
         }
     }
@@ -344,8 +347,8 @@ impl Auth {
     /// # Errors
     /// [`AuthError::Missing`] without a credential, or the reason the credential was rejected.
     pub fn authenticate(&self, attempt: AuthRequest<'_>, state: &State) -> Result<Principal, AuthError> {
-        let Some(given) = PresentedCredential::from_headers(attempt.headers) else { return Err(AuthError::Missing) };
-        let principal = match given {
+        let Some(presented) = PresentedCredential::from_headers(attempt.headers) else { return Err(AuthError::Missing) };
+        let principal = match presented {
             PresentedCredential::Unreadable => None,
             PresentedCredential::Cookie(text) if text.starts_with(CredentialKind::Session.prefix()) => {
                 self.authenticate_cookie(text, attempt, state)
@@ -366,8 +369,8 @@ impl Auth {
         // CSRF protection. A browser sends the cookie no matter which page triggers the request. SameSite blocks other
         // sites, and requiring an Origin also blocks other ports of this host. A foreign Origin was rejected earlier. A
         // WebSocket upgrade counts as a change, because it starts as a GET but can then do anything.
-        let changes = !attempt.method.is_safe() || attempt.headers.contains_key(UPGRADE);
-        if matches!(given, PresentedCredential::Cookie(_)) && changes && !attempt.headers.contains_key(ORIGIN) {
+        let is_mutating = !attempt.method.is_safe() || attempt.headers.contains_key(UPGRADE);
+        if matches!(presented, PresentedCredential::Cookie(_)) && is_mutating && !attempt.headers.contains_key(ORIGIN) {
             return Err(AuthError::MissingOrigin);
         }
         Ok(principal)
@@ -376,13 +379,13 @@ impl Auth {
     /// Re-evaluates a principal against a newer state, for long-running requests. Returns `None` if its session or key
     /// is no longer valid.
     pub fn revalidate(&self, principal: &Principal, state: &State, at: Timestamp) -> Option<Principal> {
-        let PrincipalKind::User(name, by) = &principal.kind else { return Some(principal.clone()) };
+        let PrincipalKind::User(name, auth_method) = &principal.kind else { return Some(principal.clone()) };
         let access = &state.access;
-        let key = match by {
+        let key = match auth_method {
             AuthMethod::Session(id) => access.sessions.get(id).filter(|session| session.expires_at > at).map(|_| None)?,
             AuthMethod::Key(id) => Some(access.keys.get(id).filter(|key| key.expires_at.is_none_or(|until| until > at))?.clone()),
         };
-        Some(Principal::for_user(name.clone(), *by, self.grants_of(access, name)?, key))
+        Some(Principal::for_user(name.clone(), *auth_method, self.grants_of(access, name)?, key))
     }
 
     fn record_failure(&self, attempt: AuthRequest<'_>) -> AuthError {
@@ -393,27 +396,27 @@ impl Auth {
     }
 
     fn authenticate_cookie(&self, text: &str, attempt: AuthRequest<'_>, state: &State) -> Option<Principal> {
-        let given = Credential::parse(CredentialKind::Session, text)?;
-        let id = SessionId(given.id);
+        let presented = Credential::parse(CredentialKind::Session, text)?;
+        let id = SessionId(presented.id);
         let session = state.access.sessions.get(&id).filter(|session| session.browser && session.expires_at > attempt.at)?;
-        if !given.matches(&session.secret_hash) {
+        if !presented.matches(&session.secret_hash) {
             return None;
         }
         if attempt.at.since(session.used_at) > LAST_USED_GRANULARITY {
-            record_use(&mut lock(&self.used).sessions, id);
+            record_use(&mut lock(&self.pending_usage).sessions, id);
         }
         Some(Principal::for_user(session.user.clone(), AuthMethod::Session(id), self.grants_of(&state.access, &session.user)?, None))
     }
 
     fn authenticate_key(&self, text: &str, attempt: AuthRequest<'_>, state: &State) -> Option<Principal> {
-        let given = Credential::parse(CredentialKind::Key, text)?;
-        let id = KeyId(given.id);
+        let presented = Credential::parse(CredentialKind::Key, text)?;
+        let id = KeyId(presented.id);
         let key = state.access.keys.get(&id).filter(|key| key.expires_at.is_none_or(|until| until > attempt.at))?;
-        if !given.matches(&key.secret_hash) {
+        if !presented.matches(&key.secret_hash) {
             return None;
         }
         if key.used_at.is_none_or(|used| attempt.at.since(used) > LAST_USED_GRANULARITY) {
-            record_use(&mut lock(&self.used).keys, id);
+            record_use(&mut lock(&self.pending_usage).keys, id);
         }
         Some(Principal::for_user(key.user.clone(), AuthMethod::Key(id), self.grants_of(&state.access, &key.user)?, Some(key.clone())))
     }
@@ -421,8 +424,8 @@ impl Auth {
     fn authenticate_token(&self, text: &str, attempt: AuthRequest<'_>, state: &State) -> Option<Principal> {
         let signing = &state.access.signing;
         let hash = *blake3::hash(text.as_bytes()).as_bytes();
-        let known = lock(&self.verified).get(&hash).cloned();
-        let (claims, _) = match known {
+        let cached = lock(&self.verified).get(&hash).cloned();
+        let (claims, _) = match cached {
             Some((claims, key)) => {
                 Some((claims, key)).filter(|(c, key)| c.is_valid_at(attempt.at) && signing.iter().any(|k| k.id == *key))?
             }
@@ -445,16 +448,16 @@ impl Auth {
     /// Returns a user's grants, or `None` if the user is removed or disabled.
     fn grants_of(&self, access: &Access, user: &UserName) -> Option<Arc<Grants>> {
         access.users.get(user).filter(|row| !row.disabled)?;
-        let mut remembered = lock(&self.grants);
-        if remembered.0 != access.changed || remembered.1.len() >= CACHE_MAX {
-            *remembered = (access.changed, BTreeMap::new());
+        let mut cache = lock(&self.grants);
+        if cache.0 != access.changed || cache.1.len() >= CACHE_MAX {
+            *cache = (access.changed, BTreeMap::new());
         }
-        Some(remembered.1.entry(user.clone()).or_insert_with(|| Arc::new(Grants::for_user(access, user))).clone())
+        Some(cache.1.entry(user.clone()).or_insert_with(|| Arc::new(Grants::for_user(access, user))).clone())
     }
 
     /// Returns the pending last-used updates for keys and sessions, if a flush is due.
     pub fn take_usage_update(&self, now: Duration) -> Option<AccessChange> {
-        let mut used = lock(&self.used);
+        let mut used = lock(&self.pending_usage);
         let flushed = used.flushed_at.is_some_and(|flushed| now.saturating_sub(flushed) < USAGE_FLUSH_INTERVAL);
         if flushed || used.keys.is_empty() && used.sessions.is_empty() {
             return None;

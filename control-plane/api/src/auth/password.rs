@@ -47,14 +47,14 @@ pub type PlainPassword = Zeroizing<String>;
 ///
 /// # Errors
 /// [`BadPassword`] if it is too short, too long or too simple.
-pub fn validate_new_password(typed: &str) -> Result<(), BadPassword> {
-    if typed.len() > PASSWORD_MAX {
+pub fn validate_new_password(plaintext: &str) -> Result<(), BadPassword> {
+    if plaintext.len() > PASSWORD_MAX {
         return Err(BadPassword::Long);
     }
-    if typed.chars().count() < PASSWORD_MIN {
+    if plaintext.chars().count() < PASSWORD_MIN {
         return Err(BadPassword::Short);
     }
-    let distinct: std::collections::BTreeSet<char> = typed.chars().collect();
+    let distinct: std::collections::BTreeSet<char> = plaintext.chars().collect();
     if distinct.len() < 3 { Err(BadPassword::TooSimple) } else { Ok(()) }
 }
 
@@ -74,45 +74,45 @@ impl PasswordHasher {
 
     async fn run<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> Result<T, HasherBusy> {
         let _queue_permit = self.waiting.try_acquire().map_err(|_| HasherBusy)?;
-        let turn = self.running.clone().acquire_owned().await.map_err(|_| HasherBusy)?;
+        let permit = self.running.clone().acquire_owned().await.map_err(|_| HasherBusy)?;
         let hashing = tokio::task::spawn_blocking(move || {
             // Hold the permit until the work ends, even if the caller has stopped waiting.
-            let _turn = turn;
+            let _permit = permit;
             work()
         });
         hashing.await.map_err(|_| HasherBusy)
     }
 
-    pub async fn hash(&self, typed: PlainPassword, entropy: &dyn Entropy) -> Result<PasswordHash, HasherBusy> {
+    pub async fn hash(&self, plaintext: PlainPassword, entropy: &dyn Entropy) -> Result<PasswordHash, HasherBusy> {
         let mut salt = vec![0u8; SALT_BYTES];
         entropy.fill(&mut salt);
         self.run(move || {
-            let hash = derive(&typed, &salt, MEMORY_KIB, PASSES, LANES).unwrap_or_default();
+            let hash = derive(&plaintext, &salt, MEMORY_KIB, PASSES, LANES).unwrap_or_default();
             PasswordHash { memory_kib: MEMORY_KIB, passes: PASSES, lanes: LANES, salt, hash: hash.to_vec() }
         })
         .await
     }
 
     /// Verifies a password. Without a stored hash, takes equally long and returns `false`.
-    pub async fn matches(&self, typed: PlainPassword, stored: Option<PasswordHash>) -> Result<bool, HasherBusy> {
+    pub async fn matches(&self, plaintext: PlainPassword, stored: Option<PasswordHash>) -> Result<bool, HasherBusy> {
         self.run(move || {
-            let (stored, real) = match stored {
+            let (stored, has_stored_hash) = match stored {
                 Some(stored) => (stored, true),
                 None => (dummy_hash().clone(), false),
             };
-            let made = derive(&typed, &stored.salt, stored.memory_kib, stored.passes, stored.lanes);
-            let same = made.is_some_and(|made| bool::from(made.ct_eq(&stored.hash)));
-            same && real
+            let computed = derive(&plaintext, &stored.salt, stored.memory_kib, stored.passes, stored.lanes);
+            let same = computed.is_some_and(|computed| bool::from(computed.ct_eq(&stored.hash)));
+            same && has_stored_hash
         })
         .await
     }
 }
 
-fn derive(typed: &str, salt: &[u8], memory_kib: u32, passes: u32, lanes: u32) -> Option<[u8; HASH_BYTES]> {
+fn derive(plaintext: &str, salt: &[u8], memory_kib: u32, passes: u32, lanes: u32) -> Option<[u8; HASH_BYTES]> {
     let params = Params::new(memory_kib, passes, lanes, Some(HASH_BYTES)).ok()?;
-    let mut made = [0u8; HASH_BYTES];
-    Argon2::new(Algorithm::Argon2id, Version::V0x13, params).hash_password_into(typed.as_bytes(), salt, &mut made).ok()?;
-    Some(made)
+    let mut computed = [0u8; HASH_BYTES];
+    Argon2::new(Algorithm::Argon2id, Version::V0x13, params).hash_password_into(plaintext.as_bytes(), salt, &mut computed).ok()?;
+    Some(computed)
 }
 
 /// Returns the dummy hash that an unknown user's password is compared with.
@@ -139,19 +139,23 @@ mod tests {
         }
     }
 
-    fn typed(text: &str) -> PlainPassword {
+    fn password_of(text: &str) -> PlainPassword {
         Zeroizing::new(text.to_owned())
     }
 
     #[tokio::test]
     async fn only_the_correct_password_of_a_known_user_matches() {
         let passwords = PasswordHasher::new();
-        let stored = passwords.hash(typed("correct horse battery"), &FixedEntropy(1)).await.unwrap();
+        let stored = passwords.hash(password_of("correct horse battery"), &FixedEntropy(1)).await.unwrap();
         assert_eq!((stored.memory_kib, stored.passes, stored.lanes), (19_456, 2, 1));
-        assert_ne!(stored, passwords.hash(typed("correct horse battery"), &FixedEntropy(2)).await.unwrap(), "another salt");
-        assert!(passwords.matches(typed("correct horse battery"), Some(stored.clone())).await.unwrap());
-        assert!(!passwords.matches(typed("correct horse batterx"), Some(stored)).await.unwrap());
-        assert!(!passwords.matches(typed(""), None).await.unwrap());
+        assert_ne!(
+            stored,
+            passwords.hash(password_of("correct horse battery"), &FixedEntropy(2)).await.unwrap(),
+            "a different salt must give a different hash"
+        );
+        assert!(passwords.matches(password_of("correct horse battery"), Some(stored.clone())).await.unwrap());
+        assert!(!passwords.matches(password_of("correct horse batterx"), Some(stored)).await.unwrap());
+        assert!(!passwords.matches(password_of(""), None).await.unwrap());
     }
 
     #[test]

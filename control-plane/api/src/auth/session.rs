@@ -28,19 +28,19 @@ pub const COOKIE_NAME: &str = "__Host-optimus";
 /// Maximum number of outstanding codes. At the limit, the oldest is dropped.
 const CODES_MAX: usize = 16;
 /// Maximum number of logged-out cookies remembered. At the limit, the one that expires first is dropped.
-const ENDED_MAX: usize = 4096;
+const LOGGED_OUT_MAX: usize = 4096;
 
-const NONCE: usize = 16;
-const MAC: usize = 32;
-const COOKIE_BYTES: usize = 8 + NONCE + MAC;
+const NONCE_BYTES: usize = 16;
+const MAC_BYTES: usize = 32;
+const COOKIE_BYTES: usize = 8 + NONCE_BYTES + MAC_BYTES;
 
-type Nonce = [u8; NONCE];
+type Nonce = [u8; NONCE_BYTES];
 
 #[derive(Default)]
 struct Inner {
     /// Hash and expiry time of each code, oldest first.
     codes: Vec<([u8; 32], Timestamp)>,
-    ended: BTreeMap<Nonce, Timestamp>,
+    logged_out: BTreeMap<Nonce, Timestamp>,
 }
 
 pub(super) struct AdminSessions {
@@ -60,7 +60,7 @@ impl AdminSessions {
 
     /// Creates a code for one session, and returns it with its expiry time.
     pub fn issue_code(&self, now: Timestamp, entropy: &dyn Entropy) -> (String, Timestamp) {
-        let mut bytes = [0u8; NONCE];
+        let mut bytes = [0u8; NONCE_BYTES];
         entropy.fill(&mut bytes);
         let (code, expires_at) = (URL_SAFE_NO_PAD.encode(bytes), now + CODE_TTL.into());
         let mut inner = self.inner();
@@ -77,40 +77,40 @@ impl AdminSessions {
         let mut inner = self.inner();
         inner.codes.retain(|(_, until)| *until > now);
         // The comparison is constant-time, although the hash of a guess would reveal little.
-        let at = inner.codes.iter().position(|(held, _)| hash == *held)?;
+        let at = inner.codes.iter().position(|(stored, _)| hash == *stored)?;
         inner.codes.remove(at);
         drop(inner);
         let expires_at = now + SESSION_TTL.into();
         let mut bytes = [0u8; COOKIE_BYTES];
         bytes[..8].copy_from_slice(&expires_at.0.to_be_bytes());
-        entropy.fill(&mut bytes[8..8 + NONCE]);
-        let mac = blake3::keyed_hash(&self.key, &bytes[..8 + NONCE]);
-        bytes[8 + NONCE..].copy_from_slice(mac.as_bytes());
+        entropy.fill(&mut bytes[8..8 + NONCE_BYTES]);
+        let mac = blake3::keyed_hash(&self.key, &bytes[..8 + NONCE_BYTES]);
+        bytes[8 + NONCE_BYTES..].copy_from_slice(mac.as_bytes());
         Some((URL_SAFE_NO_PAD.encode(bytes), expires_at))
     }
 
     /// Returns whether the cookie belongs to a valid session.
     pub fn is_valid(&self, cookie: &str, now: Timestamp) -> bool {
-        self.verify_cookie(cookie).is_some_and(|(nonce, until)| until > now && !self.inner().ended.contains_key(&nonce))
+        self.verify_cookie(cookie).is_some_and(|(nonce, until)| until > now && !self.inner().logged_out.contains_key(&nonce))
     }
 
     /// Ends a session on this server. Other servers would still accept the cookie, but the browser has discarded it.
     pub fn end(&self, cookie: &str, now: Timestamp) {
         let Some((nonce, until)) = self.verify_cookie(cookie) else { return };
         let mut inner = self.inner();
-        inner.ended.retain(|_, until| *until > now);
-        if inner.ended.len() >= ENDED_MAX
-            && let Some(soonest) = inner.ended.iter().min_by_key(|(_, until)| **until).map(|(nonce, _)| *nonce)
+        inner.logged_out.retain(|_, until| *until > now);
+        if inner.logged_out.len() >= LOGGED_OUT_MAX
+            && let Some(soonest) = inner.logged_out.iter().min_by_key(|(_, until)| **until).map(|(nonce, _)| *nonce)
         {
-            inner.ended.remove(&soonest);
+            inner.logged_out.remove(&soonest);
         }
-        inner.ended.insert(nonce, until);
+        inner.logged_out.insert(nonce, until);
     }
 
     fn verify_cookie(&self, cookie: &str) -> Option<(Nonce, Timestamp)> {
         let bytes: [u8; COOKIE_BYTES] = URL_SAFE_NO_PAD.decode(cookie).ok()?.try_into().ok()?;
-        let (payload, mac) = bytes.split_at(8 + NONCE);
-        let mac: [u8; MAC] = mac.try_into().ok()?;
+        let (payload, mac) = bytes.split_at(8 + NONCE_BYTES);
+        let mac: [u8; MAC_BYTES] = mac.try_into().ok()?;
         if blake3::keyed_hash(&self.key, payload) != mac {
             return None;
         }
@@ -127,8 +127,8 @@ pub fn cookie(headers: &HeaderMap) -> Option<&str> {
 /// Returns the named cookie, if the request has exactly one.
 pub fn cookie_named<'a>(wanted: &str, headers: &'a HeaderMap) -> Option<&'a str> {
     let pairs = headers.get_all(COOKIE).iter().filter_map(|value| value.to_str().ok()).flat_map(|value| value.split(';'));
-    let mut ours = pairs.filter_map(|pair| pair.trim().split_once('=')).filter(|(name, _)| *name == wanted).map(|(_, value)| value);
-    match (ours.next(), ours.next()) {
+    let mut matching = pairs.filter_map(|pair| pair.trim().split_once('=')).filter(|(name, _)| *name == wanted).map(|(_, value)| value);
+    match (matching.next(), matching.next()) {
         (Some(value), None) => Some(value),
         _ => None,
     }
@@ -158,9 +158,9 @@ mod tests {
         let (code, until) = sessions.issue_code(NOW, &entropy);
         assert!(sessions.redeem_code("AAAA", NOW, &entropy).is_none());
         assert!(sessions.redeem_code(&code, NOW, &entropy).is_some());
-        assert!(sessions.redeem_code(&code, NOW, &entropy).is_none(), "used twice");
+        assert!(sessions.redeem_code(&code, NOW, &entropy).is_none(), "a code must not be redeemable twice");
         let (late, _) = sessions.issue_code(NOW, &entropy);
-        assert!(sessions.redeem_code(&late, until, &entropy).is_none(), "used too late");
+        assert!(sessions.redeem_code(&late, until, &entropy).is_none(), "an expired code must be rejected");
         let codes: Vec<_> = (0..=CODES_MAX).map(|_| sessions.issue_code(NOW, &entropy).0).collect();
         assert!(sessions.redeem_code(&codes[0], NOW, &entropy).is_none() && sessions.redeem_code(&codes[1], NOW, &entropy).is_some());
     }
@@ -169,35 +169,38 @@ mod tests {
     fn cookie_is_valid_on_every_server_until_it_expires() {
         let entropy = CountingEntropy::default();
         let token = AdminToken::generate(&entropy);
-        let (here, there) = (AdminSessions::new(&token), AdminSessions::new(&token));
-        let (cookie, until) = here.redeem_code(&here.issue_code(NOW, &entropy).0, NOW, &entropy).unwrap();
-        assert!(here.is_valid(&cookie, NOW) && there.is_valid(&cookie, NOW) && !there.is_valid(&cookie, until));
-        assert!(!AdminSessions::new(&AdminToken::generate(&entropy)).is_valid(&cookie, NOW), "another token, other sessions");
+        let (issuer, other_server) = (AdminSessions::new(&token), AdminSessions::new(&token));
+        let (cookie, until) = issuer.redeem_code(&issuer.issue_code(NOW, &entropy).0, NOW, &entropy).unwrap();
+        assert!(issuer.is_valid(&cookie, NOW) && other_server.is_valid(&cookie, NOW) && !other_server.is_valid(&cookie, until));
+        assert!(
+            !AdminSessions::new(&AdminToken::generate(&entropy)).is_valid(&cookie, NOW),
+            "a different admin token must not accept the cookie"
+        );
         let mut forged = URL_SAFE_NO_PAD.decode(&cookie).unwrap();
         for at in 0..forged.len() {
             forged[at] ^= 1;
-            assert!(!here.is_valid(&URL_SAFE_NO_PAD.encode(&forged), NOW), "byte {at} changed");
+            assert!(!issuer.is_valid(&URL_SAFE_NO_PAD.encode(&forged), NOW), "byte {at} changed");
             forged[at] ^= 1;
         }
         for bad in ["", "x", "====", &cookie[1..]] {
-            assert!(!here.is_valid(bad, NOW), "{bad}");
+            assert!(!issuer.is_valid(bad, NOW), "{bad}");
         }
-        here.end(&cookie, NOW);
-        assert!(!here.is_valid(&cookie, NOW));
+        issuer.end(&cookie, NOW);
+        assert!(!issuer.is_valid(&cookie, NOW));
     }
 
     #[test]
     fn cookie_is_found_among_others_and_duplicates_are_rejected() {
-        let of = |values: &[&str]| {
+        let cookie_from = |values: &[&str]| {
             let mut headers = HeaderMap::new();
             for value in values {
                 headers.append(COOKIE, value.parse().unwrap());
             }
             cookie(&headers).map(str::to_owned)
         };
-        assert_eq!(of(&["a=b; __Host-optimus=c"]).as_deref(), Some("c"));
-        assert_eq!(of(&["a=b", "__Host-optimus=c"]).as_deref(), Some("c"));
-        assert_eq!(of(&["__Host-optimus=c; __Host-optimus=d"]), None);
-        assert_eq!(of(&["optimus=c"]), None);
+        assert_eq!(cookie_from(&["a=b; __Host-optimus=c"]).as_deref(), Some("c"));
+        assert_eq!(cookie_from(&["a=b", "__Host-optimus=c"]).as_deref(), Some("c"));
+        assert_eq!(cookie_from(&["__Host-optimus=c; __Host-optimus=d"]), None);
+        assert_eq!(cookie_from(&["optimus=c"]), None);
     }
 }

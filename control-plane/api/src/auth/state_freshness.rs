@@ -44,7 +44,7 @@ impl StateFreshness {
             self.0.fetch_max(started_at.as_millis() as u64 + 1, Ordering::Relaxed);
             return Ok(());
         }
-        let known = age(clock.monotonic()).is_some_and(|age| age < REVOKED_WITHIN);
-        if known { Ok(()) } else { Err(AuthError::StaleState { retry_after: RETRY_AFTER }) }
+        let is_fresh = age(clock.monotonic()).is_some_and(|age| age < REVOKED_WITHIN);
+        if is_fresh { Ok(()) } else { Err(AuthError::StaleState { retry_after: RETRY_AFTER }) }
     }
 }

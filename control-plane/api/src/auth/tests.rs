@@ -85,10 +85,10 @@ fn only_the_local_admin_token_works_with_stale_state() {
     let mut session = HeaderMap::new();
     session.insert(http::header::COOKIE, format!("{}=1.2.3", session::COOKIE_NAME).parse().unwrap());
     let mapped: IpAddr = "::ffff:127.0.0.1".parse().unwrap();
-    let elsewhere = IpAddr::from([10, 0, 0, 1]);
+    let remote_address = IpAddr::from([10, 0, 0, 1]);
     for given in [&admin, &session] {
         assert!(!auth.requires_fresh_state(given, LOOPBACK) && !auth.requires_fresh_state(given, mapped), "{given:?}");
-        assert!(auth.requires_fresh_state(given, elsewhere), "{given:?}");
+        assert!(auth.requires_fresh_state(given, remote_address), "{given:?}");
     }
     for users in ["Bearer opt_key_x", "Bearer a.b.c"] {
         assert!(auth.requires_fresh_state(&headers(users), LOOPBACK), "{users}");
@@ -104,7 +104,7 @@ fn two_credentials_are_refused() {
 }
 
 #[test]
-fn guessing_is_throttled_but_locks_nobody_out() {
+fn failed_attempts_are_throttled_without_blocking_valid_credentials() {
     let token = AdminToken::generate(&FixedEntropy(7));
     let (auth, state) = (auth(&token), State::default());
     let wrong = headers("Bearer nope");
@@ -114,8 +114,8 @@ fn guessing_is_throttled_but_locks_nobody_out() {
     assert!(matches!(auth.authenticate(request_from(&wrong, LOOPBACK), &state), Err(AuthError::Throttled { .. })));
     let right = headers(&format!("Bearer {}", token.expose()));
     assert_eq!(auth.authenticate(request_from(&right, LOOPBACK), &state), Ok(Principal::admin_token()));
-    let elsewhere = IpAddr::from([10, 0, 0, 1]);
-    assert_eq!(auth.authenticate(request_from(&wrong, elsewhere), &state), Err(AuthError::Invalid));
+    let remote_address = IpAddr::from([10, 0, 0, 1]);
+    assert_eq!(auth.authenticate(request_from(&wrong, remote_address), &state), Err(AuthError::Invalid));
 }
 
 /// Builds a state in which ana is a developer in shop/prod and a viewer of all of blog. Her API key may only deploy,
@@ -161,8 +161,8 @@ fn api_key_acts_as_its_user_within_its_limits_until_expiry() {
     let key = authenticate(&state, 0).unwrap();
     let scope_of = |project, environment| Scope::Environment(name(project), name(environment));
     assert!(key.may(Permission::Deploy, &scope_of("shop", "prod")));
-    assert!(!key.may(Permission::View, &scope_of("shop", "prod")), "its user may, the key may not");
-    assert!(!key.may(Permission::Deploy, &scope_of("shop", "dev")), "the key may, its user may not");
+    assert!(!key.may(Permission::View, &scope_of("shop", "prod")), "the key must not have permissions beyond its own list");
+    assert!(!key.may(Permission::Deploy, &scope_of("shop", "dev")), "the key must not have permissions beyond its user's");
     assert!(key.may_somewhere(Permission::Deploy) && !key.may_somewhere(Permission::View));
     assert!(key.may_know_of(&scope_of("shop", "prod")) && !key.may_know_of(&scope_of("blog", "prod")));
     assert_eq!(
@@ -183,7 +183,7 @@ fn api_key_acts_as_its_user_within_its_limits_until_expiry() {
     assert_eq!(auth.authenticate(request_from(&forged, LOOPBACK), &state), Err(AuthError::Invalid));
     let access = Arc::make_mut(&mut state.access);
     Arc::make_mut(access.users.get_mut(&UserName::new("ana").unwrap()).unwrap()).disabled = true;
-    assert_eq!(authenticate(&state, 0), Err(AuthError::Invalid), "its user is disabled");
+    assert_eq!(authenticate(&state, 0), Err(AuthError::Invalid), "the key of a disabled user must be rejected");
     assert_eq!(auth.revalidate(&key, &state, Timestamp(0)), None);
 }
 
@@ -192,13 +192,13 @@ fn roles_apply_in_their_scope_and_group_names_match_exactly() {
     let (auth, state, _) = fixture();
     let ana = UserName::new("ana").unwrap();
     let grants = auth.grants_of(&state.access, &ana).unwrap();
-    let who = Principal::for_user(ana, AuthMethod::Session(SessionId(Uuid::nil())), grants, None);
+    let principal = Principal::for_user(ana, AuthMethod::Session(SessionId(Uuid::nil())), grants, None);
     let scope_of = |project, environment| Scope::Environment(name(project), name(environment));
-    assert!(who.may(Permission::Scale, &scope_of("shop", "prod")) && !who.may(Permission::Scale, &scope_of("shop", "dev")));
-    assert!(who.may(Permission::View, &scope_of("blog", "any")) && !who.may(Permission::Scale, &scope_of("blog", "any")));
-    assert!(!who.may(Permission::View, &Scope::Everything) && !who.may(Permission::View, &Scope::Project(name("shop"))));
-    assert!(who.may_know_of(&Scope::Project(name("shop"))) && !who.may_know_of(&Scope::Project(name("sho"))));
-    assert!(who.can_see(&name("blog"), &name("x")) && !who.can_see(&name("shop"), &name("dev")));
+    assert!(principal.may(Permission::Scale, &scope_of("shop", "prod")) && !principal.may(Permission::Scale, &scope_of("shop", "dev")));
+    assert!(principal.may(Permission::View, &scope_of("blog", "any")) && !principal.may(Permission::Scale, &scope_of("blog", "any")));
+    assert!(!principal.may(Permission::View, &Scope::Everything) && !principal.may(Permission::View, &Scope::Project(name("shop"))));
+    assert!(principal.may_know_of(&Scope::Project(name("shop"))) && !principal.may_know_of(&Scope::Project(name("sho"))));
+    assert!(principal.can_see(&name("blog"), &name("x")) && !principal.can_see(&name("shop"), &name("dev")));
 }
 
 #[test]

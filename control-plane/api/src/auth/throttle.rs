@@ -18,7 +18,7 @@ pub const THROTTLED_ADDRESSES_MAX: usize = 4096;
 
 #[derive(Debug, Clone, Copy)]
 struct Bucket {
-    left: f64,
+    tokens: f64,
     updated: Duration,
 }
 
@@ -36,8 +36,8 @@ impl<K: Ord + Clone> Throttle<K> {
     }
 
     fn refilled(&self, bucket: Bucket, now: Duration) -> f64 {
-        let passed = now.saturating_sub(bucket.updated).as_secs_f64();
-        (bucket.left + passed * self.per_second).min(self.burst)
+        let elapsed = now.saturating_sub(bucket.updated).as_secs_f64();
+        (bucket.tokens + elapsed * self.per_second).min(self.burst)
     }
 
     /// Takes one token, or returns the time until one is available.
@@ -45,17 +45,17 @@ impl<K: Ord + Clone> Throttle<K> {
         if !self.buckets.contains_key(&key) && self.buckets.len() >= THROTTLED_ADDRESSES_MAX {
             self.evict(now);
         }
-        let held = self.buckets.get(&key).copied().unwrap_or(Bucket { left: self.burst, updated: now });
-        let left = self.refilled(held, now);
-        let taken = left >= 1.0;
-        self.buckets.insert(key, Bucket { left: if taken { left - 1.0 } else { left }, updated: held.updated.max(now) });
-        if taken { Ok(()) } else { Err(Duration::from_secs_f64((1.0 - left) / self.per_second)) }
+        let bucket = self.buckets.get(&key).copied().unwrap_or(Bucket { tokens: self.burst, updated: now });
+        let available = self.refilled(bucket, now);
+        let allowed = available >= 1.0;
+        self.buckets.insert(key, Bucket { tokens: if allowed { available - 1.0 } else { available }, updated: bucket.updated.max(now) });
+        if allowed { Ok(()) } else { Err(Duration::from_secs_f64((1.0 - available) / self.per_second)) }
     }
 
     /// Returns a token that was taken for an attempt that succeeded.
     pub fn refund(&mut self, key: &K) {
         if let Some(bucket) = self.buckets.get_mut(key) {
-            bucket.left = (bucket.left + 1.0).min(self.burst);
+            bucket.tokens = (bucket.tokens + 1.0).min(self.burst);
         }
     }
 
@@ -102,19 +102,22 @@ mod tests {
     fn a_bucket_empties_and_refills() {
         let mut throttle = throttle();
         let address = IpAddr::from([192, 0, 2, 1]);
-        let taken = (0..1000).take_while(|_| throttle.take(address, NOW).is_ok()).count();
-        assert_eq!(taken, FAILURES_BURST as usize);
+        let allowed = (0..1000).take_while(|_| throttle.take(address, NOW).is_ok()).count();
+        assert_eq!(allowed, FAILURES_BURST as usize);
         assert!(throttle.take(address, NOW + Duration::from_secs(2)).is_ok());
-        assert!(throttle.take(address, NOW).is_err() || throttle.take(address, NOW).is_err(), "time that goes back refills nothing");
+        assert!(
+            throttle.take(address, NOW).is_err() || throttle.take(address, NOW).is_err(),
+            "an earlier timestamp must not refill the bucket"
+        );
         throttle.reset(&address);
         assert!(throttle.take(address, NOW).is_ok());
     }
 
     #[test]
     fn one_ipv6_network_is_one_address() {
-        let of = |last: [u16; 5]| throttle_key(IpAddr::from([0x2001, 0xdb8, 0, last[0], last[1], last[2], last[3], last[4]]));
-        assert_eq!(of([0, 0, 0, 0, 1]), of([0, 9, 9, 9, 9]));
-        assert_ne!(of([0, 0, 0, 0, 1]), of([1, 0, 0, 0, 1]));
+        let key_for = |last: [u16; 5]| throttle_key(IpAddr::from([0x2001, 0xdb8, 0, last[0], last[1], last[2], last[3], last[4]]));
+        assert_eq!(key_for([0, 0, 0, 0, 1]), key_for([0, 9, 9, 9, 9]));
+        assert_ne!(key_for([0, 0, 0, 0, 1]), key_for([1, 0, 0, 0, 1]));
         assert_eq!(throttle_key(IpAddr::from([0, 0, 0, 0, 0, 0xffff, 0xc000, 0x0201])), IpAddr::from([192, 0, 2, 1]));
     }
 

@@ -47,15 +47,15 @@ impl ItemSchema {
         if depth > DEPTH_MAX {
             return None;
         }
-        let below = |inner: &Value| {
+        let descend = |inner: &Value| {
             let name = released_request_field(first).filter(|_| inner["writeOnly"] == true).unwrap_or(first);
             Some([vec![name.to_owned()], self.resolve_in(inner, rest, depth + 1)?].concat())
         };
         let mut parts = ["allOf", "oneOf", "anyOf"].into_iter().filter_map(|key| schema[key].as_array()).flatten();
         let in_items = schema.get("items").and_then(|items| self.resolve_in(items, path, depth + 1));
         in_items
-            .or_else(|| below(schema["properties"].get(first)?))
-            .or_else(|| below(schema.get("additionalProperties").filter(|inner| **inner != Value::Bool(false))?))
+            .or_else(|| descend(schema["properties"].get(first)?))
+            .or_else(|| descend(schema.get("additionalProperties").filter(|inner| **inner != Value::Bool(false))?))
             .or_else(|| parts.find_map(|part| self.resolve_in(part, path, depth + 1)))
     }
 }

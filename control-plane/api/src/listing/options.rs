@@ -29,6 +29,7 @@ const FIELDS_MAX: usize = 50;
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct ListOptions {
     filter: Option<Filter>,
+    /// The field path of each sort key, and whether the order is descending.
     order: Vec<(Vec<String>, bool)>,
     fields: Vec<Vec<String>>,
     /// The requested filter and order as text. Part of a page token's scope.
@@ -43,8 +44,8 @@ impl ListOptions {
     /// list options too. `schema` returns `None` if the route is not a list.
     pub fn extract<'a>(uri: &mut Uri, waits: bool, schema: impl FnOnce() -> Option<&'a ItemSchema>) -> Result<ListOptions, ApiError> {
         // Most requests use no options, so avoid loading the item schema.
-        let shaped = |query: &str| ["filter=", "order_by=", "fields="].iter().any(|name| query.contains(name));
-        let has_options = |query: &str| shaped(query) || waits && ["index=", "wait="].iter().any(|name| query.contains(name));
+        let has_list_options = |query: &str| ["filter=", "order_by=", "fields="].iter().any(|name| query.contains(name));
+        let has_options = |query: &str| has_list_options(query) || waits && ["index=", "wait="].iter().any(|name| query.contains(name));
         let Some(items) = uri.query().is_some_and(has_options).then(schema).flatten() else {
             return Ok(ListOptions::default());
         };
@@ -153,15 +154,15 @@ impl ListOptions {
         self.filter.iter().flat_map(Filter::fields).chain(self.order.iter().map(|(path, _)| &**path))
     }
 
-    /// Filters and sorts `rows` and returns one page. `seen` extracts the fields that the filter needs, `at` extracts a
-    /// sort key, and `render` runs only for the rows on the page.
+    /// Filters and sorts `rows` and returns one page. `project` extracts the fields that the filter needs, `sort_key`
+    /// extracts a sort key, and `render` runs only for the rows on the page.
     pub fn select_page<R, T: Serialize>(
         &self,
         size: usize,
         after: Option<&str>,
         rows: impl Iterator<Item = (String, R)>,
-        seen: impl Fn(&R, &[&str]) -> Result<Value, serde_json::Error>,
-        at: impl Fn(&R, &[String]) -> Result<SortKey, serde_json::Error>,
+        project: impl Fn(&R, &[&str]) -> Result<Value, serde_json::Error>,
+        sort_key: impl Fn(&R, &[String]) -> Result<SortKey, serde_json::Error>,
         render: impl Fn(R) -> T,
     ) -> Result<SelectedPage, ApiError> {
         let after = match after.filter(|_| self.is_ordered()) {
@@ -170,21 +171,21 @@ impl ListOptions {
         };
         let filter_fields: Vec<&str> =
             self.filter.iter().flat_map(Filter::fields).filter_map(|path| path.first()).map(String::as_str).collect();
-        let fits = |row: &R| match &self.filter {
-            Some(filter) => seen(row, &filter_fields).map(|fields| filter.matches(&fields)),
+        let matches_filter = |row: &R| match &self.filter {
+            Some(filter) => project(row, &filter_fields).map(|fields| filter.matches(&fields)),
             None => Ok(true),
         };
         let values = |row: &R| -> Result<Vec<DirectedSortKey>, serde_json::Error> {
-            self.order.iter().map(|(path, descending)| Ok(DirectedSortKey::new(at(row, path)?, *descending))).collect()
+            self.order.iter().map(|(path, descending)| Ok(DirectedSortKey::new(sort_key(row, path)?, *descending))).collect()
         };
         let mut page: BTreeMap<(Vec<DirectedSortKey>, String), R> = BTreeMap::new();
         let mut found: Vec<(String, R)> = Vec::new();
-        let mut fitting = 0;
+        let mut match_count = 0;
         for (key, row) in rows {
-            if !fits(&row).map_err(ApiError::internal)? {
+            if !matches_filter(&row).map_err(ApiError::internal)? {
                 continue;
             }
-            fitting += 1;
+            match_count += 1;
             if !self.is_ordered() {
                 found.push((key, row));
                 if found.len() > size {
@@ -209,12 +210,12 @@ impl ListOptions {
             let values: Vec<&SortKey> = values.iter().map(DirectedSortKey::key).collect();
             found.push((String::from_utf8(to_json(&(values, &key))?).map_err(ApiError::internal)?, row));
         }
-        let more = found.len() > size;
+        let has_more = found.len() > size;
         found.truncate(size);
-        let next = found.last().filter(|_| more).map(|(cursor, _)| cursor.clone());
+        let next = found.last().filter(|_| has_more).map(|(cursor, _)| cursor.clone());
         let items =
             found.into_iter().map(|(_, row)| self.project_item(&render(row))).collect::<Result<_, _>>().map_err(ApiError::internal)?;
-        Ok(SelectedPage { items, next, matched: fitting })
+        Ok(SelectedPage { items, next, matched: match_count })
     }
 
     /// Parses the cursor stored in a page token.
@@ -250,11 +251,11 @@ fn apply_field_mask(item: &Value, paths: &[&[String]]) -> Value {
     match item {
         Value::Array(items) => Value::Array(items.iter().map(|item| apply_field_mask(item, paths)).collect()),
         Value::Object(map) => {
-            let kept = map.iter().filter_map(|(name, value)| {
+            let masked = map.iter().filter_map(|(name, value)| {
                 let inner: Vec<&[String]> = paths.iter().filter(|path| path[0] == *name).map(|path| &path[1..]).collect();
                 (!inner.is_empty()).then(|| (name.clone(), apply_field_mask(value, &inner)))
             });
-            Value::Object(kept.collect())
+            Value::Object(masked.collect())
         }
         other => other.clone(),
     }
@@ -336,7 +337,11 @@ mod tests {
         assert!(!options.is_plain());
         assert_eq!(uri, "/v1/workloads?project=shop&page_size=3");
         assert!(extract_options("/v1/workloads", "project=shop").unwrap().0.is_plain());
-        assert_eq!(extract_options("/v1/status", "fields=x").unwrap().1, "/v1/status?fields=x", "no list");
+        assert_eq!(
+            extract_options("/v1/status", "fields=x").unwrap().1,
+            "/v1/status?fields=x",
+            "a route that is not a list must keep its query"
+        );
     }
 
     #[test]

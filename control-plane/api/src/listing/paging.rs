@@ -28,7 +28,7 @@ pub(crate) fn run_blocking<T>(work: impl FnOnce() -> T) -> T {
 /// An iterator of known length. `count` returns the number of remaining rows without visiting them.
 pub(crate) struct CountedRows<I> {
     pub rows: I,
-    pub left: usize,
+    pub remaining: usize,
 }
 
 impl<I: Iterator> Iterator for CountedRows<I> {
@@ -36,12 +36,12 @@ impl<I: Iterator> Iterator for CountedRows<I> {
 
     fn next(&mut self) -> Option<I::Item> {
         let row = self.rows.next()?;
-        self.left = self.left.saturating_sub(1);
+        self.remaining = self.remaining.saturating_sub(1);
         Some(row)
     }
 
     fn count(self) -> usize {
-        self.left
+        self.remaining
     }
 }
 
@@ -71,8 +71,8 @@ pub(crate) struct PageRequest {
 impl PageRequest {
     /// `scope` identifies the list and its filters; a token from another scope is rejected. The size is capped at
     /// [`PAGE_MAX`].
-    pub fn new(size: Option<u32>, token: Option<&str>, mut scope: String, shape: ListOptions) -> Result<Self, ApiError> {
-        scope.push_str(shape.scope());
+    pub fn new(size: Option<u32>, token: Option<&str>, mut scope: String, list_options: ListOptions) -> Result<Self, ApiError> {
+        scope.push_str(list_options.scope());
         let size = match size {
             Some(0) => return Err(ApiError::bad_request("query: page_size must be at least 1")),
             Some(size) => (size as usize).min(PAGE_MAX),
@@ -90,8 +90,8 @@ impl PageRequest {
                 (Some(token.after), Some(token.total))
             }
         };
-        let (after, ordered_after) = if shape.is_ordered() { (None, after) } else { (after, None) };
-        Ok(PageRequest { size, after, ordered_after, total, scope, options: shape })
+        let (after, ordered_after) = if list_options.is_ordered() { (None, after) } else { (after, None) };
+        Ok(PageRequest { size, after, ordered_after, total, scope, options: list_options })
     }
 
     /// Builds one page from the rows after the cursor and applies the list options. Rows for which `render` returns
@@ -147,14 +147,14 @@ impl PageRequest {
         index: u64,
         mut rows: impl Iterator<Item = R>,
         keyed: impl Fn(R) -> Option<(String, S)>,
-        seen: impl Fn(&S, &[&str]) -> Result<Value, serde_json::Error>,
-        at: impl Fn(&S, &[String]) -> Result<SortKey, serde_json::Error>,
+        project: impl Fn(&S, &[&str]) -> Result<Value, serde_json::Error>,
+        sort_key: impl Fn(&S, &[String]) -> Result<SortKey, serde_json::Error>,
         render_item: impl Fn(S) -> T,
     ) -> Result<ListPage<T>, ApiError> {
         let mut scanned = 0u64;
         let found = {
             let keyed = rows.by_ref().inspect(|_| scanned += 1).filter_map(keyed);
-            run_blocking(|| self.options.select_page(self.size, self.ordered_after.as_deref(), keyed, seen, at, render_item))?
+            run_blocking(|| self.options.select_page(self.size, self.ordered_after.as_deref(), keyed, project, sort_key, render_item))?
         };
         // Assume that the unscanned rows match the filter at the same rate as the scanned ones.
         let estimate = || found.matched * (scanned + rows.count() as u64) / scanned.max(1);
@@ -208,7 +208,7 @@ mod tests {
             let request = PageRequest::new(Some(10), token.as_deref(), "list".into(), ListOptions::default()).unwrap();
             let after: Option<u32> = request.after().unwrap();
             let rest = items.iter().copied().filter(|n| after.is_none_or(|after| *n > after));
-            let ListPage::Whole(page) = request.list(7, rest, u32::to_string, Some).unwrap() else { panic!("it is not shaped") };
+            let ListPage::Whole(page) = request.list(7, rest, u32::to_string, Some).unwrap() else { panic!("expected a typed page") };
             assert_eq!(page.total_size_estimate, 25);
             seen.extend(page.items);
             match page.next_page_token {
@@ -224,14 +224,18 @@ mod tests {
         let scanned = std::cell::Cell::new(0);
         let rows = |after: u32| CountedRows {
             rows: (after..10_000u32).inspect(|_| scanned.set(scanned.get() + 1)),
-            left: 10_000 - after as usize,
+            remaining: 10_000 - after as usize,
         };
         let first = PageRequest::new(Some(100), None, "list".into(), ListOptions::default()).unwrap();
-        let ListPage::Whole(page) = first.list(7, rows(0), u32::to_string, Some).unwrap() else { panic!("it is not shaped") };
+        let ListPage::Whole(page) = first.list(7, rows(0), u32::to_string, Some).unwrap() else { panic!("expected a typed page") };
         assert_eq!((page.items.len(), page.total_size_estimate, scanned.take()), (100, 10_000, 100));
         let second = PageRequest::new(Some(100), page.next_page_token.as_deref(), "list".into(), ListOptions::default()).unwrap();
-        let ListPage::Whole(page) = second.list(7, rows(100), u32::to_string, Some).unwrap() else { panic!("it is not shaped") };
-        assert_eq!((page.items[0], page.total_size_estimate, scanned.take()), (100, 10_000, 101), "and whether there is a third");
+        let ListPage::Whole(page) = second.list(7, rows(100), u32::to_string, Some).unwrap() else { panic!("expected a typed page") };
+        assert_eq!(
+            (page.items[0], page.total_size_estimate, scanned.take()),
+            (100, 10_000, 101),
+            "one extra row is scanned to detect a next page"
+        );
     }
 
     #[test]

@@ -165,6 +165,6 @@ mod tests {
         assert_eq!(project_fields(&Some(&item), &["d"]).unwrap(), json!({"d": whole["d"]}));
         assert_eq!(project_fields(&inner(), &["c", "x"]).unwrap(), json!({"c": null}));
         assert_eq!(project_fields(&item, &[]).unwrap(), json!({}));
-        assert_eq!(project_fields(&["b"], &[]).unwrap(), json!(["b"]), "no object");
+        assert_eq!(project_fields(&["b"], &[]).unwrap(), json!(["b"]), "a value that is not an object is serialized in full");
     }
 }

@@ -314,16 +314,16 @@ mod tests {
             let whole = serde_json::to_value(&item).unwrap();
             for path in PATHS.split(' ') {
                 let path: Vec<String> = path.split('.').map(str::to_owned).collect();
-                let there = match path.iter().try_fold(&whole, |value, name| value.get(name)) {
+                let expected = match path.iter().try_fold(&whole, |value, name| value.get(name)) {
                     Some(Value::Bool(is)) => SortKey::Truth(*is),
                     Some(Value::Number(number)) => SortKey::Number(number.as_f64().unwrap()),
                     Some(Value::String(text)) => SortKey::Text(text.clone().into()),
                     _ => SortKey::Nothing,
                 };
-                assert_eq!(extract_sort_key(&item, &path).unwrap(), there, "{path:?} of {whole}");
-                assert_eq!(extract_sort_key(&whole, &path).unwrap(), there, "{path:?} of {whole} as a value");
+                assert_eq!(extract_sort_key(&item, &path).unwrap(), expected, "{path:?} of {whole}");
+                assert_eq!(extract_sort_key(&whole, &path).unwrap(), expected, "{path:?} of {whole} as a value");
                 // The key must survive a round trip through a page token.
-                assert_eq!(serde_json::from_str::<SortKey>(&serde_json::to_string(&there).unwrap()).unwrap(), there);
+                assert_eq!(serde_json::from_str::<SortKey>(&serde_json::to_string(&expected).unwrap()).unwrap(), expected);
             }
         }
     }

@@ -20,17 +20,17 @@ const CLIENTS_MAX: usize = 1000;
 const SLOWEST_SHOWN: usize = 20;
 const CLIENTS_SHOWN: usize = 20;
 /// The latency histogram has eight buckets per doubling, from one microsecond to over an hour.
-const PER_DOUBLING: f64 = 8.0;
-const BUCKETS: usize = 32 * PER_DOUBLING as usize;
+const BUCKETS_PER_DOUBLING: f64 = 8.0;
+const BUCKETS: usize = 32 * BUCKETS_PER_DOUBLING as usize;
 
 /// A completed request.
 pub(crate) struct CompletedRequest<'a> {
     pub method: &'a Method,
     pub route: &'static str,
     pub status: StatusCode,
-    pub took: Duration,
+    pub duration: Duration,
     /// The client asked the handler to wait (long poll), so the duration is left out of the latency statistics.
-    pub waited: bool,
+    pub is_long_poll: bool,
     pub client: &'a str,
     pub request_id: &'a str,
 }
@@ -49,6 +49,7 @@ struct Window {
     since: Option<Timestamp>,
     /// Keyed by method and route.
     routes: BTreeMap<(&'static str, &'static str), RouteCounters>,
+    /// The number of requests and of errors, by client.
     clients: BTreeMap<String, (u64, u64)>,
     slowest: Vec<SlowRequest>,
 }
@@ -91,21 +92,21 @@ fn error_category(status: StatusCode) -> Option<&'static str> {
     })
 }
 
-fn bucket(took: Duration) -> usize {
-    let micros = took.as_micros().max(1) as f64;
-    ((micros.log2() * PER_DOUBLING) as usize).min(BUCKETS - 1)
+fn bucket(duration: Duration) -> usize {
+    let micros = duration.as_micros().max(1) as f64;
+    ((micros.log2() * BUCKETS_PER_DOUBLING) as usize).min(BUCKETS - 1)
 }
 
 impl RouteCounters {
     /// Returns the upper bound of the bucket that contains the given quantile, in milliseconds.
     fn quantile(&self, share: f64) -> f64 {
-        let wanted = (self.requests as f64 * share).ceil() as u64;
-        let mut seen = 0;
+        let rank = (self.requests as f64 * share).ceil() as u64;
+        let mut cumulative = 0;
         let found = self.buckets.iter().position(|count| {
-            seen += u64::from(*count);
-            seen >= wanted
+            cumulative += u64::from(*count);
+            cumulative >= rank
         });
-        let upper = 2f64.powf((found.unwrap_or(0) + 1) as f64 / PER_DOUBLING) / 1000.0;
+        let upper = 2f64.powf((found.unwrap_or(0) + 1) as f64 / BUCKETS_PER_DOUBLING) / 1000.0;
         round(upper.min(self.max.as_secs_f64() * 1000.0))
     }
 }
@@ -116,7 +117,7 @@ fn round(ms: f64) -> f64 {
 
 impl Analytics {
     pub fn observe(&self, completed: CompletedRequest<'_>, now: Timestamp) {
-        let CompletedRequest { method, route, status, took, waited, client, request_id } = completed;
+        let CompletedRequest { method, route, status, duration: took, is_long_poll: waited, client, request_id } = completed;
         let mut windows = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         windows.rotate(now);
         let window = &mut windows.current;
@@ -127,13 +128,13 @@ impl Analytics {
         if let Some(kind) = kind {
             *counters.errors.entry(kind).or_default() += 1;
         }
-        let faults = u64::from(kind.is_some());
+        let error_count = u64::from(kind.is_some());
         if let Some((requests, errors)) = window.clients.get_mut(client) {
-            (*requests, *errors) = (*requests + 1, *errors + faults);
+            (*requests, *errors) = (*requests + 1, *errors + error_count);
         } else {
             let name = if window.clients.len() < CLIENTS_MAX { client } else { "others" };
             let (requests, errors) = window.clients.entry(name.to_owned()).or_default();
-            (*requests, *errors) = (*requests + 1, *errors + faults);
+            (*requests, *errors) = (*requests + 1, *errors + error_count);
         }
         if waited {
             return;
@@ -150,32 +151,32 @@ impl Analytics {
     }
 
     pub fn summary(&self, now: Timestamp) -> AnalyticsSummary {
-        let (present, before) = {
+        let (current_window, previous_window) = {
             let mut windows = self.0.lock().unwrap_or_else(PoisonError::into_inner);
             windows.rotate(now);
             (windows.current.clone(), windows.previous.clone())
         };
-        let mut all = before;
-        for (key, route) in present.routes {
-            let sum = all.routes.entry(key).or_default();
+        let mut merged = previous_window;
+        for (key, route) in current_window.routes {
+            let sum = merged.routes.entry(key).or_default();
             sum.requests += route.requests;
             sum.max = sum.max.max(route.max);
             sum.buckets.iter_mut().zip(route.buckets).for_each(|(sum, count)| *sum += count);
             route.errors.into_iter().for_each(|(kind, count)| *sum.errors.entry(kind).or_default() += count);
         }
-        for (client, (requests, errors)) in present.clients {
-            let sum = all.clients.entry(client).or_default();
+        for (client, (requests, errors)) in current_window.clients {
+            let sum = merged.clients.entry(client).or_default();
             *sum = (sum.0 + requests, sum.1 + errors);
         }
-        let mut slowest = [all.slowest, present.slowest].concat();
+        let mut slowest = [merged.slowest, current_window.slowest].concat();
         slowest.sort_by(|a, b| b.ms.total_cmp(&a.ms));
         slowest.truncate(SLOWEST_SHOWN);
         let named = |errors: &BTreeMap<&'static str, u64>| errors.iter().map(|(kind, count)| ((*kind).to_owned(), *count)).collect();
         let mut errors: BTreeMap<String, u64> = BTreeMap::new();
-        for (kind, count) in all.routes.values().flat_map(|route| &route.errors) {
+        for (kind, count) in merged.routes.values().flat_map(|route| &route.errors) {
             *errors.entry((*kind).to_owned()).or_default() += count;
         }
-        let mut routes: Vec<RouteStats> = all
+        let mut routes: Vec<RouteStats> = merged
             .routes
             .iter()
             .map(|((method, route), counters)| RouteStats {
@@ -190,11 +191,11 @@ impl Analytics {
             .collect();
         routes.sort_by(|a, b| (b.p50_ms * b.requests as f64).total_cmp(&(a.p50_ms * a.requests as f64)));
         let mut clients: Vec<ClientStats> =
-            all.clients.into_iter().map(|(client, (requests, errors))| ClientStats { client, requests, errors }).collect();
+            merged.clients.into_iter().map(|(client, (requests, errors))| ClientStats { client, requests, errors }).collect();
         clients.sort_by_key(|client| std::cmp::Reverse(client.requests));
         clients.truncate(CLIENTS_SHOWN);
         let requests = routes.iter().map(|route| route.requests).sum();
-        AnalyticsSummary { since: all.since.or(present.since).unwrap_or(now), requests, errors, routes, slowest, clients }
+        AnalyticsSummary { since: merged.since.or(current_window.since).unwrap_or(now), requests, errors, routes, slowest, clients }
     }
 }
 
@@ -216,7 +217,8 @@ mod tests {
     fn record_request(analytics: &Analytics, route: &'static str, status: u16, millis: u64, client: &str, at: u64) {
         let status = StatusCode::from_u16(status).unwrap_or_default();
         let took = Duration::from_millis(millis);
-        let completed = CompletedRequest { method: &Method::GET, route, status, took, waited: false, client, request_id: "r" };
+        let completed =
+            CompletedRequest { method: &Method::GET, route, status, duration: took, is_long_poll: false, client, request_id: "r" };
         analytics.observe(completed, Timestamp(at));
     }
 
@@ -241,7 +243,7 @@ mod tests {
         let analytics = Analytics::default();
         let window = WINDOW.as_millis() as u64;
         record_request(&analytics, "/v1/status", 200, 1, "a", 0);
-        assert_eq!(analytics.summary(Timestamp(window + 1)).requests, 1, "the half before counts");
+        assert_eq!(analytics.summary(Timestamp(window + 1)).requests, 1, "the previous window should still be included");
         record_request(&analytics, "/v1/status", 200, 1, "a", window + 1);
         assert_eq!(analytics.summary(Timestamp(2 * window + 2)).requests, 1);
     }

@@ -63,12 +63,16 @@ mod tests {
 
     #[test]
     fn only_trusted_proxies_can_set_the_client_ip() {
-        assert_eq!(resolved_ip("192.0.2.9", X_FORWARDED_FOR, "198.51.100.1"), "192.0.2.9", "a stranger says so");
+        assert_eq!(
+            resolved_ip("192.0.2.9", X_FORWARDED_FOR, "198.51.100.1"),
+            "192.0.2.9",
+            "a header from an untrusted peer must be ignored"
+        );
         assert_eq!(resolved_ip("10.1.2.3", X_FORWARDED_FOR, "198.51.100.1"), "198.51.100.1");
         assert_eq!(
             resolved_ip("10.1.2.3", X_FORWARDED_FOR, "6.6.6.6, 198.51.100.1, 10.9.9.9"),
             "198.51.100.1",
-            "what the client wrote itself"
+            "addresses supplied by the client itself must be ignored"
         );
         assert_eq!(resolved_ip("10.1.2.3", X_FORWARDED_FOR, "198.51.100.1, junk"), "10.1.2.3");
         assert_eq!(resolved_ip("2001:db8::5", FORWARDED, "for=6.6.6.6, for=\"[2001:db9::7]:4711\";proto=https"), "2001:db9::7");

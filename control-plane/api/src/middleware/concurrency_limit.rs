@@ -21,7 +21,7 @@ pub(crate) struct ConcurrencyLimiter {
     semaphore: Arc<Semaphore>,
     per_user: usize,
     /// Number of permits per user, for users who hold any.
-    held: UserCounts,
+    user_counts: UserCounts,
 }
 
 /// One unit of a concurrency limit, released on drop.
@@ -32,13 +32,18 @@ pub(crate) struct Permit {
 }
 
 impl ConcurrencyLimiter {
-    pub fn new(what: &'static str, all: usize, per_user: usize) -> Self {
-        ConcurrencyLimiter { resource: what, semaphore: Arc::new(Semaphore::new(all)), per_user, held: UserCounts::default() }
+    pub fn new(resource_name: &'static str, total: usize, per_user: usize) -> Self {
+        ConcurrencyLimiter {
+            resource: resource_name,
+            semaphore: Arc::new(Semaphore::new(total)),
+            per_user,
+            user_counts: UserCounts::default(),
+        }
     }
 
     /// Creates a limiter in which one user may hold half of the permits.
-    pub fn with_half_per_user(resource: &'static str, all: usize) -> Self {
-        ConcurrencyLimiter::new(resource, all, all.div_ceil(2))
+    pub fn with_half_per_user(resource: &'static str, total: usize) -> Self {
+        ConcurrencyLimiter::new(resource, total, total.div_ceil(2))
     }
 
     /// Acquires a permit for a caller who is not yet identified.
@@ -46,15 +51,16 @@ impl ConcurrencyLimiter {
     /// # Errors
     /// 503 if no permit is available.
     pub fn try_acquire(&self) -> Result<Permit, ApiError> {
-        let all = self.semaphore.clone().try_acquire_owned();
-        let all = all.map_err(|_| ApiError::overloaded(format!("the server has reached its limit of concurrent {}", self.resource)))?;
-        Ok(Permit { _global: all, user: None })
+        let global = self.semaphore.clone().try_acquire_owned();
+        let global =
+            global.map_err(|_| ApiError::overloaded(format!("the server has reached its limit of concurrent {}", self.resource)))?;
+        Ok(Permit { _global: global, user: None })
     }
 
     /// Waits for a permit for a caller who is not yet identified.
     pub async fn acquire(&self) -> Permit {
-        let all = self.semaphore.clone().acquire_owned().await.expect("the semaphore is never closed");
-        Permit { _global: all, user: None }
+        let global = self.semaphore.clone().acquire_owned().await.expect("the semaphore is never closed");
+        Permit { _global: global, user: None }
     }
 
     /// Acquires a permit for `user`.
@@ -72,25 +78,25 @@ impl ConcurrencyLimiter {
     /// # Errors
     /// 429 if the user is at the per-user limit.
     pub fn assign(&self, permit: &mut Permit, user: &Arc<str>) -> Result<(), ApiError> {
-        let mut held = self.held.lock().unwrap_or_else(PoisonError::into_inner);
-        let count = held.get(user).copied().unwrap_or_default();
+        let mut counts = self.user_counts.lock().unwrap_or_else(PoisonError::into_inner);
+        let count = counts.get(user).copied().unwrap_or_default();
         if count >= self.per_user {
             let detail = format!("this credential has reached its limit of {count} concurrent {}", self.resource);
             return Err(ApiError::new(StatusCode::TOO_MANY_REQUESTS, code::OVERLOADED, detail).retry(RETRY_DEFAULT));
         }
-        held.insert(user.clone(), count + 1);
-        permit.user = Some((user.clone(), self.held.clone()));
+        counts.insert(user.clone(), count + 1);
+        permit.user = Some((user.clone(), self.user_counts.clone()));
         Ok(())
     }
 }
 
 impl Drop for Permit {
     fn drop(&mut self) {
-        let Some((user, held)) = self.user.take() else { return };
-        let mut held = held.lock().unwrap_or_else(PoisonError::into_inner);
-        match held.get_mut(&user) {
+        let Some((user, counts)) = self.user.take() else { return };
+        let mut counts = counts.lock().unwrap_or_else(PoisonError::into_inner);
+        match counts.get_mut(&user) {
             Some(count) if *count > 1 => *count -= 1,
-            _ => drop(held.remove(&user)),
+            _ => drop(counts.remove(&user)),
         }
     }
 }
@@ -104,13 +110,13 @@ mod tests {
     fn per_user_limit_applies_and_permits_are_released() {
         let limiter = ConcurrencyLimiter::with_half_per_user("requests", 4);
         let (ana, ben): (Arc<str>, Arc<str>) = ("ana".into(), "ben".into());
-        let status = |taken: Result<Permit, ApiError>| taken.map_or_else(|error| error.status.as_u16(), |_| 200);
-        let hers = [limiter.try_acquire_for(&ana).unwrap(), limiter.try_acquire_for(&ana).unwrap()];
+        let status = |result: Result<Permit, ApiError>| result.map_or_else(|error| error.status.as_u16(), |_| 200);
+        let ana_permits = [limiter.try_acquire_for(&ana).unwrap(), limiter.try_acquire_for(&ana).unwrap()];
         assert_eq!((status(limiter.try_acquire_for(&ana)), status(limiter.try_acquire_for(&ben))), (429, 200));
-        let unknown = [limiter.try_acquire().unwrap(), limiter.try_acquire().unwrap()];
+        let anonymous_permits = [limiter.try_acquire().unwrap(), limiter.try_acquire().unwrap()];
         assert_eq!(status(limiter.try_acquire_for(&ben)), 503);
-        drop((hers, unknown));
+        drop((ana_permits, anonymous_permits));
         assert_eq!(status(limiter.try_acquire_for(&ana)), 200);
-        assert!(limiter.held.lock().unwrap().is_empty());
+        assert!(limiter.user_counts.lock().unwrap().is_empty());
     }
 }

@@ -81,19 +81,19 @@ pub(crate) struct RateLimiter {
 pub(crate) struct RateLimitStatus {
     policy: &'static str,
     quota: RateQuota,
-    left: u32,
+    remaining: u32,
     reset: Duration,
 }
 
 impl RateLimiter {
     /// Takes the limits in requests per minute; 0 means unlimited.
     pub fn new(user: u32, address: u32) -> Self {
-        let quota = |most| RateQuota { limit: most, window: RATE_WINDOW };
+        let quota = |max_requests| RateQuota { limit: max_requests, window: RATE_WINDOW };
         RateLimiter { user: quota(user), address: quota(address), counters: Mutex::default() }
     }
 
-    fn quota(&self, who: &RateLimitKey) -> RateQuota {
-        match who {
+    fn quota(&self, key: &RateLimitKey) -> RateQuota {
+        match key {
             RateLimitKey::User(_) => self.user,
             RateLimitKey::Key(_) => RateQuota { limit: self.user.limit.div_ceil(2), ..self.user },
             RateLimitKey::Address(_) => self.address,
@@ -105,27 +105,29 @@ impl RateLimiter {
     }
 
     /// Counts a request, and fails with 429 if the quota is exhausted.
-    pub fn try_acquire(&self, who: RateLimitKey, now: Duration) -> Result<Option<RateLimitStatus>, (ApiError, RateLimitStatus)> {
-        let quota = self.quota(&who);
+    pub fn try_acquire(&self, key: RateLimitKey, now: Duration) -> Result<Option<RateLimitStatus>, (ApiError, RateLimitStatus)> {
+        let quota = self.quota(&key);
         if quota.limit == 0 {
             return Ok(None);
         }
-        let policy = who.policy();
+        let policy = key.policy();
         let mut counters = self.lock_counters();
-        if counters.len() >= TRACKED_MAX && !counters.contains_key(&who) {
+        if counters.len() >= TRACKED_MAX && !counters.contains_key(&key) {
             evict_least_active(&mut counters, quota, now);
         }
-        let counter = counters.entry(who).or_default();
+        let counter = counters.entry(key).or_default();
         // Remote usage expires when the reports stop.
         let (elsewhere, reported_at) = counter.remote_usage;
         let elsewhere = if now.saturating_sub(reported_at) < RATE_WINDOW { elsewhere } else { 0 };
         match counter.window.try_acquire(quota, elsewhere, now) {
-            RateDecision::Allow { left, reset } => Ok(Some(RateLimitStatus { policy, quota, left, reset })),
+            RateDecision::Allow { remaining: requests_left, reset } => {
+                Ok(Some(RateLimitStatus { policy, quota, remaining: requests_left, reset }))
+            }
             RateDecision::Deny { retry_after } => {
                 let detail = format!("rate limit exceeded: more than {} requests in {} s", quota.limit, quota.window.as_secs());
                 let mut error = ApiError::new(StatusCode::TOO_MANY_REQUESTS, code::RATE_LIMITED, detail).retry(retry_after);
                 error.violated_policy = Some(policy);
-                Err((error, RateLimitStatus { policy, quota, left: 0, reset: retry_after }))
+                Err((error, RateLimitStatus { policy, quota, remaining: 0, reset: retry_after }))
             }
         }
     }
@@ -133,20 +135,20 @@ impl RateLimiter {
     /// Returns the usage of the busiest clients, by anonymized id.
     pub fn busiest_clients(&self, now: Duration) -> Vec<(u64, u32)> {
         let mut counters = self.lock_counters();
-        let busy = counters.iter_mut().filter_map(|(who, counter)| {
-            let quota = self.quota(who);
+        let busy = counters.iter_mut().filter_map(|(key, counter)| {
+            let quota = self.quota(key);
             counter.window.advance(quota, now);
             let used = counter.window.used();
-            (used > quota.limit / REPORT_THRESHOLD_DIVISOR).then(|| (who.anonymized_id(), used))
+            (used > quota.limit / REPORT_THRESHOLD_DIVISOR).then(|| (key.anonymized_id(), used))
         });
         busy.collect()
     }
 
     /// Records clients' usage on other servers.
-    pub fn record_remote_usage(&self, elsewhere: &[(u64, u32)], now: Duration) {
-        let elsewhere: BTreeMap<u64, u32> = elsewhere.iter().copied().collect();
-        for (who, counter) in self.lock_counters().iter_mut() {
-            if let Some(used) = elsewhere.get(&who.anonymized_id()) {
+    pub fn record_remote_usage(&self, remote: &[(u64, u32)], now: Duration) {
+        let remote: BTreeMap<u64, u32> = remote.iter().copied().collect();
+        for (key, counter) in self.lock_counters().iter_mut() {
+            if let Some(used) = remote.get(&key.anonymized_id()) {
                 counter.remote_usage = (*used, now);
             }
         }
@@ -162,19 +164,19 @@ fn evict_least_active(counters: &mut BTreeMap<RateLimitKey, RateCounter>, quota:
         // Evict half, so that a flood from many addresses does not repeat this scan on every request.
         let mut used: Vec<u32> = counters.values().map(|counter| counter.window.used()).collect();
         used.sort_unstable();
-        let least = used[used.len() / 2];
-        counters.retain(|_, counter| counter.window.used() > least);
+        let median = used[used.len() / 2];
+        counters.retain(|_, counter| counter.window.used() > median);
     }
 }
 
 impl RateLimitStatus {
     /// Writes the headers of the IETF draft: the quota, the remainder, and the time until it is fully restored.
     pub fn write_headers(&self, headers: &mut HeaderMap) {
-        let RateLimitStatus { policy, quota, left, reset } = self;
+        let RateLimitStatus { policy, quota, remaining: requests_left, reset } = self;
         let reset = reset.as_millis().div_ceil(1000);
         let texts = [
             (RATE_LIMIT_POLICY, format!(r#""{policy}";q={};w={}"#, quota.limit, quota.window.as_secs())),
-            (RATE_LIMIT, format!(r#""{policy}";r={left};t={reset}"#)),
+            (RATE_LIMIT, format!(r#""{policy}";r={requests_left};t={reset}"#)),
         ];
         for (name, text) in texts {
             headers.insert(name, HeaderValue::try_from(text).expect("letters, digits and quotes are a valid header value"));
@@ -183,7 +185,7 @@ impl RateLimitStatus {
 
     /// Returns the status with fewer requests remaining.
     pub fn tighter(self, other: RateLimitStatus) -> RateLimitStatus {
-        if other.left < self.left { other } else { self }
+        if other.remaining < self.remaining { other } else { self }
     }
 }
 
@@ -208,24 +210,27 @@ mod tests {
         assert_eq!(error.status, 429);
         assert!(rates.try_acquire(user("b"), now).is_ok());
         let key = || RateLimitKey::Key(KeyId(uuid::Uuid::from_u128(1)));
-        assert!(rates.try_acquire(key(), now).is_ok() && rates.try_acquire(key(), now).is_err(), "a key has half");
-        assert_eq!(rates.try_acquire(RateLimitKey::address([10, 0, 0, 1].into()), now).unwrap(), None, "no limit");
+        assert!(
+            rates.try_acquire(key(), now).is_ok() && rates.try_acquire(key(), now).is_err(),
+            "an API key gets half of its user's quota"
+        );
+        assert_eq!(rates.try_acquire(RateLimitKey::address([10, 0, 0, 1].into()), now).unwrap(), None, "a rate of 0 disables the limit");
     }
 
     #[test]
     fn usage_on_other_servers_counts_against_the_quota() {
-        let (here, there) = (RateLimiter::new(10, 0), RateLimiter::new(10, 0));
-        let (who, now) = (RateLimitKey::User("a".into()), Duration::from_secs(1000));
+        let (first, second) = (RateLimiter::new(10, 0), RateLimiter::new(10, 0));
+        let (client_key, now) = (RateLimitKey::User("a".into()), Duration::from_secs(1000));
         for _ in 0..6 {
-            here.try_acquire(who.clone(), now).unwrap();
+            first.try_acquire(client_key.clone(), now).unwrap();
         }
-        there.try_acquire(who.clone(), now).unwrap();
-        there.record_remote_usage(&here.busiest_clients(now), now);
+        second.try_acquire(client_key.clone(), now).unwrap();
+        second.record_remote_usage(&first.busiest_clients(now), now);
         for _ in 0..3 {
-            there.try_acquire(who.clone(), now).unwrap();
+            second.try_acquire(client_key.clone(), now).unwrap();
         }
-        assert!(there.try_acquire(who.clone(), now).is_err());
-        assert!(there.try_acquire(who, now + 2 * RATE_WINDOW).is_ok(), "silent servers are forgotten");
+        assert!(second.try_acquire(client_key.clone(), now).is_err());
+        assert!(second.try_acquire(client_key, now + 2 * RATE_WINDOW).is_ok(), "remote usage should expire when the reports stop");
     }
 
     #[test]

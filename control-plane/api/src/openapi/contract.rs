@@ -15,7 +15,7 @@ use crate::request::route::LATEST_VERSION;
 /// WorkloadPhase` and `DeployRequest demands project`.
 fn contract_lines(document: &Value) -> BTreeSet<String> {
     let mut lines = BTreeSet::new();
-    let mut asked = BTreeSet::new();
+    let mut request_schemas = BTreeSet::new();
     let empty = serde_json::Map::new();
     for (path, item) in document["paths"].as_object().unwrap_or(&empty) {
         for (method, operation) in item.as_object().unwrap_or(&empty) {
@@ -40,22 +40,22 @@ fn contract_lines(document: &Value) -> BTreeSet<String> {
                 }
             }
             for content in operation["requestBody"]["content"].as_object().unwrap_or(&empty).values() {
-                collect_refs(document, &content["schema"], &mut asked);
+                collect_refs(document, &content["schema"], &mut request_schemas);
             }
         }
     }
     for (name, schema) in document["components"]["schemas"].as_object().unwrap_or(&empty) {
-        add_schema_lines(name, schema, asked.contains(name), &mut lines);
+        add_schema_lines(name, schema, request_schemas.contains(name), &mut lines);
     }
     lines
 }
 
 /// Adds lines for the fields of a schema, including those of its `allOf` parts.
-fn add_schema_lines(name: &str, schema: &Value, asked: bool, lines: &mut BTreeSet<String>) {
+fn add_schema_lines(name: &str, schema: &Value, is_request: bool, lines: &mut BTreeSet<String>) {
     for (field, inner) in schema["properties"].as_object().into_iter().flatten() {
         lines.insert(format!("{name}.{field} {}", type_name(inner)));
     }
-    if asked {
+    if is_request {
         lines.extend(
             schema["required"].as_array().into_iter().flatten().filter_map(|field| Some(format!("{name} demands {}", field.as_str()?))),
         );
@@ -65,7 +65,7 @@ fn add_schema_lines(name: &str, schema: &Value, asked: bool, lines: &mut BTreeSe
         lines.extend(properties.filter_map(|(field, inner)| Some(format!("{name}.{field} is {} unless given", inner.get("default")?))));
     }
     // Enums are open: clients ignore variants that they do not know.
-    schema["allOf"].as_array().into_iter().flatten().for_each(|part| add_schema_lines(name, part, asked, lines));
+    schema["allOf"].as_array().into_iter().flatten().for_each(|part| add_schema_lines(name, part, is_request, lines));
 }
 
 /// Returns a short name for a schema's type.
@@ -73,12 +73,12 @@ fn type_name(schema: &Value) -> String {
     if let Some(reference) = schema["$ref"].as_str() {
         return reference.rsplit('/').next().unwrap_or_default().to_owned();
     }
-    let some = |parts: &Value| parts.as_array().into_iter().flatten().find(|part| part["type"] != "null").map(type_name);
+    let non_null_type = |parts: &Value| parts.as_array().into_iter().flatten().find(|part| part["type"] != "null").map(type_name);
     let kind = match &schema["type"] {
         Value::String(kind) => kind.clone(),
         // Nullability is not part of the type.
         Value::Array(kinds) => kinds.iter().filter_map(Value::as_str).filter(|kind| *kind != "null").collect(),
-        _ => return some(&schema["oneOf"]).or_else(|| some(&schema["allOf"])).unwrap_or_else(|| "any".into()),
+        _ => return non_null_type(&schema["oneOf"]).or_else(|| non_null_type(&schema["allOf"])).unwrap_or_else(|| "any".into()),
     };
     if kind == "array" { format!("[{}]", type_name(&schema["items"])) } else { kind }
 }
@@ -102,12 +102,12 @@ fn collect_refs(document: &Value, schema: &Value, found: &mut BTreeSet<String>) 
 
 /// Returns the guarantees in `recorded` that `now` removes, and the requirements that it adds.
 fn breaking_changes(recorded: &BTreeSet<String>, now: &BTreeSet<String>) -> Vec<String> {
-    let (demands, promises): (Vec<_>, Vec<_>) = recorded.iter().partition(|line| line.contains(" demands "));
-    let gone = promises.into_iter().filter(|line| !now.contains(*line)).map(|line| format!("- {line}"));
+    let (requirements, guarantees): (Vec<_>, Vec<_>) = recorded.iter().partition(|line| line.contains(" demands "));
+    let removed = guarantees.into_iter().filter(|line| !now.contains(*line)).map(|line| format!("- {line}"));
     let existed = |owner: &str| recorded.iter().any(|line| line == owner || line.starts_with(&format!("{owner}.")));
-    let anew = now.iter().filter(|line| !demands.contains(line));
-    let anew = anew.filter(|line| line.split_once(" demands ").is_some_and(|(owner, _)| existed(owner))).map(|line| format!("+ {line}"));
-    gone.chain(anew).collect()
+    let added = now.iter().filter(|line| !requirements.contains(line));
+    let added = added.filter(|line| line.split_once(" demands ").is_some_and(|(owner, _)| existed(owner))).map(|line| format!("+ {line}"));
+    removed.chain(added).collect()
 }
 
 #[test]

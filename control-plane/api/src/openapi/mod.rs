@@ -76,23 +76,23 @@ pub fn document_json(version: u8) -> Bytes {
 
 /// Returns the serialized document for a version, building it on first use.
 pub fn cached_document(version: u8) -> Bytes {
-    static MADE: [OnceLock<Bytes>; LATEST_VERSION as usize] = [const { OnceLock::new() }; LATEST_VERSION as usize];
-    MADE[usize::from(version) - 1].get_or_init(|| document_json(version)).clone()
+    static DOCUMENTS: [OnceLock<Bytes>; LATEST_VERSION as usize] = [const { OnceLock::new() }; LATEST_VERSION as usize];
+    DOCUMENTS[usize::from(version) - 1].get_or_init(|| document_json(version)).clone()
 }
 
 /// Adds a `maximum` to unsigned integers, because OpenAPI has no unsigned formats.
 fn add_unsigned_bounds(schema: &mut Value) {
     match schema {
         Value::Object(map) => {
-            let most = match map.get("format").and_then(Value::as_str) {
-                _ if map.get("minimum").and_then(Value::as_f64).is_none_or(|least| least < 0.0) => None,
+            let max = match map.get("format").and_then(Value::as_str) {
+                _ if map.get("minimum").and_then(Value::as_f64).is_none_or(|min| min < 0.0) => None,
                 Some("int32") => Some(u64::from(u32::MAX)),
                 Some("int64") => Some(u64::MAX),
                 _ => None,
             };
-            if let Some(most) = most {
+            if let Some(max) = max {
                 map.remove("format");
-                map.entry("maximum").or_insert_with(|| most.into());
+                map.entry("maximum").or_insert_with(|| max.into());
             }
             map.values_mut().for_each(add_unsigned_bounds);
         }
@@ -254,7 +254,7 @@ fn error_responses(route: &Route, version: u8) -> Vec<(&'static str, Response)> 
     }
     errors
         .into_iter()
-        .map(|(status, what)| (status, if what.is_empty() { not_modified_response() } else { problem_response(what) }))
+        .map(|(status, description)| (status, if description.is_empty() { not_modified_response() } else { problem_response(description) }))
         .collect()
 }
 
@@ -262,9 +262,9 @@ fn not_modified_response() -> Response {
     ResponseBuilder::new().description("Not modified: the ETag matches `If-None-Match`.").build()
 }
 
-fn problem_response(what: &str) -> Response {
+fn problem_response(text: &str) -> Response {
     let content = ContentBuilder::new().schema(Some(Ref::from_schema_name(Problem::name()))).build();
-    ResponseBuilder::new().description(what).content(PROBLEM_JSON, content).build()
+    ResponseBuilder::new().description(text).content(PROBLEM_JSON, content).build()
 }
 
 #[cfg(test)]
@@ -281,8 +281,8 @@ mod tests {
             if std::env::var_os("UPDATE_EXPECT").is_some() {
                 std::fs::write(&path, &document).unwrap();
             }
-            let kept = std::fs::read(&path).unwrap_or_default();
-            assert!(kept == document, "{name} differs from the routes; rewrite it with UPDATE_EXPECT=1");
+            let checked_in = std::fs::read(&path).unwrap_or_default();
+            assert!(checked_in == document, "{name} differs from the routes; rewrite it with UPDATE_EXPECT=1");
         }
     }
 
@@ -323,7 +323,7 @@ mod tests {
             match value {
                 serde_json::Value::Object(map) => {
                     if let Some(reference) = map.get("$ref").and_then(|r| r.as_str()) {
-                        assert!(root.pointer(reference.strip_prefix('#').unwrap()).is_some(), "{reference} leads nowhere");
+                        assert!(root.pointer(reference.strip_prefix('#').unwrap()).is_some(), "{reference} does not resolve");
                     }
                     map.values().for_each(|value| walk(value, root));
                 }

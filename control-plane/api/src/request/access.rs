@@ -150,13 +150,13 @@ fn is_audited(route: &Route, parts: &Parts) -> bool {
     }
     // Ingress proxies report their applied configuration every few seconds. Plans, tickets, upload chunks and dry runs
     // change nothing, and the changes in a batch are audited individually.
-    let idle =
+    let is_exempt =
         route.permission == Routing || ["/v1/plan", "/v1/batch", "/v1/stream-tickets", "/v1/artifacts/{digest}"].contains(&route.path);
     // Routes without dry-run support ignore the `dry_run` parameter.
     let is_dry_run_param = |parameter: &RefOr<Parameter>| matches!(parameter, RefOr::T(parameter) if parameter.name == "dry_run");
     let supports_dry_run = route.operation.parameters.iter().flatten().any(is_dry_run_param);
     let is_dry_run = supports_dry_run && parts.uri.query().is_some_and(|query| query.split('&').any(|pair| pair == "dry_run=true"));
-    !(idle || is_dry_run)
+    !(is_exempt || is_dry_run)
 }
 
 /// Returns the audit context for a handler's proposals, or `None` if the route changes nothing. Also `None` for public
@@ -167,8 +167,8 @@ pub(crate) fn audit_context(trace: &RequestTrace, authorized: &Authorized, route
 }
 
 /// Audits a successful change that wrote no Raft entry of its own, such as creating a code or transferring leadership.
-pub(crate) fn audit_if_unlogged(shared: &ApiState, audit: &AuditContext, answer: &Result<Response, ApiError>) {
-    let status = answer.as_ref().map_or_else(|error| error.status, |response| response.status());
+pub(crate) fn audit_if_unlogged(shared: &ApiState, audit: &AuditContext, result: &Result<Response, ApiError>) {
+    let status = result.as_ref().map_or_else(|error| error.status, |response| response.status());
     if !audit.has_proposed() && status.is_success() {
         shared.audit_buffer.add(&shared.deps.store, audit.actor().clone(), AuditResult::Answered(status.as_u16()));
     }
@@ -185,8 +185,8 @@ pub(crate) async fn wait_until_revoked(shared: Arc<ApiState>, authorized: Author
     loop {
         store.env.clock.sleep(POLL_INTERVAL).await;
         let confirmed = auth.freshness.check(store).await.is_ok();
-        let now = auth.revalidate(&authorized.principal, &store.state(), store.env.clock.now());
-        if !confirmed || !now.is_some_and(|principal| authorized.still_allows(&principal)) {
+        let refreshed = auth.revalidate(&authorized.principal, &store.state(), store.env.clock.now());
+        if !confirmed || !refreshed.is_some_and(|principal| authorized.still_allows(&principal)) {
             return;
         }
     }
@@ -195,15 +195,15 @@ pub(crate) async fn wait_until_revoked(shared: Arc<ApiState>, authorized: Author
 /// Streams a file until access is revoked. The stream then ends with an error, so that the client cannot mistake the
 /// partial file for a complete one.
 pub(crate) fn while_allowed(
-    pieces: impl Stream<Item = io::Result<Bytes>> + Send + 'static,
+    chunks: impl Stream<Item = io::Result<Bytes>> + Send + 'static,
     revoked: impl Future<Output = ()> + Send + 'static,
 ) -> impl Stream<Item = io::Result<Bytes>> + Send + 'static {
-    stream::unfold(Some((Box::pin(pieces), Box::pin(revoked))), |remaining| async move {
-        let (mut pieces, mut revoked) = remaining?;
+    stream::unfold(Some((Box::pin(chunks), Box::pin(revoked))), |remaining| async move {
+        let (mut chunks, mut revoked) = remaining?;
         tokio::select! {
             biased;
             () = &mut revoked => Some((Err(io::Error::other("access was revoked during the transfer")), None)),
-            piece = pieces.next() => piece.map(|piece| (piece, Some((pieces, revoked)))),
+            chunk = chunks.next() => chunk.map(|chunk| (chunk, Some((chunks, revoked)))),
         }
     })
 }
@@ -253,9 +253,9 @@ impl AuditBuffer {
 
 /// Proposes the buffered entries until the buffer is empty.
 async fn flush_audit_buffer(buffer: Arc<Mutex<PendingEntries>>, store: Store) {
-    let mut pause = FLUSH_DELAY;
+    let mut delay = FLUSH_DELAY;
     loop {
-        store.env.clock.sleep(pause).await;
+        store.env.clock.sleep(delay).await;
         let entries = {
             let mut pending = buffer.lock().unwrap_or_else(PoisonError::into_inner);
             pending.flushing = !pending.entries.is_empty();
@@ -268,19 +268,19 @@ async fn flush_audit_buffer(buffer: Arc<Mutex<PendingEntries>>, store: Store) {
         match store.propose(Command::Audit(entries)).await {
             Ok(_) => {
                 let mut pending = buffer.lock().unwrap_or_else(PoisonError::into_inner);
-                pending.entries.retain(|_, held| {
+                pending.entries.retain(|_, buffered| {
                     // Keep the occurrences that arrived during the proposal for the next flush.
                     let flushed = sent
                         .iter()
-                        .find(|flushed| flushed.actor == held.actor && flushed.result == held.result)
+                        .find(|flushed| flushed.actor == buffered.actor && flushed.result == buffered.result)
                         .map_or(0, |flushed| flushed.times);
-                    held.times -= flushed;
-                    held.times > 0
+                    buffered.times -= flushed;
+                    buffered.times > 0
                 });
             }
             Err(error) => tracing::warn!(%error, "failed to write recent denials to the audit log; retrying"),
         }
-        pause = FLUSH_INTERVAL;
+        delay = FLUSH_INTERVAL;
     }
 }
 
@@ -298,11 +298,11 @@ mod tests {
         let mut file = Box::pin(while_allowed(first.chain(stream::pending()), revoked.clone().cancelled_owned()));
         assert_eq!(file.next().await.unwrap().unwrap(), "a");
         revoked.cancel();
-        assert!(file.next().await.unwrap().is_err(), "an end without an error would look whole");
+        assert!(file.next().await.unwrap().is_err(), "the stream must end with an error, or the truncated file would look complete");
         assert!(file.next().await.is_none());
 
-        let mut whole = Box::pin(while_allowed(stream::iter([Ok(Bytes::from_static(b"a"))]), std::future::pending()));
-        assert_eq!(whole.next().await.unwrap().unwrap(), "a");
-        assert!(whole.next().await.is_none());
+        let mut complete = Box::pin(while_allowed(stream::iter([Ok(Bytes::from_static(b"a"))]), std::future::pending()));
+        assert_eq!(complete.next().await.unwrap().unwrap(), "a");
+        assert!(complete.next().await.is_none());
     }
 }

@@ -68,9 +68,9 @@ impl Committed {
     }
 
     /// Adds a `Location` header that points to the operation started by the command.
-    pub fn with_operation_location(&self, ctx: &Ctx, mut response: Response, work: Option<OperationRow<'_>>) -> Response {
-        if let Some(work) = work.filter(|_| !self.is_dry_run) {
-            let location = format!("/v{}/operations/{}", ctx.version, work.id());
+    pub fn with_operation_location(&self, ctx: &Ctx, mut response: Response, operation: Option<OperationRow<'_>>) -> Response {
+        if let Some(operation) = operation.filter(|_| !self.is_dry_run) {
+            let location = format!("/v{}/operations/{}", ctx.version, operation.id());
             response.headers_mut().insert(LOCATION, HeaderValue::try_from(location).expect("an operation path is a valid header value"));
         }
         response
@@ -108,10 +108,10 @@ pub(crate) async fn commit<C: Into<Option<Command>>>(
     }
     let command: Option<Command> = command(&before)?.into();
     let condition = preconditions::check(ctx, &before)?;
-    let seen = before.index;
+    let read_index = before.index;
     let Some(command) = command else {
         return Ok(Committed {
-            applied: ApplyResult::Unchanged { index: seen },
+            applied: ApplyResult::Unchanged { index: read_index },
             state: before,
             replayed: false,
             is_dry_run: query.dry_run,
@@ -129,8 +129,8 @@ pub(crate) async fn commit<C: Into<Option<Command>>>(
     drop(before);
     let applied = ctx.store().propose_idempotent(fingerprint.id, fingerprint.digest, command).await?;
     // Another request with the same key was committed first.
-    let replayed = fingerprint.keyed && index_of(&applied).is_some_and(|index| index <= seen);
-    let state = state_at_index(ctx, index_of(&applied).unwrap_or(seen)).await;
+    let replayed = fingerprint.keyed && index_of(&applied).is_some_and(|index| index <= read_index);
+    let state = state_at_index(ctx, index_of(&applied).unwrap_or(read_index)).await;
     into_result(Committed { applied, state, replayed, is_dry_run: false })
 }
 
@@ -169,6 +169,6 @@ async fn state_at_index(ctx: &Ctx, index: u64) -> Arc<State> {
         tracing::warn!(index, "responding to a write before this server has applied it");
     }
     // Leave out later changes by others: an ETag that covers them would let the client overwrite them unseen.
-    let left = ctx.store().states_after(index.saturating_sub(1)).into_iter().next();
-    left.filter(|state| state.index == index).unwrap_or_else(|| ctx.store().state())
+    let retained = ctx.store().states_after(index.saturating_sub(1)).into_iter().next();
+    retained.filter(|state| state.index == index).unwrap_or_else(|| ctx.store().state())
 }

@@ -141,15 +141,15 @@ impl Ctx {
     pub fn can_see(&self, key: &WorkloadKey) -> bool {
         // Rows of the same environment are usually adjacent.
         let mut last = self.visibility_cache.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some((of, sees)) = &*last
-            && of.project == key.project
-            && of.environment == key.environment
+        if let Some((cached_key, visible)) = &*last
+            && cached_key.project == key.project
+            && cached_key.environment == key.environment
         {
-            return *sees;
+            return *visible;
         }
-        let sees = self.principal().can_see(&key.project, &key.environment);
-        *last = Some((key.clone(), sees));
-        sees
+        let visible = self.principal().can_see(&key.project, &key.environment);
+        *last = Some((key.clone(), visible));
+        visible
     }
 
     /// Checks a permission in a scope that is named only in the body or the query. A denial is audited.
@@ -207,28 +207,28 @@ impl Ctx {
     }
 
     /// Returns a state snapshot that meets the freshness requirements.
-    pub async fn read(&self, fresh: Freshness) -> Result<Arc<State>, ApiError> {
+    pub async fn read(&self, freshness: Freshness) -> Result<Arc<State>, ApiError> {
         if let Some(state) = &self.pinned_state {
             return Ok(state.clone());
         }
         let confirmed = async {
-            match fresh.consistency.unwrap_or_default() {
+            match freshness.consistency.unwrap_or_default() {
                 Consistency::Linearizable => Ok(self.store().read_barrier().await?),
                 Consistency::Stale => Ok(()),
             }
         };
         let reached = async {
-            match fresh.min_index {
+            match freshness.min_index {
                 Some(index) => self.wait_for_index(index).await,
                 None => Ok(()),
             }
         };
         tokio::try_join!(confirmed, reached)?;
-        if fresh.consistency == Some(Consistency::Stale) {
+        if freshness.consistency == Some(Consistency::Stale) {
             let age = self.store().status().leader_age.map(Span::from);
-            if let Some(most) = fresh.max_staleness.filter(|most| age.is_none_or(|age| age > *most)) {
+            if let Some(max_age) = freshness.max_staleness.filter(|max_age| age.is_none_or(|age| age > *max_age)) {
                 let age = age.map_or_else(|| "of unknown age".to_owned(), |age| format!("{age} old"));
-                return Err(ApiError::behind(format!("this server's state is {age}, but the requested maximum staleness is {most}")));
+                return Err(ApiError::behind(format!("this server's state is {age}, but the requested maximum staleness is {max_age}")));
             }
             let _ = self.staleness.set(age); // a request normally reads once; with two reads, the first is the older
         }

@@ -19,9 +19,9 @@ use crate::middleware::concurrency_limit::Permit;
 
 pub const NDJSON: &str = "application/x-ndjson";
 /// A blank line is sent after this much silence.
-pub const HEARTBEAT: Duration = Duration::from_secs(10);
+pub const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
 /// Number of chunks buffered for a slow reader before the writer blocks.
-const QUEUE: usize = 16;
+const QUEUE_CAPACITY: usize = 16;
 
 /// The writing end of an NDJSON stream. Writes wait for the reader, and return `false` if it has disconnected.
 pub(crate) struct NdjsonWriter {
@@ -39,15 +39,15 @@ impl NdjsonWriter {
 
     /// Sends the values as one chunk, one line per value.
     pub async fn send<'a, T: Serialize + 'a>(&self, values: impl IntoIterator<Item = &'a T>) -> bool {
-        let mut piece = Vec::new();
+        let mut chunk = Vec::new();
         for value in values {
-            if let Err(error) = serde_json::to_writer(&mut piece, value) {
+            if let Err(error) = serde_json::to_writer(&mut chunk, value) {
                 tracing::error!(%error, "failed to serialize an NDJSON line");
                 return false;
             }
-            piece.push(b'\n');
+            chunk.push(b'\n');
         }
-        piece.is_empty() || self.queue.send(piece.into()).await.is_ok()
+        chunk.is_empty() || self.queue.send(chunk.into()).await.is_ok()
     }
 
     pub async fn heartbeat(&self) -> bool {
@@ -70,7 +70,7 @@ where
     F: FnOnce(NdjsonWriter) -> Fut,
     Fut: Future<Output = ()> + Send + 'static,
 {
-    let (queue, pieces) = mpsc::channel(QUEUE);
+    let (queue, chunks) = mpsc::channel(QUEUE_CAPACITY);
     let lines = write(NdjsonWriter { queue, shutdown: ctx.shared.shutdown.clone(), _permit: permit });
     let revoked = access::wait_until_revoked(ctx.shared.clone(), ctx.authorized.clone());
     let task = async {
@@ -81,14 +81,14 @@ where
         }
     };
     // The body owns the task, so dropping the connection drops the task too and leaves nothing to join.
-    let body = stream::unfold((Some(Box::pin(task)), pieces), |(mut task, mut pieces)| async move {
+    let body = stream::unfold((Some(Box::pin(task)), chunks), |(mut task, mut chunks)| async move {
         loop {
             let Some(running) = task.as_mut() else {
-                return pieces.recv().await.map(|piece| (Ok::<_, std::convert::Infallible>(piece), (task, pieces)));
+                return chunks.recv().await.map(|chunk| (Ok::<_, std::convert::Infallible>(chunk), (task, chunks)));
             };
             tokio::select! {
                 biased;
-                Some(piece) = pieces.recv() => return Some((Ok(piece), (task, pieces))),
+                Some(chunk) = chunks.recv() => return Some((Ok(chunk), (task, chunks))),
                 () = running => task = None,
             }
         }

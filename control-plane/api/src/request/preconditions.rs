@@ -30,8 +30,8 @@ pub(crate) fn target_row(ctx: &Ctx, state: &State) -> Result<Option<ObjectRef>, 
             ObjectRef::Volume(VolumeKey { project: ctx.name("project")?, environment: ctx.name("env")?, name: ctx.name("volume")? })
         }
         "projects/{project}/envs/{env}/secrets/{secret}" => {
-            let vault = SecretScope { project: ctx.name("project")?, environment: ctx.name("env")? };
-            ObjectRef::Secret(SecretKey { vault, name: ctx.param("secret")?.to_owned() })
+            let scope = SecretScope { project: ctx.name("project")?, environment: ctx.name("env")? };
+            ObjectRef::Secret(SecretKey { vault: scope, name: ctx.param("secret")?.to_owned() })
         }
         "projects/{project}/envs/{env}" => {
             ObjectRef::Environment(EnvironmentKey { project: ctx.name("project")?, environment: ctx.name("env")? })
@@ -69,12 +69,12 @@ pub(crate) fn etag_for_stamp(stamp: u64) -> String {
 /// Checks the request's preconditions. Returns the object and the stamp that it must still have when the command is
 /// applied.
 pub(crate) fn check(ctx: &Ctx, state: &State) -> Result<Option<(ObjectRef, Option<u64>)>, ApiError> {
-    let given = |name: HeaderName| ctx.parts.headers.get(name).map(|value| value.to_str().unwrap_or_default());
-    let (matches, none) = (given(IF_MATCH), given(IF_NONE_MATCH));
-    let has_precondition = matches.is_some() || none.is_some();
+    let header_value = |name: HeaderName| ctx.parts.headers.get(name).map(|value| value.to_str().unwrap_or_default());
+    let (if_match, if_none_match) = (header_value(IF_MATCH), header_value(IF_NONE_MATCH));
+    let has_precondition = if_match.is_some() || if_none_match.is_some();
     let Some(row) = target_row(ctx, state)? else {
         // API keys and sessions are immutable, so `If-Match: *` always refers to the version that the client saw.
-        let is_any = matches.is_some_and(|tags| tags.trim() == "*") && none.is_none();
+        let is_any = if_match.is_some_and(|tags| tags.trim() == "*") && if_none_match.is_none();
         if has_precondition && !(is_any && ctx.parts.method == Method::DELETE) {
             return Err(ApiError::bad_request("If-Match and If-None-Match are not supported here: the resource has no revision"));
         }
@@ -92,19 +92,19 @@ pub(crate) fn check(ctx: &Ctx, state: &State) -> Result<Option<(ObjectRef, Optio
         return Ok(None);
     }
     let stamp = state.etag(&row);
-    let changed = |detail: String| ApiError::new(StatusCode::PRECONDITION_FAILED, code::PRECONDITION_FAILED, detail);
-    match none.map(str::trim) {
-        Some("*") if stamp.is_some() => return Err(changed(format!("{row} already exists"))),
+    let precondition_failed = |detail: String| ApiError::new(StatusCode::PRECONDITION_FAILED, code::PRECONDITION_FAILED, detail);
+    match if_none_match.map(str::trim) {
+        Some("*") if stamp.is_some() => return Err(precondition_failed(format!("{row} already exists"))),
         Some("*") | None => {}
         Some(_) => return Err(ApiError::bad_request("If-None-Match on a write must be `*` (create only)")),
     }
-    if let Some(tags) = matches {
+    if let Some(tags) = if_match {
         let is_any = tags.trim() == "*";
         if stamp.is_none() {
-            return Err(changed(format!("{row} not found")));
+            return Err(precondition_failed(format!("{row} not found")));
         }
         if !is_any && !tags.split(',').any(|tag| parse_stamp(tag).is_some() && parse_stamp(tag) == stamp) {
-            return Err(changed(format!("{row} has changed since it was read")));
+            return Err(precondition_failed(format!("{row} has changed since it was read")));
         }
         if is_any {
             return Ok(None);

@@ -70,7 +70,7 @@ pub struct Route {
 pub const LATEST_VERSION: u8 = 2;
 
 /// Routes that exist only in v1, each with its successor.
-pub(crate) const ENDS_WITH_V1: [(&str, &str); 1] = [("/v1/status", "/v2/fleet/summary")];
+pub(crate) const V1_ONLY_ROUTES: [(&str, &str); 1] = [("/v1/status", "/v2/fleet/summary")];
 
 /// Returns the API version of a path. Unversioned paths are the same in all versions and count as 1.
 pub(crate) fn version_of(path: &str) -> u8 {
@@ -79,7 +79,9 @@ pub(crate) fn version_of(path: &str) -> u8 {
 
 /// Returns a route's paths in the versions after v1.
 pub(crate) fn paths_after_v1(path: &str) -> Vec<&'static str> {
-    let Some(rest) = path.strip_prefix("/v1/").filter(|_| ENDS_WITH_V1.iter().all(|(ends, _)| *ends != path)) else { return vec![] };
+    let Some(rest) = path.strip_prefix("/v1/").filter(|_| V1_ONLY_ROUTES.iter().all(|(v1_path, _)| *v1_path != path)) else {
+        return vec![];
+    };
     (2..=LATEST_VERSION).map(|version| &*format!("/v{version}/{rest}").leak()).collect()
 }
 
@@ -109,7 +111,7 @@ impl Route {
 
     /// Returns the path that replaces this route, if it is deprecated.
     pub fn successor(&self) -> Option<&'static str> {
-        ENDS_WITH_V1.iter().find(|(ends, _)| *ends == self.path).map(|(_, successor)| *successor)
+        V1_ONLY_ROUTES.iter().find(|(v1_path, _)| *v1_path == self.path).map(|(_, successor)| *successor)
     }
 }
 

@@ -44,13 +44,13 @@ pub(crate) struct RequestTrace {
 
 impl RequestTrace {
     /// Creates the trace for sub-request `n` of a batch.
-    pub fn for_subrequest(whole: &RequestTrace, n: usize, path: &str) -> Self {
+    pub fn for_subrequest(batch: &RequestTrace, n: usize, path: &str) -> Self {
         RequestTrace {
-            request_id: format!("{}.{n}", whole.request_id),
+            request_id: format!("{}.{n}", batch.request_id),
             path: truncate_path(path).to_owned(),
-            client: whole.client,
-            root: whole.root.clone(),
-            trace_id: whole.trace_id.clone(),
+            client: batch.client,
+            root: batch.root.clone(),
+            trace_id: batch.trace_id.clone(),
             route: OnceLock::new(),
             principal: OnceLock::new(),
             rate_status: Mutex::new(None),

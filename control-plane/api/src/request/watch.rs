@@ -30,7 +30,7 @@ pub const WAIT_MAX: Duration = Duration::from_secs(60);
 /// Wait duration if `index` is given without `wait`.
 pub const WAIT_DEFAULT: Duration = Duration::from_secs(30);
 /// Changes closer together than this are checked together.
-const COALESCE: Duration = Duration::from_millis(20);
+const COALESCE_INTERVAL: Duration = Duration::from_millis(20);
 /// After re-rendering a response, pause for this multiple of the rendering time. In a busy cluster, a long poll on a
 /// large list then uses at most a quarter of a CPU.
 const BACKOFF_FACTOR: u32 = 3;
@@ -59,16 +59,16 @@ pub(crate) async fn wait_for_change(
     ctx: &Ctx,
     state: Arc<State>,
     wait: LongPoll,
-    about: impl Fn(&str) -> bool,
+    matches_subject: impl Fn(&str) -> bool,
     render: impl Fn(&State) -> Result<Vec<u8>, ApiError>,
 ) -> Result<Arc<State>, ApiError> {
     let tag = etag(&render(&state)?);
-    let known = match (ctx.if_none_match(), wait.index) {
+    let client_is_current = match (ctx.if_none_match(), wait.index) {
         (Some(_), _) => ctx.matches_if_none_match(&tag),
-        (None, Some(index)) => !changed_since(&state, index, about),
+        (None, Some(index)) => !changed_since(&state, index, matches_subject),
         (None, None) => false,
     };
-    if !known {
+    if !client_is_current {
         return Ok(state);
     }
     let mut changes = StateChanges::new(ctx, wait.limit)?;
@@ -90,25 +90,25 @@ pub(crate) async fn poll_list(ctx: Ctx, wait: LongPoll) -> Result<Response, ApiE
     let mut response = call_handler(None).await?;
     let index = response.headers().get(OPTIMUS_INDEX).and_then(|index| index.to_str().ok()?.parse::<u64>().ok());
     // Responses that are not pages are returned as they are.
-    let Some(mut seen) = index.filter(|_| tag(&response).is_some()) else { return Ok(response) };
-    let known = match (ctx.if_none_match(), wait.index) {
+    let Some(mut last_index) = index.filter(|_| tag(&response).is_some()) else { return Ok(response) };
+    let client_is_current = match (ctx.if_none_match(), wait.index) {
         (Some(_), _) => response.status() == StatusCode::NOT_MODIFIED,
-        (None, Some(index)) if index >= seen => true,
+        (None, Some(index)) if index >= last_index => true,
         (None, Some(index)) => {
-            let then = ctx.store().states_after(index.saturating_sub(1)).into_iter().next().filter(|state| state.index == index);
-            match then {
-                Some(then) => tag(&call_handler(Some(then)).await?) == tag(&response),
+            let earlier_state = ctx.store().states_after(index.saturating_sub(1)).into_iter().next().filter(|state| state.index == index);
+            match earlier_state {
+                Some(earlier_state) => tag(&call_handler(Some(earlier_state)).await?) == tag(&response),
                 None => false, // the state at that index is no longer retained
             }
         }
         (None, None) => false,
     };
-    if !known {
+    if !client_is_current {
         return Ok(response);
     }
     let mut changes = StateChanges::new(&ctx, wait.limit)?;
-    while let Some(state) = changes.next(seen).await? {
-        seen = state.index;
+    while let Some(state) = changes.next(last_index).await? {
+        last_index = state.index;
         let before = tag(&response);
         response = call_handler(Some(state)).await?;
         if tag(&response) != before {
@@ -146,9 +146,9 @@ impl StateChanges {
 
     /// Returns the state once its index differs from `index`, or `None` when the wait ends.
     async fn next(&mut self, index: u64) -> Result<Option<Arc<State>>, ApiError> {
-        if let Some(given_at) = self.yielded_at {
+        if let Some(last_yield) = self.yielded_at {
             tokio::select! {
-                () = tokio::time::sleep_until(self.deadline.min(Instant::now() + BACKOFF_FACTOR * given_at.elapsed())) => {}
+                () = tokio::time::sleep_until(self.deadline.min(Instant::now() + BACKOFF_FACTOR * last_yield.elapsed())) => {}
                 () = self.shutdown.cancelled() => return Ok(None),
                 // Check revocation here too: if a newer state is always available, the `select!` below is never
                 // reached.
@@ -170,7 +170,7 @@ impl StateChanges {
                 () = &mut self.revoked => return Err(revoked_error()),
                 changed = self.applied.changed() => if changed.is_err() { return Ok(None) },
             }
-            tokio::time::sleep(COALESCE).await;
+            tokio::time::sleep(COALESCE_INTERVAL).await;
         }
         Ok(None)
     }
@@ -181,14 +181,14 @@ fn revoked_error() -> ApiError {
 }
 
 /// Returns whether a matching event occurred after `index`, or may have been evicted since.
-fn changed_since(state: &State, index: u64, about: impl Fn(&str) -> bool) -> bool {
+fn changed_since(state: &State, index: u64, matches_subject: impl Fn(&str) -> bool) -> bool {
     if index >= state.index {
         return false;
     }
     if is_before_window(state, index) {
         return true;
     }
-    state.events.range((index + 1, 0)..).any(|(_, event)| about(&event.subject))
+    state.events.range((index + 1, 0)..).any(|(_, event)| matches_subject(&event.subject))
 }
 
 /// Returns whether an event's subject is the workload or one of its replicas (`shop/prod/web`, `shop/prod/web-0`).

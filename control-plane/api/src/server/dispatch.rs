@@ -106,28 +106,28 @@ async fn dispatch(shared: Arc<ApiState>, routes: &PathRoutes, mut request: Reque
     let limit = wait.map_or(route.timeout, |_| TimeoutClass::LongPoll).limit(shared.limits.request);
     let ctx = Ctx::new(shared.clone(), trace.clone(), route, authorized, options, params, request);
     let audit = access::audit_context(&trace, &ctx.authorized, route, &ctx.parts);
-    let answer: Pin<Box<dyn Future<Output = _> + Send>> = match wait {
+    let response: Pin<Box<dyn Future<Output = _> + Send>> = match wait {
         None => (route.handler)(ctx),
         Some(wait) => Box::pin(watch::poll_list(ctx, wait)),
     };
-    let handled = tokio::time::timeout(limit, answer);
+    let handled = tokio::time::timeout(limit, response);
     let handled = match &audit {
         Some(audit) => audit.scope(handled).await,
         None => handled.await,
     };
-    let answer = handled.unwrap_or_else(|_| Err(ApiError::timed_out(limit)));
+    let response = handled.unwrap_or_else(|_| Err(ApiError::timed_out(limit)));
     if let Some(audit) = &audit {
-        access::audit_if_unlogged(&shared, audit, &answer);
+        access::audit_if_unlogged(&shared, audit, &response);
     }
-    let mut answer = answer?;
+    let mut response = response?;
     if let Some(successor) = route.successor() {
-        let headers = answer.headers_mut();
+        let headers = response.headers_mut();
         headers.insert("deprecation", HeaderValue::from_static(DEPRECATED_SINCE));
         headers.insert("sunset", HeaderValue::from_static(SUNSET));
         let link = HeaderValue::try_from(format!("<{successor}>; rel=\"successor-version\"")).expect("a path is a valid header value");
         headers.insert("link", link);
     }
-    Ok(answer)
+    Ok(response)
 }
 
 /// The routes that share one path.
@@ -153,16 +153,16 @@ impl PathRoutes {
             value.truncate(at);
             Some(verb)
         });
-        let asked = verb.as_deref();
-        let candidates = || self.routes.iter().filter(move |(of, _)| *of == asked).map(|(_, route)| *route);
+        let requested_verb = verb.as_deref();
+        let candidates = || self.routes.iter().filter(move |(route_verb, _)| *route_verb == requested_verb).map(|(_, route)| *route);
         // HEAD is served by the GET route; the middleware drops the body.
-        let wanted = if method == Method::HEAD { &Method::GET } else { method };
-        if let Some(route) = candidates().find(|route| route.method == *wanted) {
+        let route_method = if method == Method::HEAD { &Method::GET } else { method };
+        if let Some(route) = candidates().find(|route| route.method == *route_method) {
             return Ok(route);
         }
         let mut allow = candidates().map(|route| route.method.as_str()).collect::<Vec<_>>().join(", ");
         if allow.is_empty() {
-            return Err(ApiError::not_found(match asked {
+            return Err(ApiError::not_found(match requested_verb {
                 Some(verb) => format!("unknown action `:{}` for this path", truncate_path(verb)),
                 None => "this path requires an `:action` suffix".into(),
             }));

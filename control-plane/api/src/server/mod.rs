@@ -57,7 +57,7 @@ pub const UNACKNOWLEDGED_MAX: Duration = Duration::from_secs(30);
 /// Time that in-flight requests get to finish at shutdown.
 pub const GRACE: Duration = Duration::from_secs(10);
 /// Delay after a failed accept (out of file descriptors), so that the loop does not spin.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 /// Maximum number of connections on the root socket. They are counted separately, so that root can connect when all
 /// others are taken.
 const ROOT_CONNECTIONS_MAX: usize = 64;
@@ -145,10 +145,10 @@ async fn run(config: ApiConfig, deps: ApiDeps, shutdown: CancellationToken) -> i
     let acceptor = TlsAcceptor::from(Arc::new(tls));
     let limiter = Arc::new(ConcurrencyLimiter::new("connections", limits.connections, limits.connections_per_address));
     let mut loops = JoinSet::new();
-    loops.spawn(supervise("streams", shared.clone(), shutdown.clone(), |shared, end| async move { shared.streams.hub.run(end).await }));
+    loops.spawn(supervise("streams", shared.clone(), shutdown.clone(), |shared, stop| async move { shared.streams.hub.run(stop).await }));
     loops.spawn(supervise("rates", shared.clone(), shutdown.clone(), sync_rate_limits));
-    loops.spawn(supervise(AuditHeadTask::NAME, shared.clone(), shutdown.clone(), |shared, end| {
-        driver::run(shared.deps.store.clone(), AuditHeadTask::new(&shared.deps), end)
+    loops.spawn(supervise(AuditHeadTask::NAME, shared.clone(), shutdown.clone(), |shared, stop| {
+        driver::run(shared.deps.store.clone(), AuditHeadTask::new(&shared.deps), stop)
     }));
     for listener in listeners {
         let listener = Listener::Network(listener, acceptor.clone());
@@ -173,11 +173,11 @@ async fn run(config: ApiConfig, deps: ApiDeps, shutdown: CancellationToken) -> i
 async fn supervise<F: Future<Output = ()>>(
     name: &'static str,
     shared: Arc<ApiState>,
-    end: CancellationToken,
+    shutdown: CancellationToken,
     run: impl Fn(Arc<ApiState>, CancellationToken) -> F,
 ) {
     let clock = shared.deps.store.env.clock.clone();
-    restart_on_panic(name, &*clock, &end, || run(shared.clone(), end.clone())).await;
+    restart_on_panic(name, &*clock, &shutdown, || run(shared.clone(), shutdown.clone())).await;
 }
 
 /// Periodically reports this server's busiest clients and receives their usage on the other servers.
@@ -237,7 +237,7 @@ async fn accept_loop(
             }
             Err(error) => {
                 tracing::warn!(%error, "failed to accept a connection");
-                tokio::time::sleep(ACCEPT_PAUSE).await;
+                tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
             }
         }
     }
@@ -290,8 +290,8 @@ async fn handle_connection(accepted: Accepted, shared: Arc<ApiState>, router: Ro
 /// Checks the peer's uid, in case the socket's file mode was changed. A process with the server's own uid could read
 /// all its data anyway.
 fn is_root_or_same_user(stream: &UnixStream) -> bool {
-    let us = rustix::process::geteuid().as_raw();
-    stream.peer_cred().is_ok_and(|peer| peer.uid() == 0 || peer.uid() == us)
+    let own_uid = rustix::process::geteuid().as_raw();
+    stream.peer_cred().is_ok_and(|peer| peer.uid() == 0 || peer.uid() == own_uid)
 }
 
 /// Serves a connection's requests until either side closes it.
@@ -304,21 +304,21 @@ async fn serve_http(
     shutdown: CancellationToken,
 ) {
     let header_timeout = shared.limits.header;
-    let answered = peer.clone();
+    let service_peer = peer.clone();
     let service = hyper::service::service_fn(move |request: hyper::Request<Incoming>| {
-        let (shared, router, peer) = (shared.clone(), router.clone(), answered.clone());
+        let (shared, router, peer) = (shared.clone(), router.clone(), service_peer.clone());
         async move { Ok::<_, std::convert::Infallible>(pipeline::handle_request(shared, router, peer, request.map(Body::new)).await) }
     });
     let builder = builder(h2, header_timeout);
     let mut connection = pin!(builder.serve_connection_with_upgrades(TokioIo::new(stream), service));
-    let ended = tokio::select! {
-        ended = connection.as_mut() => ended,
+    let result = tokio::select! {
+        result = connection.as_mut() => result,
         () = shutdown.cancelled() => {
             connection.as_mut().graceful_shutdown();
             connection.await
         }
     };
-    if let Err(error) = ended {
+    if let Err(error) = result {
         tracing::debug!(%error, ?peer, "connection ended with an error");
     }
 }

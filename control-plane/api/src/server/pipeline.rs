@@ -64,8 +64,8 @@ pub(crate) async fn handle_request(shared: Arc<ApiState>, router: Router, peer: 
                 Ok(Ok(response)) => response,
                 Ok(Err(never)) => match never {},
                 Err(panic) => {
-                    let what = panic_text(panic.as_ref());
-                    trace.error_response(ApiError::internal(format!("panic: {what}")))
+                    let message = panic_text(panic.as_ref());
+                    trace.error_response(ApiError::internal(format!("panic: {message}")))
                 }
             }
         }
@@ -78,8 +78,8 @@ pub(crate) async fn handle_request(shared: Arc<ApiState>, router: Router, peer: 
     }
     add_standard_headers(response.headers_mut(), &trace.request_id);
     compress::weaken_etag(response.headers_mut());
-    if let Some(standing) = *lock(&trace.rate_status) {
-        standing.write_headers(response.headers_mut());
+    if let Some(limit_status) = *lock(&trace.rate_status) {
+        limit_status.write_headers(response.headers_mut());
     }
     if let Some(id) = &trace.trace_id {
         let span = shared.deps.store.env.new_id().as_u64_pair().1;
@@ -100,7 +100,7 @@ pub(crate) async fn handle_request(shared: Arc<ApiState>, router: Router, peer: 
         user => user,
     };
     let (waited, request_id) = (trace.waited.get().is_some(), &trace.request_id);
-    let completed = CompletedRequest { method: &method, route, status, took, waited, client, request_id };
+    let completed = CompletedRequest { method: &method, route, status, duration: took, is_long_poll: waited, client, request_id };
     shared.analytics.observe(completed, shared.deps.store.env.clock.now());
     let millis = took.as_secs_f64() * 1000.0;
     let trace_id = trace.trace_id.as_deref();
@@ -173,12 +173,12 @@ mod tests {
 
     #[test]
     fn trace_id_requires_a_valid_traceparent() {
-        let of = |value: &str| trace_id(&HeaderMap::from_iter([(TRACEPARENT, HeaderValue::from_str(value).unwrap())]));
+        let parse = |value: &str| trace_id(&HeaderMap::from_iter([(TRACEPARENT, HeaderValue::from_str(value).unwrap())]));
         let id = "4bf92f3577b34da6a3ce929d0e0e4736";
-        assert_eq!(of(&format!("00-{id}-00f067aa0ba902b7-01")).as_deref(), Some(id));
+        assert_eq!(parse(&format!("00-{id}-00f067aa0ba902b7-01")).as_deref(), Some(id));
         let zeros = format!("00-{}-00f067aa0ba902b7-01", "0".repeat(32));
         for bad in ["", "00", "00-xyz-00f067aa0ba902b7-01", &zeros, &format!("ff-{id}-00f067aa0ba902b7-01")] {
-            assert_eq!(of(bad), None, "{bad}");
+            assert_eq!(parse(bad), None, "{bad}");
         }
     }
 

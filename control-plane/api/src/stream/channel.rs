@@ -118,8 +118,8 @@ impl FromStr for Channel {
 
     fn from_str(text: &str) -> Result<Self, ApiError> {
         let unknown = || {
-            let shown: String = text.chars().take(80).collect();
-            ApiError::not_found(format!("unknown channel `{shown}`")).hint(
+            let truncated: String = text.chars().take(80).collect();
+            ApiError::not_found(format!("unknown channel `{truncated}`")).hint(
                 "channels are fleet, services, services/PROJECT, services/PROJECT/ENV, service/PROJECT/ENV/NAME, deployment/ID, \
                  nodes, events, metrics/nodes, metrics/PROJECT/ENV/NAME and logs/PROJECT/ENV/NAME",
             )
@@ -182,8 +182,8 @@ mod tests {
         let name = |text: &str| Name::new(text).unwrap();
         let key = WorkloadKey { project: name("shop"), environment: name("prod"), workload: name("web") };
         for changed in [ChangedObject::Workload(key.clone()), ChangedObject::Replica(key, optimus_common::AllocId(uuid::Uuid::nil()))] {
-            let showing = Channel::affected_by(&changed);
-            assert!(!showing.is_empty() && showing.iter().all(|channel| channel.includes(&changed)));
+            let affected = Channel::affected_by(&changed);
+            assert!(!affected.is_empty() && affected.iter().all(|channel| channel.includes(&changed)));
         }
     }
 }

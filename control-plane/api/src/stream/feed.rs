@@ -64,8 +64,8 @@ impl Feed {
         inner.bytes += frames.iter().map(|text| text.len()).sum::<usize>();
         inner.steps.push_back((seq, frames));
         // Metrics channels keep only the latest step.
-        let kept = if self.channel.is_metrics() { 1 } else { STEPS_KEPT };
-        while inner.steps.len() > kept || (inner.bytes > BYTES_KEPT && inner.steps.len() > 1) {
+        let max_steps = if self.channel.is_metrics() { 1 } else { STEPS_KEPT };
+        while inner.steps.len() > max_steps || (inner.bytes > BYTES_KEPT && inner.steps.len() > 1) {
             let Some((seq, frames)) = inner.steps.pop_front() else { break };
             inner.bytes -= frames.iter().map(|text| text.len()).sum::<usize>();
             inner.base = seq;
@@ -112,9 +112,9 @@ impl Feed {
         if let Some((seq, frames)) = inner.snapshot.as_ref().filter(|(seq, _)| *seq >= newest) {
             return (*seq, frames.clone());
         }
-        let made = render();
-        inner.snapshot = Some(made.clone());
-        made
+        let rendered = render();
+        inner.snapshot = Some(rendered.clone());
+        rendered
     }
 }
 
@@ -137,7 +137,7 @@ mod tests {
         assert_eq!(read(12), Some(("b".into(), 15)));
         assert_eq!(read(13), Some(("b".into(), 15)));
         assert_eq!(read(15), Some((String::new(), 15)));
-        assert_eq!(read(9), None, "what came before is not known here");
+        assert_eq!(read(9), None, "steps before the base are not retained");
     }
 
     #[test]
@@ -149,8 +149,8 @@ mod tests {
         assert!(feed.inner().bytes <= BYTES_KEPT && feed.inner().steps.len() <= STEPS_KEPT);
         assert!(feed.frames_after(1).is_err());
         assert!(feed.frames_after(999).is_ok_and(|(frames, seq)| frames.len() == 1 && seq == 1000));
-        let figures = Feed::new(Channel::NodeMetrics, 0);
-        (1..=3).for_each(|seq| figures.publish(seq, make_frames("x")));
-        assert!(figures.frames_after(0).is_ok_and(|(frames, _)| frames.len() == 1), "of figures only the newest");
+        let metrics_feed = Feed::new(Channel::NodeMetrics, 0);
+        (1..=3).for_each(|seq| metrics_feed.publish(seq, make_frames("x")));
+        assert!(metrics_feed.frames_after(0).is_ok_and(|(frames, _)| frames.len() == 1), "a metrics feed keeps only the newest step");
     }
 }

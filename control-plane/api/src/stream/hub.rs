@@ -25,9 +25,9 @@ use crate::problem::ApiError;
 use crate::stream::is_before_window;
 
 /// Changes closer together than this are published together.
-const COALESCE: Duration = Duration::from_millis(20);
+const COALESCE_WINDOW: Duration = Duration::from_millis(20);
 /// Interval for sampling metrics and recomputing the fleet summary.
-const TICK: Duration = Duration::from_secs(1);
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 /// Number of changes kept for clients that reconnect: a few minutes of a busy cluster, and a few MiB.
 const CHANGES_KEPT: usize = 50_000;
 
@@ -46,6 +46,7 @@ struct Inner {
     summaries: SummaryCache,
     /// The changes of each log entry, oldest first.
     log: VecDeque<(u64, BTreeSet<ChangedObject>)>,
+    /// Total number of changed objects in `log`.
     logged: usize,
     /// Every change after this index is in `log`.
     since: u64,
@@ -87,12 +88,19 @@ pub(crate) struct SubscriptionStart {
 impl Hub {
     pub fn new(store: Store, agents: Arc<dyn AgentCalls>, registry: &Registry) -> Result<Self, prometheus::Error> {
         let state = store.state();
-        let told = watch::Sender::new(state.index);
+        let published_tx = watch::Sender::new(state.index);
         let since = state.index;
-        let glances = SummaryCache::new(&state);
-        let inner =
-            Inner { state, summaries: glances, log: VecDeque::new(), logged: 0, since, feeds: BTreeMap::new(), fleet_is_stale: false };
-        Ok(Hub { store, agents, inner: Mutex::new(inner), published: told, metrics: StreamMetrics::register(registry)? })
+        let summary_cache = SummaryCache::new(&state);
+        let inner = Inner {
+            state,
+            summaries: summary_cache,
+            log: VecDeque::new(),
+            logged: 0,
+            since,
+            feeds: BTreeMap::new(),
+            fleet_is_stale: false,
+        };
+        Ok(Hub { store, agents, inner: Mutex::new(inner), published: published_tx, metrics: StreamMetrics::register(registry)? })
     }
 
     fn inner(&self) -> MutexGuard<'_, Inner> {
@@ -104,7 +112,7 @@ impl Hub {
         self.recover_from_panic();
         // Changes applied since the hub was created will not trigger a wakeup.
         self.step();
-        let mut tick = tokio::time::interval(TICK);
+        let mut tick = tokio::time::interval(SAMPLE_INTERVAL);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             tokio::select! {
@@ -114,7 +122,7 @@ impl Hub {
                         return;
                     }
                     self.step();
-                    tokio::time::sleep(COALESCE).await;
+                    tokio::time::sleep(COALESCE_WINDOW).await;
                 }
                 _ = tick.tick() => self.tick(),
             }
@@ -140,14 +148,14 @@ impl Hub {
     /// Publishes the changes since the last step.
     fn step(&self) {
         let now = self.store.env.clock.now();
-        let (state, glances, from, changed, feeds) = {
+        let (state, summary_cache, from, changed, feeds) = {
             let mut inner = self.inner();
             let from = inner.state.index;
             let mut changed = BTreeSet::new();
             for next in self.store.states_after(from) {
-                let of_entry = state_diff::between(&inner.state, &next);
-                changed.extend(of_entry.iter().cloned());
-                inner.record_changes(next.index, of_entry);
+                let entry_changes = state_diff::between(&inner.state, &next);
+                changed.extend(entry_changes.iter().cloned());
+                inner.record_changes(next.index, entry_changes);
                 inner.state = next;
             }
             if inner.state.index == from {
@@ -161,7 +169,7 @@ impl Hub {
         };
         if !feeds.is_empty() {
             let consensus = self.store.status();
-            let view = RenderContext { state: &state, summaries: &glances, now, consensus: &consensus };
+            let view = RenderContext { state: &state, summaries: &summary_cache, now, consensus: &consensus };
             for feed in feeds {
                 let items = view.changed_items(&feed.channel, from, &changed);
                 feed.publish(state.index, render::changes(&feed.channel, from, state.index, &items));
@@ -173,38 +181,38 @@ impl Hub {
     /// Publishes the channels that update on a timer: the fleet summary and metrics.
     fn tick(&self) {
         let now = self.store.env.clock.now();
-        let (state, glances, fleet, measured) = {
+        let (state, summary_cache, fleet, metrics_feeds) = {
             let mut inner = self.inner();
             let fleet = std::mem::take(&mut inner.fleet_is_stale).then(|| inner.feeds.get(&Channel::Fleet).cloned()).flatten();
-            let measured: Vec<_> = inner.feeds.values().filter(|feed| feed.channel.is_metrics()).cloned().collect();
-            (inner.state.clone(), inner.summaries.clone(), fleet, measured)
+            let metrics_feeds: Vec<_> = inner.feeds.values().filter(|feed| feed.channel.is_metrics()).cloned().collect();
+            (inner.state.clone(), inner.summaries.clone(), fleet, metrics_feeds)
         };
         if let Some(feed) = fleet {
             let consensus = self.store.status();
-            let view = RenderContext { state: &state, summaries: &glances, now, consensus: &consensus };
+            let view = RenderContext { state: &state, summaries: &summary_cache, now, consensus: &consensus };
             let items = view.changed_items(&Channel::Fleet, 0, &BTreeSet::new());
             feed.publish(state.index, render::changes(&Channel::Fleet, 0, state.index, &items));
         }
-        if !measured.is_empty() {
-            metrics::publish(&measured, &state, &self.agents.local_usages(true), self.store.env.clock.monotonic(), now);
+        if !metrics_feeds.is_empty() {
+            metrics::publish(&metrics_feeds, &state, &self.agents.local_usages(true), self.store.env.clock.monotonic(), now);
         }
     }
 
     /// Returns the workload summaries for `state`. The cost is proportional to its difference from the hub's latest
     /// state.
     pub fn workload_summaries(&self, state: &State) -> SummaryCache {
-        let (followed, mut summaries) = {
+        let (hub_state, mut summaries) = {
             let inner = self.inner();
             (inner.state.clone(), inner.summaries.clone())
         };
-        summaries.update(state, &state_diff::between(&followed, state));
+        summaries.update(state, &state_diff::between(&hub_state, state));
         summaries
     }
 
     /// Waits until this server has published up to `seq`, a position that may come from another server.
     pub async fn wait_for_index(&self, seq: u64) {
         // Cannot fail: the sender lives as long as the hub.
-        let _ = self.published.subscribe().wait_for(|told| *told >= seq).await;
+        let _ = self.published.subscribe().wait_for(|index| *index >= seq).await;
     }
 
     /// Returns the published index. A subscriber that has read all its feeds is complete up to here.
@@ -222,7 +230,7 @@ impl Hub {
     ) -> Result<SubscriptionStart, ApiError> {
         let now = self.store.env.clock.now();
         let consensus = self.store.status();
-        let (state, glances, feed, changed) = {
+        let (state, summary_cache, feed, changed) = {
             let mut inner = self.inner();
             let base = inner.state.index;
             let feed = inner.feeds.entry(channel.clone()).or_insert_with(|| Arc::new(Feed::new(channel.clone(), base))).clone();
@@ -233,25 +241,25 @@ impl Hub {
             };
             (inner.state.clone(), inner.summaries.clone(), feed, changed)
         };
-        let view = RenderContext { state: &state, summaries: &glances, now, consensus: &consensus };
+        let view = RenderContext { state: &state, summaries: &summary_cache, now, consensus: &consensus };
         let (index, epoch) = (state.index, epoch_of(state.index));
-        let start = |seq, mode, gap, texts| SubscriptionStart { feed: feed.clone(), seq, mode, gap, frames: texts };
-        let whole = |gap| {
+        let start = |seq, mode, gap, encoded| SubscriptionStart { feed: feed.clone(), seq, mode, gap, frames: encoded };
+        let from_snapshot = |gap| {
             // Existence is only checked when the snapshot is rendered; a cached one may have been made for another
             // client.
             let mut exists = true;
-            let (seq, texts) = feed.snapshot(|| {
+            let (seq, encoded) = feed.snapshot(|| {
                 let items = view.all_items(channel);
                 exists = items.is_some();
                 (index, render::snapshot(channel, index, &items.unwrap_or_default()))
             });
-            exists.then(|| start(seq, Mode::Snapshot, gap, texts))
+            exists.then(|| start(seq, Mode::Snapshot, gap, encoded))
         };
         let started = match since {
             _ if channel.is_metrics() => view.all_items(channel).map(|_| start(0, Mode::Live, None, Arc::new([]))),
             Since::Now => view.all_items(channel).map(|_| start(index, Mode::Live, None, Arc::new([]))),
             // The caller has already resolved `Acked` to an index, unless nothing was acknowledged.
-            Since::Snapshot | Since::Acked => whole(None),
+            Since::Snapshot | Since::Acked => from_snapshot(None),
             Since::After { seq, .. } => match changed {
                 Some(changed) => {
                     let items = view.changed_items(channel, seq, &changed);
@@ -265,7 +273,7 @@ impl Hub {
                         let first = state.events.get_min().map_or(index, |((first, _), _)| *first);
                         Some(start(index, Mode::Replayed, Some((seq, first, reason)), render::changes(channel, seq, index, &items)))
                     } else {
-                        whole(Some((seq, index, reason)))
+                        from_snapshot(Some((seq, index, reason)))
                     }
                 }
             },
@@ -279,7 +287,7 @@ impl Hub {
     pub(crate) fn unsubscribe(&self, feed: &Feed, reader: u64) {
         // Hold the lock, so that no client joins the feed between its last subscriber leaving and its removal.
         let mut inner = self.inner();
-        if feed.remove_reader(reader) && inner.feeds.get(&feed.channel).is_some_and(|held| std::ptr::eq(&**held, feed)) {
+        if feed.remove_reader(reader) && inner.feeds.get(&feed.channel).is_some_and(|current| std::ptr::eq(&**current, feed)) {
             inner.feeds.remove(&feed.channel);
         }
     }
@@ -287,25 +295,25 @@ impl Hub {
     /// Returns any gap, the next frames for a subscriber at `seq`, and its new position. With `coalesce`, each object
     /// is sent only in its current state.
     pub(crate) fn next_frames(&self, feed: &Feed, seq: u64, coalesce: bool) -> (Option<(u64, u64, GapReason)>, Vec<Frames>, u64) {
-        let told = feed.frames_after(seq).ok();
-        if let Some((texts, seq)) = told.as_ref().filter(|(texts, _)| !coalesce || texts.len() < 2) {
-            return (None, texts.clone(), *seq);
+        let buffered = feed.frames_after(seq).ok();
+        if let Some((steps, seq)) = buffered.as_ref().filter(|(steps, _)| !coalesce || steps.len() < 2) {
+            return (None, steps.clone(), *seq);
         }
         let now = self.store.env.clock.now();
-        let (state, glances, changed) = {
+        let (state, summary_cache, changed) = {
             let inner = self.inner();
             (inner.state.clone(), inner.summaries.clone(), inner.changed_after(&feed.channel, seq))
         };
         let consensus = self.store.status();
-        let (index, view) = (state.index, RenderContext { state: &state, summaries: &glances, now, consensus: &consensus });
+        let (index, view) = (state.index, RenderContext { state: &state, summaries: &summary_cache, now, consensus: &consensus });
         match changed {
             Some(changed) => {
                 let items = view.changed_items(&feed.channel, seq, &changed);
                 (None, vec![render::changes(&feed.channel, seq, index, &items)], index)
             }
             None => {
-                if let Some((texts, seq)) = told {
-                    return (None, texts, seq);
+                if let Some((steps, seq)) = buffered {
+                    return (None, steps, seq);
                 }
                 let items = view.all_items(&feed.channel).unwrap_or_default();
                 (Some((seq, index, GapReason::SlowConsumer)), vec![render::snapshot(&feed.channel, index, &items)], index)
@@ -374,7 +382,7 @@ mod tests {
         store.propose(Command::AckEvents { subscriber: "root/test".to_owned(), seq: 0 }).await.unwrap();
         let index = store.state().index;
         tokio::select! {
-            () = hub.run(CancellationToken::new()) => unreachable!("it runs until it is told to stop"),
+            () = hub.run(CancellationToken::new()) => unreachable!("the hub runs until it is cancelled"),
             reached = tokio::time::timeout(Duration::from_secs(10), hub.wait_for_index(index)) => reached.unwrap(),
         }
     }
@@ -388,10 +396,10 @@ mod tests {
         store.propose(Command::SetRebalance { automatic: true, moves: 1, every: Span::secs(1) }).await.unwrap();
         hub.inner().state = store.state(); // simulates a step that panicked at this point
         tokio::select! {
-            () = hub.run(CancellationToken::new()) => unreachable!("it runs until it is told to stop"),
+            () = hub.run(CancellationToken::new()) => unreachable!("the hub runs until it is cancelled"),
             woken = tokio::time::timeout(Duration::from_secs(10), wake.notified()) => woken.unwrap(),
         }
-        let (_, told, seq) = hub.next_frames(&start.feed, start.seq, false);
-        assert_eq!((told.iter().map(|texts| texts.len()).sum::<usize>(), seq), (1, store.state().index));
+        let (_, steps, seq) = hub.next_frames(&start.feed, start.seq, false);
+        assert_eq!((steps.iter().map(|frames| frames.len()).sum::<usize>(), seq), (1, store.state().index));
     }
 }

@@ -71,10 +71,10 @@ pub(crate) fn redeem_ticket(
     let Some(query) = request.uri().query().filter(|_| is_stream(request.uri().path())) else { return Ok(()) };
     let Some((_, ticket)) = form_urlencoded::parse(query.as_bytes()).find(|(name, _)| name == TICKET) else { return Ok(()) };
     // A ticket together with an Authorization header is ambiguous, so the ticket is treated as invalid.
-    let known = if request.headers().contains_key(AUTHORIZATION) { None } else { streams.tickets.redeem(&ticket, now) };
+    let redeemed = if request.headers().contains_key(AUTHORIZATION) { None } else { streams.tickets.redeem(&ticket, now) };
     let headers = request.headers_mut();
     headers.remove(COOKIE);
-    match known {
+    match redeemed {
         Some(credential) => headers.extend(credential),
         // Fail like any other wrong credential, so that guessing is throttled.
         None => {

@@ -38,10 +38,10 @@ pub(crate) fn item<T: Serialize>(key: impl ToString, data: Option<T>) -> String 
 impl RenderContext<'_> {
     /// Renders all items of a channel, or returns `None` if its subject does not exist.
     pub fn all_items(&self, channel: &Channel) -> Option<Vec<String>> {
-        let RenderContext { state, summaries: glances, now, consensus } = *self;
+        let RenderContext { state, summaries: summary_cache, now, consensus } = *self;
         Some(match channel {
             Channel::Fleet => {
-                let status = view::status(state, consensus.leader, consensus.term, consensus.voters, glances, |_| true)?;
+                let status = view::status(state, consensus.leader, consensus.term, consensus.voters, summary_cache, |_| true)?;
                 vec![item("fleet", Some(status))]
             }
             Channel::Services { .. } => {
@@ -50,8 +50,8 @@ impl RenderContext<'_> {
             }
             Channel::Service(key) => {
                 let workload = view::workload(state, state.workload(key)?, now);
-                let copies = state.allocs_of(key).map(|alloc| item(allocation_key(alloc.id), Some(view::allocation(state, alloc))));
-                std::iter::once(item("workload", Some(workload))).chain(copies).collect()
+                let replicas = state.allocs_of(key).map(|alloc| item(allocation_key(alloc.id), Some(view::allocation(state, alloc))));
+                std::iter::once(item("workload", Some(workload))).chain(replicas).collect()
             }
             Channel::Deployment(id) => vec![item(id, Some(view::deployment(state, state.deployments.get(id)?)))],
             Channel::Nodes => state.nodes.values().map(|row| item(row.id, Some(view::node(state, row, now)))).collect(),
@@ -74,8 +74,8 @@ impl RenderContext<'_> {
             Channel::Fleet => self.all_items(channel).unwrap_or_default(),
             Channel::Events => state.events.range((from.saturating_add(1), 0)..).map(|(_, row)| event(row)).collect(),
             _ => {
-                let shown = changed.iter().filter(|changed| channel.includes(changed));
-                let items = shown.map(|changed| match (channel, changed) {
+                let visible = changed.iter().filter(|changed| channel.includes(changed));
+                let items = visible.map(|changed| match (channel, changed) {
                     (Channel::Service(_), ChangedObject::Workload(key)) => {
                         item("workload", state.workload(key).map(|row| view::workload(state, row, now)))
                     }
@@ -92,16 +92,16 @@ impl RenderContext<'_> {
     }
 
     fn row(&self, row: &Workload) -> WorkloadRow {
-        let shown = view::workload(self.state, row, self.now);
+        let workload_view = view::workload(self.state, row, self.now);
         WorkloadRow {
-            key: shown.key,
-            phase: shown.phase,
-            copies_wanted: shown.copies_wanted,
-            copies_ready: shown.copies_ready,
-            release: shown.release,
-            revision: shown.revision,
-            updated_at: shown.updated_at,
-            reason: shown.reason.map(|reason| reason.title),
+            key: workload_view.key,
+            phase: workload_view.phase,
+            copies_wanted: workload_view.copies_wanted,
+            copies_ready: workload_view.copies_ready,
+            release: workload_view.release,
+            revision: workload_view.revision,
+            updated_at: workload_view.updated_at,
+            reason: workload_view.reason.map(|reason| reason.title),
         }
     }
 }
@@ -116,19 +116,20 @@ fn event(row: &optimus_core::state::Event) -> String {
 
 /// Splits a snapshot into frames. There is always at least one, so that the client knows when the snapshot is complete.
 pub(crate) fn snapshot(channel: &Channel, seq: u64, items: &[String]) -> Frames {
-    let parts = items.len().div_ceil(ITEMS_PER_FRAME).max(1);
+    let frame_count = items.len().div_ceil(ITEMS_PER_FRAME).max(1);
     let frame = |n: usize| {
         let items = items.iter().skip(n * ITEMS_PER_FRAME).take(ITEMS_PER_FRAME);
-        encode_frame("snap", channel, seq, items, n + 1 < parts)
+        encode_frame("snap", channel, seq, items, n + 1 < frame_count)
     };
-    (0..parts).map(frame).collect()
+    (0..frame_count).map(frame).collect()
 }
 
 /// Splits the changes between two indexes into frames; there are none if nothing changed. Only the last frame carries
 /// `to`, because a client that disconnects earlier has not seen all changes.
 pub(crate) fn changes(channel: &Channel, from: u64, to: u64, items: &[String]) -> Frames {
-    let parts = items.len().div_ceil(ITEMS_PER_FRAME);
-    let frame = |(n, items): (usize, &[String])| encode_frame("ev", channel, if n + 1 < parts { from } else { to }, items.iter(), false);
+    let frame_count = items.len().div_ceil(ITEMS_PER_FRAME);
+    let frame =
+        |(n, items): (usize, &[String])| encode_frame("ev", channel, if n + 1 < frame_count { from } else { to }, items.iter(), false);
     items.chunks(ITEMS_PER_FRAME).enumerate().map(frame).collect()
 }
 

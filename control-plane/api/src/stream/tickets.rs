@@ -31,22 +31,22 @@ impl Tickets {
         let mut bytes = [0u8; 24];
         entropy.fill(&mut bytes);
         let (ticket, expires_at) = (URL_SAFE_NO_PAD.encode(bytes), now + TICKET_TTL);
-        let mut held = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        held.retain(|ticket| ticket.expires_at > now);
-        if held.len() >= TICKETS_MAX {
-            held.remove(0);
+        let mut tickets = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        tickets.retain(|ticket| ticket.expires_at > now);
+        if tickets.len() >= TICKETS_MAX {
+            tickets.remove(0);
         }
-        held.push(Ticket { hash: blake3::hash(ticket.as_bytes()), expires_at, credential });
+        tickets.push(Ticket { hash: blake3::hash(ticket.as_bytes()), expires_at, credential });
         StreamTicket { ticket, expires_at, expires_in: TICKET_TTL }
     }
 
     /// Consumes a ticket and returns the credential that it stands for.
     pub fn redeem(&self, ticket: &str, now: Timestamp) -> Option<HeaderMap> {
         let hash = blake3::hash(ticket.as_bytes());
-        let mut held = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut tickets = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         // Hashes are compared in constant time.
-        let at = held.iter().position(|ticket| ticket.hash == hash && ticket.expires_at > now)?;
-        Some(held.remove(at).credential)
+        let at = tickets.iter().position(|ticket| ticket.hash == hash && ticket.expires_at > now)?;
+        Some(tickets.remove(at).credential)
     }
 }
 
@@ -64,14 +64,14 @@ mod tests {
 
     #[test]
     fn ticket_is_single_use_and_expires() {
-        let (tickets, dice) = (Tickets::default(), CountingEntropy(Default::default()));
+        let (tickets, entropy) = (Tickets::default(), CountingEntropy(Default::default()));
         let credential = HeaderMap::from_iter([(http::header::AUTHORIZATION, "Bearer x".parse().unwrap())]);
         let now = Timestamp(1_000_000);
-        let ticket = tickets.issue(credential.clone(), now, &dice);
+        let ticket = tickets.issue(credential.clone(), now, &entropy);
         assert_eq!(tickets.redeem("other", now), None);
         assert_eq!(tickets.redeem(&ticket.ticket, now), Some(credential.clone()));
-        assert_eq!(tickets.redeem(&ticket.ticket, now), None, "used twice");
-        let late = tickets.issue(credential, now, &dice);
-        assert_eq!(tickets.redeem(&late.ticket, late.expires_at), None, "used too late");
+        assert_eq!(tickets.redeem(&ticket.ticket, now), None, "a ticket must be single-use");
+        let late = tickets.issue(credential, now, &entropy);
+        assert_eq!(tickets.redeem(&late.ticket, late.expires_at), None, "an expired ticket must be rejected");
     }
 }

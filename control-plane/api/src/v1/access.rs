@@ -83,12 +83,12 @@ pub(crate) fn auth_attempt(ctx: &Ctx) -> AuthRequest<'_> {
     AuthRequest { method: &ctx.parts.method, headers: &ctx.parts.headers, address, now, at }
 }
 
-/// Prevents privilege escalation: fails unless the principal has all the permissions in `may` in the given scope.
-fn require_all_permissions(principal: &Principal, may: Permissions, at: &Scope) -> Result<(), ApiError> {
-    match may.iter().find(|permission| !principal.may(*permission, at)) {
+/// Prevents privilege escalation: fails unless the principal has all the given permissions in the given scope.
+fn require_all_permissions(principal: &Principal, may: Permissions, scope: &Scope) -> Result<(), ApiError> {
+    match may.iter().find(|permission| !principal.may(*permission, scope)) {
         None => Ok(()),
-        Some(more) => {
-            let detail = format!("this requires `{more}` in {at}, which you do not have");
+        Some(missing) => {
+            let detail = format!("this requires `{missing}` in {scope}, which you do not have");
             Err(ApiError::forbidden(detail, "you cannot grant or manage permissions that you do not have; ask a user who has all of them"))
         }
     }
@@ -118,8 +118,8 @@ pub(crate) async fn whoami(ctx: Ctx) -> Result<Response, ApiError> {
         }
         _ => (None, None, None),
     };
-    let everywhere = Permission::ALL.iter().filter(|p| p.rank().is_some() && principal.may(**p, &Scope::Everything));
-    let permissions = everywhere.map(|p| p.as_str().to_owned()).collect();
+    let cluster_wide = Permission::ALL.iter().filter(|p| p.rank().is_some() && principal.may(**p, &Scope::Everything));
+    let permissions = cluster_wide.map(|p| p.as_str().to_owned()).collect();
     let roles = principal.grants().0.iter().map(grant_to_api).collect();
     ctx.json(ctx.store().state().index, &CallerIdentity { user, session, key, roles, permissions })
 }
@@ -144,14 +144,14 @@ pub(crate) async fn change_password(mut ctx: Ctx) -> Result<Response, ApiError> 
 }
 
 fn user_to_api(state: &State, name: &UserName, row: &state::access::User) -> User {
-    let theirs = Grants::for_user(&state.access, name);
+    let grants = Grants::for_user(&state.access, name);
     User {
         name: name.clone(),
         disabled: row.disabled,
         password: row.password.is_some(),
         provider: row.identity.as_ref().map(|(issuer, _)| issuer.clone()),
         groups: row.groups.iter().cloned().collect(),
-        roles: theirs.0.iter().map(grant_to_api).collect(),
+        roles: grants.0.iter().map(grant_to_api).collect(),
         created_at: row.created_at,
     }
 }
@@ -226,10 +226,10 @@ pub(crate) async fn remove_user(mut ctx: Ctx) -> Result<Response, ApiError> {
     commit_change_with(&ctx, &bytes, remove).await?.respond_removed(&ctx)
 }
 
-fn builtin_role_to_api(rank: BuiltinRole) -> access::Role {
-    let name = Name::new(rank.as_str()).expect("built-in role names are valid");
-    let permissions = rank.permissions().iter().map(|p| p.as_str().to_owned()).collect();
-    access::Role { name, built_in: true, about: Some(rank.description().to_owned()), permissions }
+fn builtin_role_to_api(builtin: BuiltinRole) -> access::Role {
+    let name = Name::new(builtin.as_str()).expect("built-in role names are valid");
+    let permissions = builtin.permissions().iter().map(|p| p.as_str().to_owned()).collect();
+    access::Role { name, built_in: true, about: Some(builtin.description().to_owned()), permissions }
 }
 
 fn custom_role_to_api((name, row): (&Name, &std::sync::Arc<state::access::Role>)) -> access::Role {
@@ -262,10 +262,10 @@ pub(crate) async fn get_role(ctx: Ctx) -> Result<Response, ApiError> {
 }
 
 pub(super) fn find_role(state: &State, name: &Name) -> Result<access::Role, ApiError> {
-    let own = || state.access.roles.get_key_value(name).map(custom_role_to_api);
+    let custom = || state.access.roles.get_key_value(name).map(custom_role_to_api);
     let missing =
         || ApiError::from(CommandError::Access(AccessChangeError::NoSuchRole(name.clone()))).hint("`optimus access roles` lists the roles");
-    BuiltinRole::from_name(name.as_str()).map(builtin_role_to_api).or_else(own).ok_or_else(missing)
+    BuiltinRole::from_name(name.as_str()).map(builtin_role_to_api).or_else(custom).ok_or_else(missing)
 }
 
 /// Create a role or set its permissions.
@@ -275,13 +275,13 @@ pub(crate) async fn set_role(mut ctx: Ctx) -> Result<Response, ApiError> {
     let name = ctx.name("role")?;
     let (bytes, RoleRequest { permissions }) = read_body(&mut ctx).await?;
     let parsed: Result<Permissions, _> = permissions.iter().map(|name| name.parse::<Permission>()).collect();
-    let may = parsed.map_err(|error| {
+    let requested = parsed.map_err(|error| {
         let known: Vec<_> = Permission::ALL.iter().filter(|p| p.rank().is_some()).map(|p| p.as_str()).collect();
         ApiError::bad_request(error.to_string()).hint(format!("valid permissions: {}", known.join(", ")))
     })?;
-    let held = ctx.read(Freshness::default()).await?.access.permissions(&name);
-    require_all_permissions(ctx.principal(), may, &Scope::Everything)?;
-    require_all_permissions(ctx.principal(), held, &Scope::Everything)?;
+    let current = ctx.read(Freshness::default()).await?.access.permissions(&name);
+    require_all_permissions(ctx.principal(), requested, &Scope::Everything)?;
+    require_all_permissions(ctx.principal(), current, &Scope::Everything)?;
     let permissions: BTreeSet<String> = permissions.into_iter().collect();
     let committed = commit_change(&ctx, &bytes, AccessChange::SetRole { name: name.clone(), permissions }).await?;
     committed.respond_with_object(&ctx, &find_role(&committed.state, &name)?)
@@ -352,11 +352,11 @@ pub(crate) async fn bind_role(mut ctx: Ctx) -> Result<Response, ApiError> {
 #[utoipa::path(delete, path = "/v1/bindings/{binding}", tag = "access", operation_id = "unbind_role", params(ChangeQuery),
     responses((status = 200, body = RemoveResponse)))]
 pub(crate) async fn unbind_role(mut ctx: Ctx) -> Result<Response, ApiError> {
-    let wanted = ctx.param("binding")?.to_owned();
+    let id = ctx.param("binding")?.to_owned();
     let bytes = actions::read_empty_body(&mut ctx).await?;
     let unbind = |state: &State| {
         let mut rows = state.access.bindings.keys().filter(|binding| ctx.principal().may(Permission::Access, &binding.scope));
-        let found = rows.find(|binding| binding_id(binding) == wanted).cloned();
+        let found = rows.find(|binding| binding_id(binding) == id).cloned();
         let binding =
             found.ok_or_else(|| ApiError::not_found("role binding not found").hint("`optimus access ls` lists the role bindings"))?;
         require_all_permissions(ctx.principal(), state.access.permissions(&binding.role), &binding.scope)?;
@@ -383,24 +383,24 @@ pub(crate) struct CheckQuery {
 pub(crate) async fn check_access(ctx: Ctx) -> Result<Response, ApiError> {
     let CheckQuery { user, permission, project, environment } = ctx.query()?;
     let permission: Permission = permission.parse().map_err(|error| ApiError::bad_request(format!("query: {error}")))?;
-    let at = parse_scope(project, environment)?;
+    let scope = parse_scope(project, environment)?;
     let state = ctx.read(Freshness::default()).await?;
-    let another = user.filter(|user| ctx.principal().user() != Some(user));
-    let Some(user) = another.or_else(|| ctx.principal().user().cloned()) else {
+    let other_user = user.filter(|user| ctx.principal().user() != Some(user));
+    let Some(user) = other_user.or_else(|| ctx.principal().user().cloned()) else {
         let reason = "the admin token and root on a server have all permissions".to_owned();
         return ctx.json(state.index, &AccessCheck { allowed: true, reason, by: None });
     };
     if ctx.principal().user() != Some(&user) {
         ctx.require(Permission::Access, &Scope::Everything)?;
     }
-    ctx.json(state.index, &evaluate_access(&state, &user, permission, &at))
+    ctx.json(state.index, &evaluate_access(&state, &user, permission, &scope))
 }
 
 fn evaluate_access(state: &State, user: &UserName, permission: Permission, at: &Scope) -> AccessCheck {
-    let refused = |reason: String| AccessCheck { allowed: false, reason, by: None };
+    let denied = |reason: String| AccessCheck { allowed: false, reason, by: None };
     match state.access.users.get(user) {
-        None => return refused(format!("user {user} not found")),
-        Some(row) if row.disabled => return refused(format!("{user} is disabled")),
+        None => return denied(format!("user {user} not found")),
+        Some(row) if row.disabled => return denied(format!("{user} is disabled")),
         Some(_) => {}
     }
     let grants = Grants::for_user(&state.access, user);
@@ -413,7 +413,7 @@ fn evaluate_access(state: &State, user: &UserName, permission: Permission, at: &
     }
     let elsewhere: Vec<String> =
         grants.0.iter().filter(|grant| grant.permissions.contains(permission)).map(|grant| grant.binding.scope.to_string()).collect();
-    refused(match (grants.0.is_empty(), elsewhere.is_empty()) {
+    denied(match (grants.0.is_empty(), elsewhere.is_empty()) {
         (true, _) => format!("{user} has no roles"),
         (_, true) => format!("none of the roles of {user} grants `{permission}`"),
         (_, false) => format!("{user} has `{permission}` in {}, but not in {at}", elsewhere.join(", ")),

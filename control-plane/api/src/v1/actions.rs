@@ -85,8 +85,8 @@ pub(crate) async fn read_empty_body(ctx: &mut Ctx) -> Result<Vec<u8>, ApiError> 
     let body = ctx.take_body();
     let bytes = json::body_bytes(&ctx.parts.headers, body, true).await?;
     if !bytes.is_empty() {
-        let given: serde_json::Map<String, serde_json::Value> = json::parse(&bytes)?;
-        if let Some(field) = given.keys().next() {
+        let fields: serde_json::Map<String, serde_json::Value> = json::parse(&bytes)?;
+        if let Some(field) = fields.keys().next() {
             return Err(ApiError::bad_request(format!("this action takes no parameters, found `{field}`")));
         }
     }
@@ -130,6 +130,6 @@ async fn commit_workload_change(
         let row = state.deployments.get(&state.workload(&key)?.deployment?)?;
         (!row.phase.is_final() || started.is_none_or(|id| id == row.id)).then_some(row)
     });
-    let answer = committed.respond(&ctx, &ActionResponse { index, deployment: row.map(|row| view::deployment(state, row)), changed })?;
-    Ok(committed.with_operation_location(&ctx, answer, row.map(|row| OperationRow::Deployment(row))))
+    let response = committed.respond(&ctx, &ActionResponse { index, deployment: row.map(|row| view::deployment(state, row)), changed })?;
+    Ok(committed.with_operation_location(&ctx, response, row.map(|row| OperationRow::Deployment(row))))
 }

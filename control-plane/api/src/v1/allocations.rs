@@ -96,21 +96,21 @@ pub(crate) async fn list_allocations(ctx: Ctx) -> Result<Response, ApiError> {
 
 /// Finds an allocation by id or name (`web-0`). If a slot has several, prefers the one that should be running, then the
 /// newest.
-pub(crate) fn find(state: &State, key: &WorkloadKey, wanted: &str) -> Result<Arc<Alloc>, ApiError> {
+pub(crate) fn find(state: &State, key: &WorkloadKey, id_or_name: &str) -> Result<Arc<Alloc>, ApiError> {
     workloads::find_workload(state, key)?;
-    if let Ok(id) = wanted.parse::<AllocId>()
+    if let Ok(id) = id_or_name.parse::<AllocId>()
         && let Some(alloc) = state.allocs.get(&id).filter(|alloc| alloc.key == *key)
     {
         return Ok(alloc.clone());
     }
-    let index: Option<u32> = wanted
+    let index: Option<u32> = id_or_name
         .strip_prefix(key.workload.as_str())
         .and_then(|rest| rest.strip_prefix('-'))
         .and_then(|n| if n == "release" { Some(RELEASE_SLOT) } else { n.parse().ok() });
     let in_slot = state.allocs_of(key).filter(|alloc| Some(alloc.index) == index);
     let best = in_slot.max_by_key(|alloc| (alloc.run, !alloc.has_ended(), alloc.release, alloc.id));
     best.cloned().ok_or_else(|| {
-        ApiError::not_found(format!("workload {key} has no replica `{wanted}`"))
+        ApiError::not_found(format!("workload {key} has no replica `{id_or_name}`"))
             .hint(format!("its replicas are named {}-0, {0}-1, ...", key.workload))
     })
 }

@@ -80,23 +80,23 @@ pub(crate) async fn put_artifact(mut ctx: Ctx) -> Result<Response, ApiError> {
     let (digest, size) = (digest_param(&ctx)?, Bytes(size));
     let mut body = ctx.take_body();
     let artifacts = ctx.shared.deps.artifacts.clone();
-    let whole = if artifacts.files.complete_size(digest) == Some(size) {
+    let is_complete = if artifacts.files.complete_size(digest) == Some(size) {
         true // already uploaded
     } else {
         let mut receiving = artifacts.files.receive(digest, size, offset).await.map_err(upload_error)?;
-        let mut taken = 0;
+        let mut received_bytes = 0;
         while let Some(frame) = body.frame().await {
             let frame = frame.map_err(|error| ApiError::bad_request(format!("failed to read the request body: {error}")))?;
             let Ok(bytes) = frame.into_data() else { continue };
-            taken += bytes.len();
-            if taken > UPLOAD_PART_MAX {
+            received_bytes += bytes.len();
+            if received_bytes > UPLOAD_PART_MAX {
                 return Err(ApiError::too_large(UPLOAD_PART_MAX));
             }
             receiving.write(&bytes).await.map_err(upload_error)?;
         }
         receiving.finish().await.map_err(upload_error)?
     };
-    if whole {
+    if is_complete {
         artifacts.register_held(digest, size, None).await.map_err(|error| match error {
             RegisterError::Propose(error) => ApiError::from(error),
             RegisterError::Refused(refusal) => ApiError::from(refusal),

@@ -33,8 +33,8 @@ use crate::request::context::Ctx;
 use crate::request::idempotency::RequestFingerprint;
 
 /// Ping interval, and the silence after which a client is disconnected.
-const PING_EVERY: Duration = Duration::from_secs(15);
-const SILENCE_MAX: Duration = Duration::from_secs(45);
+const PING_INTERVAL: Duration = Duration::from_secs(15);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(45);
 /// Maximum size of a client message.
 const MESSAGE_MAX: usize = 1 << 20;
 /// Number of chunks buffered for a client before the agent is blocked.
@@ -198,8 +198,8 @@ pub(crate) async fn upload(ctx: Ctx) -> Result<Response, ApiError> {
 }
 
 fn validate_path(query: FilesQuery) -> Result<FilesQuery, ApiError> {
-    let good = !query.path.is_empty() && query.path.len() <= 4096 && !query.path.contains(char::is_control);
-    if good { Ok(query) } else { Err(ApiError::bad_request("query: path must have 1 to 4096 bytes and no control characters")) }
+    let is_valid = !query.path.is_empty() && query.path.len() <= 4096 && !query.path.contains(char::is_control);
+    if is_valid { Ok(query) } else { Err(ApiError::bad_request("query: path must have 1 to 4096 bytes and no control characters")) }
 }
 
 /// Send a signal to a replica's main process.
@@ -217,9 +217,9 @@ pub(crate) async fn signal(mut ctx: Ctx) -> Result<Response, ApiError> {
     let committed = commit(&ctx, RequestFingerprint::from_request(&ctx, &bytes)?, &query, |_| Ok(command)).await?;
     // A retry with the same key must not send the signal again.
     if !committed.replayed && !query.dry_run {
-        let (end, _) = call_agent(&ctx, &alloc, &AttachRequest::Signal { signal }).await?;
-        if let AttachExit::Error(why) = end {
-            return Err(ApiError::conflict(format!("the node rejected the request: {why}")));
+        let (exit, _) = call_agent(&ctx, &alloc, &AttachRequest::Signal { signal }).await?;
+        if let AttachExit::Error(reason) = exit {
+            return Err(ApiError::conflict(format!("the node rejected the request: {reason}")));
         }
     }
     committed.respond(&ctx, &ActionResponse { index: committed.index(), deployment: None, changed: true })
@@ -231,19 +231,19 @@ pub(crate) async fn signal(mut ctx: Ctx) -> Result<Response, ApiError> {
 pub(crate) async fn list_checks(ctx: Ctx) -> Result<Response, ApiError> {
     let state = ctx.store().read().await?;
     let alloc = allocations::find(&state, &ctx.workload_key()?, ctx.param("allocation")?)?;
-    let (end, bytes) = call_agent(&ctx, &alloc, &AttachRequest::Checks).await?;
-    match (end, serde_json::from_slice::<CheckResults>(&bytes)) {
-        (AttachExit::Error(why), _) => Err(ApiError::conflict(format!("the node rejected the request: {why}"))),
+    let (exit, bytes) = call_agent(&ctx, &alloc, &AttachRequest::Checks).await?;
+    match (exit, serde_json::from_slice::<CheckResults>(&bytes)) {
+        (AttachExit::Error(reason), _) => Err(ApiError::conflict(format!("the node rejected the request: {reason}"))),
         (_, Ok(results)) => ctx.json(state.index, &results),
         (_, Err(error)) => Err(ApiError::internal(error)),
     }
 }
 
 /// Sends an agent a request that takes no input, and waits for the complete response.
-async fn call_agent(ctx: &Ctx, alloc: &Alloc, ask: &AttachRequest) -> Result<(AttachExit, Vec<u8>), ApiError> {
-    let mut stream = ctx.shared.deps.agents.attach(alloc.node, Attach { alloc: alloc.id, ask: Blob::encode(ask) }).await?;
+async fn call_agent(ctx: &Ctx, alloc: &Alloc, request: &AttachRequest) -> Result<(AttachExit, Vec<u8>), ApiError> {
+    let mut stream = ctx.shared.deps.agents.attach(alloc.node, Attach { alloc: alloc.id, ask: Blob::encode(request) }).await?;
     let mut output = Vec::new();
-    let answer = async {
+    let response = async {
         while let Ok(Some(Frame::StreamChunk(StreamChunk { channel, bytes }))) = stream.from_agent.next().await {
             match channel {
                 channel::END => return serde_json::from_slice(&bytes).ok(),
@@ -253,8 +253,8 @@ async fn call_agent(ctx: &Ctx, alloc: &Alloc, ask: &AttachRequest) -> Result<(At
         }
         None
     };
-    match tokio::time::timeout(AGENT_TIMEOUT, answer).await {
-        Ok(Some(end)) => Ok((end, output)),
+    match tokio::time::timeout(AGENT_TIMEOUT, response).await {
+        Ok(Some(exit)) => Ok((exit, output)),
         Ok(None) => Err(ApiError::new(StatusCode::SERVICE_UNAVAILABLE, code::NODE_DOWN, "the connection to the node was lost")),
         Err(_) => Err(ApiError::timed_out(AGENT_TIMEOUT)),
     }
@@ -281,7 +281,7 @@ async fn open_session(
     read_empty_body(&mut ctx).await?;
     let state = ctx.store().read().await?;
     let (alloc, spec) = find_running(&ctx, &state)?;
-    let (description, ask) = choose(&alloc, &spec)?;
+    let (description, request) = choose(&alloc, &spec)?;
     let upgrade = WebSocketUpgrade::from_request_parts(&mut ctx.parts, &()).await.map_err(|_| {
         ApiError::new(
             StatusCode::UPGRADE_REQUIRED,
@@ -291,10 +291,10 @@ async fn open_session(
     })?;
     let permit = ctx.begin_wait()?;
     let (by, now) = (ctx.principal().name().to_string(), ctx.store().env.clock.now());
-    if !(matches!(ask, AttachRequest::Forward { .. }) && has_recent_event(&state, &alloc, &by, &description, now)) {
+    if !(matches!(request, AttachRequest::Forward { .. }) && has_recent_event(&state, &alloc, &by, &description, now)) {
         ctx.store().propose(Command::EnterCopy { alloc: alloc.id, by, what: description }).await?;
     }
-    let stream = ctx.shared.deps.agents.attach(alloc.node, Attach { alloc: alloc.id, ask: Blob::encode(&ask) }).await?;
+    let stream = ctx.shared.deps.agents.attach(alloc.node, Attach { alloc: alloc.id, ask: Blob::encode(&request) }).await?;
     let shutdown = ctx.shared.shutdown.clone();
     let revoked = access::wait_until_revoked(ctx.shared.clone(), ctx.authorized.clone());
     Ok(upgrade.max_message_size(MESSAGE_MAX).max_frame_size(MESSAGE_MAX).on_upgrade(move |socket| async move {
@@ -320,37 +320,37 @@ fn has_recent_event(state: &State, alloc: &Alloc, by: &str, description: &str, n
 async fn relay(socket: WebSocket, stream: AttachStream, shutdown: CancellationToken) {
     let (mut to_client, mut from_client) = socket.split();
     let AttachStream { mut to_agent, mut from_agent } = stream;
-    let (give, mut take) = mpsc::channel(CHUNK_QUEUE);
-    let broken = |why: &str| StreamChunk {
+    let (chunk_tx, mut chunk_rx) = mpsc::channel(CHUNK_QUEUE);
+    let error_chunk = |why: &str| StreamChunk {
         channel: channel::END,
         bytes: serde_json::to_vec(&AttachExit::Error(why.to_owned())).unwrap_or_default(),
     };
     let read = async move {
         loop {
-            let piece = match from_agent.next().await {
-                Ok(Some(Frame::StreamChunk(piece))) => piece,
-                Ok(Some(Frame::PeerRejection(refused))) => broken(&refused.message),
-                _ => broken("the connection to the node was lost"),
+            let chunk = match from_agent.next().await {
+                Ok(Some(Frame::StreamChunk(chunk))) => chunk,
+                Ok(Some(Frame::PeerRejection(rejection))) => error_chunk(&rejection.message),
+                _ => error_chunk("the connection to the node was lost"),
             };
-            let last = piece.channel == channel::END;
-            if give.send(piece).await.is_err() || last {
+            let last = chunk.channel == channel::END;
+            if chunk_tx.send(chunk).await.is_err() || last {
                 return;
             }
         }
     };
     let write = async {
         loop {
-            let piece = tokio::select! {
-                piece = take.recv() => piece,
-                () = tokio::time::sleep(PING_EVERY) => {
+            let chunk = tokio::select! {
+                chunk = chunk_rx.recv() => chunk,
+                () = tokio::time::sleep(PING_INTERVAL) => {
                     if to_client.send(Message::Ping(bytes::Bytes::new())).await.is_err() {
                         return;
                     }
                     continue;
                 }
-                () = shutdown.cancelled() => Some(broken("this server is stopping; try again")),
+                () = shutdown.cancelled() => Some(error_chunk("this server is stopping; try again")),
             };
-            let Some(StreamChunk { channel, bytes }) = piece else { return };
+            let Some(StreamChunk { channel, bytes }) = chunk else { return };
             let mut message = Vec::with_capacity(1 + bytes.len());
             message.push(channel);
             message.extend(bytes);
@@ -363,13 +363,13 @@ async fn relay(socket: WebSocket, stream: AttachStream, shutdown: CancellationTo
             }
         }
     };
-    let feed = async {
-        while let Ok(Some(Ok(message))) = tokio::time::timeout(SILENCE_MAX, from_client.next()).await {
+    let forward_input = async {
+        while let Ok(Some(Ok(message))) = tokio::time::timeout(IDLE_TIMEOUT, from_client.next()).await {
             let Message::Binary(message) = message else { continue };
             let Some((&channel, bytes)) = message.split_first() else { continue };
-            let pieces = if bytes.is_empty() { vec![bytes] } else { bytes.chunks(STREAM_CHUNK_MAX).collect() };
-            for piece in pieces {
-                if to_agent.send(StreamChunk { channel, bytes: piece.to_vec() }).await.is_err() {
+            let input_chunks = if bytes.is_empty() { vec![bytes] } else { bytes.chunks(STREAM_CHUNK_MAX).collect() };
+            for chunk in input_chunks {
+                if to_agent.send(StreamChunk { channel, bytes: chunk.to_vec() }).await.is_err() {
                     // The agent accepts no more input and is about to send the reason.
                     std::future::pending::<()>().await;
                 }
@@ -378,7 +378,7 @@ async fn relay(socket: WebSocket, stream: AttachStream, shutdown: CancellationTo
     };
     tokio::select! {
         ((), ()) = async { tokio::join!(read, write) } => {}
-        () = feed => {}
+        () = forward_input => {}
     }
 }
 

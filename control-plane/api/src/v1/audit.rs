@@ -75,25 +75,25 @@ pub(crate) async fn list_audit(ctx: Ctx) -> Result<Response, ApiError> {
     let query: AuditQuery = ctx.query()?;
     let AuditQuery { after, user, .. } = &query;
     let request = query.page_of(&ctx, format!("audit {after:?} {user:?}"))?;
-    let seen: Option<u64> = request.after()?;
+    let cursor: Option<u64> = request.after()?;
     let state = ctx.read(query.fresh()).await?;
-    let wanted = |(_, row): &(&u64, &Arc<AuditRow>)| {
+    let matches_user = |(_, row): &(&u64, &Arc<AuditRow>)| {
         let who = &row.entry.actor.who;
         user.as_ref().is_none_or(|user| [format!("user {user}"), format!("somebody as {user}")].contains(who))
     };
     let rows = &state.audit.rows;
     let key = |(number, _): &(&u64, &Arc<AuditRow>)| number.to_string();
-    let shown = |(number, row): (&u64, &Arc<AuditRow>)| {
+    let to_record = |(number, row): (&u64, &Arc<AuditRow>)| {
         Some(AuditRecord { display: Some(describe(&row.entry, Wording::Display)), ..to_api(*number, row) })
     };
     let page = match after {
         Some(after) => {
-            let found = rows.range((Bound::Excluded(seen.unwrap_or(*after)), Bound::Unbounded)).filter(wanted);
-            request.list(state.index, found, key, shown)
+            let found = rows.range((Bound::Excluded(cursor.unwrap_or(*after)), Bound::Unbounded)).filter(matches_user);
+            request.list(state.index, found, key, to_record)
         }
         None => {
-            let found = rows.range((Bound::Unbounded, seen.map_or(Bound::Unbounded, Bound::Excluded))).rev().filter(wanted);
-            request.list(state.index, found, key, shown)
+            let found = rows.range((Bound::Unbounded, cursor.map_or(Bound::Unbounded, Bound::Excluded))).rev().filter(matches_user);
+            request.list(state.index, found, key, to_record)
         }
     };
     ctx.page(&page?)
@@ -112,7 +112,7 @@ pub(crate) async fn get_audit_head(ctx: Ctx) -> Result<Response, ApiError> {
 /// Verifies the hash chain of exported audit records.
 #[derive(Debug, Default)]
 pub struct AuditChainVerifier {
-    before: Option<(u64, Vec<u8>)>,
+    previous: Option<(u64, Vec<u8>)>,
 }
 
 /// A break in the audit hash chain.
@@ -127,7 +127,7 @@ pub enum AuditChainError {
 impl AuditChainVerifier {
     /// Returns the number and hex-encoded hash of the last verified record.
     pub fn last(&self) -> Option<(u64, String)> {
-        self.before.as_ref().map(|(number, hash)| (*number, hex(hash)))
+        self.previous.as_ref().map(|(number, hash)| (*number, hex(hash)))
     }
 
     /// Verifies the next record. The first record's hash is trusted if its predecessor is not in the export.
@@ -138,7 +138,7 @@ impl AuditChainVerifier {
         let changed = || AuditChainError::Changed(row.number);
         let sealed = STANDARD.decode(&row.sealed).map_err(|_| changed())?;
         let entry: AuditEntry = codec::from_msgpack(&sealed).map_err(|_| changed())?;
-        let before = match &self.before {
+        let previous_hash = match &self.previous {
             Some((last, _)) if last + 1 < row.number => return Err(AuditChainError::Missing { from: last + 1, to: row.number - 1 }),
             Some((last, _)) if last + 1 > row.number => return Err(changed()),
             Some((_, hash)) => Some(hash.as_slice()),
@@ -147,12 +147,13 @@ impl AuditChainVerifier {
         };
         let hash = (0..row.hash.len()).step_by(2).map(|at| u8::from_str_radix(row.hash.get(at..at + 2)?, 16).ok());
         let hash = hash.collect::<Option<Vec<u8>>>().ok_or_else(changed)?;
-        let hashed = before.is_none_or(|before| optimus_core::state::audit::chain_hash(before, row.number, &entry) == hash);
+        let hash_matches =
+            previous_hash.is_none_or(|previous_hash| optimus_core::state::audit::chain_hash(previous_hash, row.number, &entry) == hash);
         // The human-readable fields must match the hashed bytes.
-        if !hashed || to_api(row.number, &AuditRow { entry, hash: hash.clone() }) != (AuditRecord { display: None, ..row.clone() }) {
+        if !hash_matches || to_api(row.number, &AuditRow { entry, hash: hash.clone() }) != (AuditRecord { display: None, ..row.clone() }) {
             return Err(changed());
         }
-        self.before = Some((row.number, hash));
+        self.previous = Some((row.number, hash));
         Ok(())
     }
 }

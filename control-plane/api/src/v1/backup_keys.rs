@@ -48,9 +48,9 @@ pub(crate) async fn get_recovery_key(ctx: Ctx) -> Result<Response, ApiError> {
 }
 
 fn recovery_key_to_api(ctx: &Ctx, state: &State) -> Result<RecoveryKey, ApiError> {
-    let none = || ApiError::not_found("there is no recovery key yet").hint("`optimus backup keys create` creates one and prints it once");
-    let created_at = state.recovery_key.as_ref().ok_or_else(none)?.created_at;
-    let access = BackupKeys(ctx.shared.deps.secrets.clone()).recovery_access(state).map_err(ApiError::conflict)?.ok_or_else(none)?;
+    let no_key = || ApiError::not_found("there is no recovery key yet").hint("`optimus backup keys create` creates one and prints it once");
+    let created_at = state.recovery_key.as_ref().ok_or_else(no_key)?.created_at;
+    let access = BackupKeys(ctx.shared.deps.secrets.clone()).recovery_access(state).map_err(ApiError::conflict)?.ok_or_else(no_key)?;
     let check = Sha256::digest(access.derived.reveal()).iter().map(|byte| format!("{byte:02x}")).collect();
     Ok(RecoveryKey { created_at, salt: access.salt, check })
 }

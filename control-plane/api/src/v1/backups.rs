@@ -48,9 +48,9 @@ fn backup_row<'a>(state: &'a State, key: &WorkloadKey) -> Result<&'a Arc<BackupR
 
 /// Finds a recovery point by a prefix of its id.
 fn find_point<'a>(row: &'a BackupRow, key: &WorkloadKey, id: &str) -> Result<&'a Arc<state::RecoveryPoint>, ApiError> {
-    let shown: String = id.chars().take(64).collect();
+    let truncated: String = id.chars().take(64).collect();
     row.point_by_prefix(id).ok_or_else(|| {
-        ApiError::not_found(format!("backup {shown} of {key} not found, or the ID prefix is ambiguous"))
+        ApiError::not_found(format!("backup {truncated} of {key} not found, or the ID prefix is ambiguous"))
             .hint(format!("`optimus backup ls {key}` lists the backups; a unique ID prefix of six characters is enough"))
     })
 }
@@ -64,10 +64,11 @@ pub(crate) async fn list_backups(ctx: Ctx) -> Result<Response, ApiError> {
     let after = request.after.as_deref().map(parse_key).transpose()?;
     let state = ctx.read(query.fresh()).await?;
     let from = after.map_or(Bound::Unbounded, Bound::Excluded);
-    let wanted = |key: &WorkloadKey| query.matches_environment(&key.project, &key.environment) && ctx.can_see(key);
+    let is_selected = |key: &WorkloadKey| query.matches_environment(&key.project, &key.environment) && ctx.can_see(key);
     // Hide removed workloads whose only remaining data is waiting for deletion.
-    let is_over = |key: &WorkloadKey, row: &BackupRow| row.points.is_empty() && !row.let_go.is_empty() && state.workload(key).is_none();
-    let rows = state.backups.range((from, Bound::Unbounded)).filter(|(key, row)| wanted(key) && !is_over(key, row));
+    let is_pending_deletion =
+        |key: &WorkloadKey, row: &BackupRow| row.points.is_empty() && !row.let_go.is_empty() && state.workload(key).is_none();
+    let rows = state.backups.range((from, Bound::Unbounded)).filter(|(key, row)| is_selected(key) && !is_pending_deletion(key, row));
     let page = request.list(state.index, rows, |(key, _)| key.to_string(), |(key, row)| Some(view::backups(&state, key, row)))?;
     ctx.page(&page)
 }
@@ -92,10 +93,10 @@ pub(crate) async fn list_recovery_points(ctx: Ctx) -> Result<Response, ApiError>
     let points = &backup_row(&state, &key)?.points;
     let end = after.and_then(|id| points.iter().position(|point| point.snapshot == id)).unwrap_or(points.len());
     let originals: BTreeSet<&String> = points.iter().filter(|point| point.copy_of.is_none()).map(|point| &point.snapshot).collect();
-    let shown = |point: &&Arc<state::RecoveryPoint>| copies || point.copy_of.as_ref().is_none_or(|of| !originals.contains(of));
+    let is_listed = |point: &&Arc<state::RecoveryPoint>| copies || point.copy_of.as_ref().is_none_or(|of| !originals.contains(of));
     let page = request.list(
         state.index,
-        points[..end].iter().rev().filter(shown),
+        points[..end].iter().rev().filter(is_listed),
         |point| point.snapshot.clone(),
         |point| Some(view::recovery_point(&state, point)),
     )?;
@@ -137,13 +138,13 @@ pub(crate) async fn get_backup_progress(ctx: Ctx) -> Result<Response, ApiError> 
         return ctx.json(state.index, &BackupProgress::default());
     };
     // Send the same request as the leader did. An agent that is already working on it replies with its progress.
-    let order =
+    let request =
         backups::request_for_run(&state, &BackupKeys(ctx.shared.deps.secrets.clone()), &key, run, node).map_err(ApiError::conflict)?;
-    let event = ctx.shared.deps.agents.backup(node, order).await?.recv().await;
+    let event = ctx.shared.deps.agents.backup(node, request).await?.recv().await;
     let progress = match event {
         Some(BackupEvent::Progress(Progress { files, bytes, total_bytes })) => {
-            let before = row.points.last().filter(|_| run.task == BackupTask::Backup).map(|point| point.bytes);
-            BackupProgress { files, bytes, total_bytes: total_bytes.or(before.filter(|before| *before > bytes)) }
+            let previous_size = row.points.last().filter(|_| run.task == BackupTask::Backup).map(|point| point.bytes);
+            BackupProgress { files, bytes, total_bytes: total_bytes.or(previous_size.filter(|previous_size| *previous_size > bytes)) }
         }
         _ => BackupProgress::default(),
     };
@@ -174,8 +175,9 @@ async fn request_run(
         _ => None,
     };
     let backup = backup.map(|point| view::recovery_point(state, point));
-    let answer = committed.respond(ctx, &BackupRunResponse { index: committed.index(), run: view::backup_run(state, key, run), backup })?;
-    Ok(committed.with_operation_location(ctx, answer, Some(OperationRow::Backup(key, run))))
+    let response =
+        committed.respond(ctx, &BackupRunResponse { index: committed.index(), run: view::backup_run(state, key, run), backup })?;
+    Ok(committed.with_operation_location(ctx, response, Some(OperationRow::Backup(key, run))))
 }
 
 /// Back up a workload's volumes now, or node directories that belong to no workload. Backup operations on one workload
@@ -193,7 +195,10 @@ pub(crate) async fn start_backup(mut ctx: Ctx) -> Result<Response, ApiError> {
     if directories.len() > DIRECTORIES_MAX {
         return Err(ApiError::bad_request(format!("`directories` can have at most {DIRECTORIES_MAX} entries")));
     }
-    directories.iter().try_for_each(|path| directory::check(path)).map_err(|why| ApiError::bad_request(format!("`directories`: {why}")))?;
+    directories
+        .iter()
+        .try_for_each(|path| directory::check(path))
+        .map_err(|reason| ApiError::bad_request(format!("`directories`: {reason}")))?;
     request_run(&ctx, &bytes, &key, |state| match &on {
         Some(_) if state.workload(&key).is_some() => {
             Err(ApiError::conflict(format!("{key} is a workload; its project file defines what is backed up"))
@@ -318,30 +323,31 @@ pub(crate) async fn remove_backups(mut ctx: Ctx) -> Result<Response, ApiError> {
     }
     let query: ChangeQuery = ctx.query()?;
     let fingerprint = RequestFingerprint::from_request(&ctx, &bytes)?;
-    let (mut named, mut loses) = (BTreeSet::new(), vec![]);
+    let (mut selected, mut warnings) = (BTreeSet::new(), vec![]);
     let committed = commit(&ctx, fingerprint, &query, |state| {
         let row = backup_row(state, &key)?;
-        named = if all { row.points.iter().map(|point| point.original().to_owned()).collect() } else { original_ids(row, &key, &backups)? };
-        loses = optimus_core::backups::deletion_warnings(state, &key, row, &named);
-        if !loses.is_empty() && !anyway && !query.dry_run {
-            return Err(ApiError::conflict(loses.join("; ")).hint("set `force` to delete the backups regardless"));
+        selected =
+            if all { row.points.iter().map(|point| point.original().to_owned()).collect() } else { original_ids(row, &key, &backups)? };
+        warnings = optimus_core::backups::deletion_warnings(state, &key, row, &selected);
+        if !warnings.is_empty() && !anyway && !query.dry_run {
+            return Err(ApiError::conflict(warnings.join("; ")).hint("set `force` to delete the backups regardless"));
         }
-        let snapshots = named.iter().cloned().collect();
+        let snapshots = selected.iter().cloned().collect();
         Ok(Command::Backup { key: key.clone(), step: BackupStep::LetGo { snapshots } })
     })
     .await?;
     let (index, changed) = (committed.index(), committed.has_changed() && !query.dry_run);
-    let (backups, loses) = if query.dry_run { (named.into_iter().collect(), loses) } else { (vec![], vec![]) };
-    committed.respond(&ctx, &RemoveBackupsResponse { index, changed, backups, loses })
+    let (backups, warnings) = if query.dry_run { (selected.into_iter().collect(), warnings) } else { (vec![], vec![]) };
+    committed.respond(&ctx, &RemoveBackupsResponse { index, changed, backups, loses: warnings })
 }
 
 /// Resolves ids of backups or of their copies to the originals' ids. An original may survive only in its copies.
 fn original_ids(row: &BackupRow, key: &WorkloadKey, named: &[String]) -> Result<BTreeSet<String>, ApiError> {
-    let mut whole: BTreeMap<&str, &str> = BTreeMap::new();
+    let mut original_by_id: BTreeMap<&str, &str> = BTreeMap::new();
     for point in &row.points {
-        whole.extend([point.snapshot.as_str(), point.original()].map(|id| (id, point.original())));
+        original_by_id.extend([point.snapshot.as_str(), point.original()].map(|id| (id, point.original())));
     }
-    let original = |id: &String| match whole.get(id.as_str()) {
+    let original = |id: &String| match original_by_id.get(id.as_str()) {
         Some(original) => Ok((*original).to_owned()),
         None => find_point(row, key, id).map(|point| point.original().to_owned()),
     };
@@ -351,13 +357,14 @@ fn original_ids(row: &BackupRow, key: &WorkloadKey, named: &[String]) -> Result<
 /// Returns the newest backup, or the newest copy at the destination `copies_in`.
 fn newest_in<'a>(state: &'a State, key: &WorkloadKey, copies_in: Option<&str>) -> Result<&'a Arc<state::RecoveryPoint>, ApiError> {
     let row = backup_row(state, key)?;
-    let Some(place) = copies_in else {
+    let Some(destination) = copies_in else {
         let newest = row.newest_in(None).or_else(|| row.points.last());
         return newest.ok_or_else(|| CommandError::NoBackups(key.clone()).into());
     };
-    let short = |to: &str| BackupPlace::parse(to).is_ok_and(|to| to.to_string() == place);
-    let is_there = |point: &&Arc<state::RecoveryPoint>| point.copy_destination().is_some_and(|to| to == place || short(to));
-    row.points.iter().rev().find(is_there).ok_or_else(|| {
+    let matches_short_form = |to: &str| BackupPlace::parse(to).is_ok_and(|to| to.to_string() == destination);
+    let is_at_destination =
+        |point: &&Arc<state::RecoveryPoint>| point.copy_destination().is_some_and(|to| to == destination || matches_short_form(to));
+    row.points.iter().rev().find(is_at_destination).ok_or_else(|| {
         ApiError::not_found(format!("that destination has no copy of a backup of {key}"))
             .hint("`optimus backup` shows the destinations that have copies")
     })
@@ -374,10 +381,10 @@ async fn call_agent(
     let keys = BackupKeys(ctx.shared.deps.secrets.clone());
     let id = RunId(ctx.store().env.new_id());
     let node = optimus_core::backups::node_for_repository(state, point).map_err(ApiError::conflict)?;
-    let place = RepositoryLocation { node, to: point.to.as_ref() };
-    let order = keys.build_request(state, key, id, 0, place, operation).map_err(ApiError::conflict)?;
-    match backups::wait_for_result(&*ctx.shared.deps.agents, node, order).await? {
-        BackupEvent::Done(answer) => Ok(answer),
+    let location = RepositoryLocation { node, to: point.to.as_ref() };
+    let request = keys.build_request(state, key, id, 0, location, operation).map_err(ApiError::conflict)?;
+    match backups::wait_for_result(&*ctx.shared.deps.agents, node, request).await? {
+        BackupEvent::Done(output) => Ok(output),
         BackupEvent::Failed(failure) if failure.kind == FailureKind::Refused => Err(ApiError::bad_request(failure.message)),
         BackupEvent::Failed(failure) => Err(ApiError::conflict(failure.message)),
         BackupEvent::Progress(_) | BackupEvent::Piece(_) => Err(ApiError::internal("the agent's last message was not a result")),
@@ -405,9 +412,9 @@ pub(crate) async fn preview_restore(mut ctx: Ctx) -> Result<Response, ApiError> 
         into: None,
     };
     match call_agent(&ctx, &state, &key, &point, operation).await? {
-        BackupTaskOutput::Restored(would) => {
+        BackupTaskOutput::Restored(preview) => {
             let backup = view::recovery_point(&state, &point);
-            ctx.json(state.index, &RestorePreview { backup, files: would.files, bytes: would.bytes, reached: would.reached })
+            ctx.json(state.index, &RestorePreview { backup, files: preview.files, bytes: preview.bytes, reached: preview.reached })
         }
         _ => Err(ApiError::internal("unexpected response from the agent")),
     }
@@ -448,28 +455,28 @@ pub(crate) async fn download_backup(mut ctx: Ctx) -> Result<Response, ApiError> 
     let state = ctx.read(Freshness::default()).await?;
     let point = find_point(backup_row(&state, &key)?, &key, &backup)?;
     let node = optimus_core::backups::node_for_repository(&state, point).map_err(ApiError::conflict)?;
-    let (id, place) = (RunId(ctx.store().env.new_id()), RepositoryLocation { node, to: point.to.as_ref() });
+    let (id, location) = (RunId(ctx.store().env.new_id()), RepositoryLocation { node, to: point.to.as_ref() });
     let operation = BackupOperation::Fetch { snapshot: point.snapshot.clone(), path };
-    let order =
-        BackupKeys(ctx.shared.deps.secrets.clone()).build_request(&state, &key, id, 0, place, operation).map_err(ApiError::conflict)?;
+    let request =
+        BackupKeys(ctx.shared.deps.secrets.clone()).build_request(&state, &key, id, 0, location, operation).map_err(ApiError::conflict)?;
     // A download may take long, so it counts as a stream instead of an in-flight request.
-    let waiting = ctx.begin_wait()?;
-    let mut lines = ctx.shared.deps.agents.backup(node, order).await?;
+    let permit = ctx.begin_wait()?;
+    let mut events = ctx.shared.deps.agents.backup(node, request).await?;
     // Wait for the first chunk, because an error can be sent as an error response only before the response starts.
     let deadline = tokio::time::sleep(FIRST_CHUNK_TIMEOUT);
     tokio::pin!(deadline);
     let first = loop {
         tokio::select! {
-            line = lines.recv() => match line {
+            event = events.recv() => match event {
                 Some(BackupEvent::Progress(_)) => {}
                 Some(BackupEvent::Failed(failure)) => return Err(ApiError::conflict(failure.message)),
-                Some(line) => break Some(line),
+                Some(event) => break Some(event),
                 None => return Err(ApiError::conflict("the agent closed the stream unexpectedly")),
             },
             () = &mut deadline => break None,
         }
     };
-    let body = futures_util::stream::unfold(Some((first, lines, waiting)), next_chunk);
+    let body = futures_util::stream::unfold(Some((first, events, permit)), next_chunk);
     let revoked = access::wait_until_revoked(ctx.shared.clone(), ctx.authorized.clone());
     let mut response = Response::new(Body::from_stream(access::while_allowed(body, revoked)));
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/x-tar"));
@@ -479,15 +486,15 @@ pub(crate) async fn download_backup(mut ctx: Ctx) -> Result<Response, ApiError> 
 
 type DownloadState = Option<(Option<BackupEvent>, mpsc::Receiver<BackupEvent>, Waiting)>;
 
-async fn next_chunk(pieces: DownloadState) -> Option<(io::Result<Bytes>, DownloadState)> {
-    let (mut first, mut lines, waiting) = pieces?;
+async fn next_chunk(state: DownloadState) -> Option<(io::Result<Bytes>, DownloadState)> {
+    let (mut first, mut events, permit) = state?;
     loop {
-        let line = match first.take() {
-            Some(line) => Some(line),
-            None => tokio::time::timeout(backups::IDLE_TIMEOUT, lines.recv()).await.unwrap_or_default(),
+        let event = match first.take() {
+            Some(event) => Some(event),
+            None => tokio::time::timeout(backups::IDLE_TIMEOUT, events.recv()).await.unwrap_or_default(),
         };
-        match line {
-            Some(BackupEvent::Piece(bytes)) => return Some((Ok(bytes.into()), Some((None, lines, waiting)))),
+        match event {
+            Some(BackupEvent::Piece(bytes)) => return Some((Ok(bytes.into()), Some((None, events, permit)))),
             Some(BackupEvent::Progress(_)) => {}
             Some(BackupEvent::Done(_)) => return None,
             Some(BackupEvent::Failed(failure)) => return Some((Err(io::Error::other(failure.message)), None)),
@@ -521,9 +528,9 @@ pub(crate) async fn list_backup_repositories(ctx: Ctx) -> Result<Response, ApiEr
     let request = query.page(&ctx, "repositories")?;
     let after = request.after.clone();
     let state = ctx.read(query.fresh()).await?;
-    let known = view::repositories(&state);
+    let by_id = view::repositories(&state);
     let from = after.map_or(Bound::Unbounded, Bound::Excluded);
-    let rows = known.range((from, Bound::Unbounded));
+    let rows = by_id.range((from, Bound::Unbounded));
     let rows = rows.filter(|(_, row)| {
         query.matches_environment(&row.project, &row.environment) && ctx.principal().can_see(&row.project, &row.environment)
     });

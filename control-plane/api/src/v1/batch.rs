@@ -103,6 +103,6 @@ async fn collect_result(response: Response) -> BatchResult {
     let status = response.status().as_u16();
     let collected = Limited::new(response.into_body(), RESPONSE_MAX).collect().await;
     // For a response that is not JSON (an export), only the status is reported.
-    let body = collected.ok().and_then(|whole| serde_json::from_slice::<Value>(&whole.to_bytes()).ok());
+    let body = collected.ok().and_then(|buffered| serde_json::from_slice::<Value>(&buffered.to_bytes()).ok());
     BatchResult { status, body }
 }

@@ -22,7 +22,7 @@ use crate::problem::ApiError;
 use crate::request::commit::{ChangeQuery, commit};
 use crate::request::context::{Ctx, Freshness};
 use crate::request::idempotency::RequestFingerprint;
-use crate::request::ndjson::{self, HEARTBEAT};
+use crate::request::ndjson::{self, HEARTBEAT_INTERVAL};
 use crate::request::watch;
 use crate::v1::logs::TAIL_MAX;
 
@@ -112,8 +112,8 @@ pub(crate) async fn build_logs(ctx: Ctx) -> Result<Response, ApiError> {
         return Err(ApiError::conflict("the build has not started on a node yet").hint("GET the build with `wait`"));
     };
     let permit = ctx.begin_wait()?;
-    let asked = ctx.shared.deps.agents.build_log(node, BuildLogRequest { build: id, tail, follow });
-    let mut chunks = tokio::time::timeout(OPEN_TIMEOUT, asked).await.unwrap_or(Err(AgentCallError::TimedOut))?;
+    let opening = ctx.shared.deps.agents.build_log(node, BuildLogRequest { build: id, tail, follow });
+    let mut chunks = tokio::time::timeout(OPEN_TIMEOUT, opening).await.unwrap_or(Err(AgentCallError::TimedOut))?;
     Ok(ndjson::respond(&ctx, state.index, permit, move |lines| async move {
         let mut last_sent = Instant::now();
         loop {
@@ -126,7 +126,7 @@ pub(crate) async fn build_logs(ctx: Ctx) -> Result<Response, ApiError> {
                         return;
                     }
                 }
-                () = tokio::time::sleep_until(last_sent + HEARTBEAT) => if !lines.heartbeat().await {
+                () = tokio::time::sleep_until(last_sent + HEARTBEAT_INTERVAL) => if !lines.heartbeat().await {
                     return;
                 },
             }

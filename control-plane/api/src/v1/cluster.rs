@@ -19,7 +19,7 @@ impl From<AdminError> for ApiError {
     fn from(error: AdminError) -> Self {
         match error {
             AdminError::NoLeader(_) => optimus_control_plane::store::ProposeError::NoLeader { retry_after: RETRY_DEFAULT.into() }.into(),
-            AdminError::Refused(why) => ApiError::conflict(why),
+            AdminError::Refused(reason) => ApiError::conflict(reason),
         }
     }
 }
@@ -83,11 +83,11 @@ pub(crate) async fn rotate_ca(mut ctx: Ctx) -> Result<Response, ApiError> {
     let joins = ctx.shared.deps.joins.clone();
     // Runs on the latest state and is skipped for a retry, so that a new CA is generated only once.
     let command = move |state: &State| {
-        let under_way = state.cluster.as_ref().and_then(|c| c.authorities.rotation.as_ref());
-        match (under_way, explain_rotation(state)) {
+        let in_progress = state.cluster.as_ref().and_then(|c| c.authorities.rotation.as_ref());
+        match (in_progress, explain_rotation(state)) {
             (Some(_), _) if force => Ok(Command::ForceRotation),
             (Some(rotation), _) if abort => Ok(Command::AbortRotation { number: rotation.number }),
-            (_, Some(how_far)) => Err(ApiError::conflict(format!("a CA rotation is already in progress: {how_far}"))),
+            (_, Some(progress)) => Err(ApiError::conflict(format!("a CA rotation is already in progress: {progress}"))),
             _ if force || abort => Err(ApiError::conflict("no CA rotation is in progress")),
             _ => joins.next_ca(overlap.unwrap_or(OVERLAP_DEFAULT)).map_err(|e| ApiError::conflict(e.to_string())),
         }
@@ -110,10 +110,10 @@ pub(crate) async fn rotate_root_key(mut ctx: Ctx) -> Result<Response, ApiError> 
     let bytes = actions::read_empty_body(&mut ctx).await?;
     // A retry gets the stored result, so do not generate another key for it.
     let state = ctx.read(Freshness::default()).await?;
-    let is_known = RequestFingerprint::from_request(&ctx, &bytes)?.has_stored_result(&state);
-    let rewrap = if is_known { None } else { Some(ctx.shared.deps.cluster.next_root_key().await?) };
-    let forgotten = || ApiError::internal("the stored response for this Idempotency-Key expired during the request");
-    actions::commit_action_with(ctx, &bytes, move |_| rewrap.map(Command::Rewrap).ok_or_else(forgotten)).await
+    let is_retry = RequestFingerprint::from_request(&ctx, &bytes)?.has_stored_result(&state);
+    let rewrap = if is_retry { None } else { Some(ctx.shared.deps.cluster.next_root_key().await?) };
+    let expired = || ApiError::internal("the stored response for this Idempotency-Key expired during the request");
+    actions::commit_action_with(ctx, &bytes, move |_| rewrap.map(Command::Rewrap).ok_or_else(expired)).await
 }
 
 /// Remove a server from the cluster. It first loses its vote, then its membership. A dead server is removed the same

@@ -43,18 +43,18 @@ pub(crate) async fn deploy(mut ctx: Ctx) -> Result<Response, ApiError> {
     validate_request(&request)?;
     ctx.require(Permission::Deploy, &Scope::Environment(request.spec.project.clone(), request.spec.environment.clone()))?;
     let fingerprint = RequestFingerprint::from_request(&ctx, &bytes)?;
-    let DeployRequest { spec, source, if_revision, if_plan, unsaid } = request;
+    let DeployRequest { spec, source, if_revision, if_plan, unsaid: inherited } = request;
     let source: Option<Arc<str>> = source.map(Into::into);
     let env = ctx.store().env.clone();
     let now = env.clock.now();
     let committed = commit(&ctx, fingerprint, &query, |state| {
-        let spec = apply_environment_defaults(state, spec, &unsaid)?;
+        let spec = apply_environment_defaults(state, spec, &inherited)?;
         check_dependencies(state, &spec)?;
         // With `if_plan`, the plan must still be the same, and nothing may change between this check and the commit.
         let mut revision = if_revision;
         if let Some(digest) = &if_plan {
             check_planned(&build_plan(state, &spec, source.as_deref(), now)?, digest)?;
-            revision = Some(revision.map_or(state.index, |asked| asked.min(state.index)));
+            revision = Some(revision.map_or(state.index, |requested| requested.min(state.index)));
         }
         let ProjectSpec { project, environment, workloads } = spec;
         let items = workloads.into_iter().map(|(workload, spec)| DeployItem {
@@ -81,13 +81,13 @@ pub(crate) async fn deploy(mut ctx: Ctx) -> Result<Response, ApiError> {
         Some((row.key.workload.clone(), differences(spec(row.release.checked_sub(1)?)?, spec(row.release)?)))
     });
     let deployments = rows.iter().map(|row| view::deployment(state, row)).collect();
-    let answer = committed.respond(&ctx, &DeployResponse { deployments, unchanged, changes: changes.collect(), index })?;
+    let response = committed.respond(&ctx, &DeployResponse { deployments, unchanged, changes: changes.collect(), index })?;
     // With several deployments there is no single operation to link to.
-    let only = match rows.as_slice() {
+    let operation = match rows.as_slice() {
         [row] => Some(OperationRow::Deployment(row)),
         _ => None,
     };
-    Ok(committed.with_operation_location(&ctx, answer, only))
+    Ok(committed.with_operation_location(&ctx, response, operation))
 }
 
 /// The settable fields of a workload.
@@ -161,12 +161,12 @@ pub(crate) fn check_dependencies(state: &State, spec: &ProjectSpec) -> Result<()
     })
 }
 
-fn reject_missing(what: &str, missing: &BTreeSet<&str>, at: &SecretScope, hint: impl Fn(&str) -> String) -> Result<(), ApiError> {
+fn reject_missing(kind: &str, missing: &BTreeSet<&str>, scope: &SecretScope, hint: impl Fn(&str) -> String) -> Result<(), ApiError> {
     let Some(first) = missing.first() else { return Ok(()) };
     let names: Vec<&str> = missing.iter().copied().collect();
     let detail = match names.as_slice() {
-        [one] => format!("{what} {one} not found in {at}"),
-        several => format!("{what}s {} not found in {at}", several.join(", ")),
+        [one] => format!("{kind} {one} not found in {scope}"),
+        several => format!("{kind}s {} not found in {scope}", several.join(", ")),
     };
     Err(ApiError::new(StatusCode::CONFLICT, code::MISSING_DEPENDENCY, detail).hint(hint(first)))
 }
@@ -175,34 +175,34 @@ fn reject_missing(what: &str, missing: &BTreeSet<&str>, at: &SecretScope, hint: 
 pub(crate) fn apply_environment_defaults(
     state: &State,
     mut spec: ProjectSpec,
-    unsaid: &BTreeMap<Name, InheritedFields>,
+    inherited: &BTreeMap<Name, InheritedFields>,
 ) -> Result<ProjectSpec, ApiError> {
     let key = EnvironmentKey { project: spec.project.clone(), environment: spec.environment.clone() };
     for (name, workload) in &mut spec.workloads {
-        apply_defaults_to_workload(state, &key, workload, unsaid.get(name).copied().unwrap_or_default());
+        apply_defaults_to_workload(state, &key, workload, inherited.get(name).copied().unwrap_or_default());
     }
     // Inherited secrets may exceed the limit per workload.
-    if unsaid.values().any(|left| left.secrets) {
+    if inherited.values().any(|fields| fields.secrets) {
         check_spec(&spec)?;
     }
     Ok(spec)
 }
 
-pub(crate) fn apply_defaults_to_workload(state: &State, at: &EnvironmentKey, spec: &mut WorkloadSpec, unsaid: InheritedFields) {
-    if let Some(row) = state.environments.get(at) {
-        row.rules.apply_defaults(spec, unsaid);
+pub(crate) fn apply_defaults_to_workload(state: &State, key: &EnvironmentKey, spec: &mut WorkloadSpec, inherited: InheritedFields) {
+    if let Some(row) = state.environments.get(key) {
+        row.rules.apply_defaults(spec, inherited);
     }
-    if unsaid.secrets {
-        let vault = SecretScope { project: at.project.clone(), environment: at.environment.clone() };
+    if inherited.secrets {
+        let vault = SecretScope { project: key.project.clone(), environment: key.environment.clone() };
         spec.secrets = state.all_secrets_for(&vault, spec);
     }
 }
 
-fn reject_field_errors(code: Code, what: &str, errors: Vec<FieldError>) -> Result<(), ApiError> {
+fn reject_field_errors(code: Code, summary: &str, errors: Vec<FieldError>) -> Result<(), ApiError> {
     let detail = match errors.as_slice() {
         [] => return Ok(()),
         [one] => format!("`{}`: {}", one.pointer, one.message),
-        more => format!("{} fields: {what}", more.len()),
+        several => format!("{} fields: {summary}", several.len()),
     };
     Err(ApiError::invalid(code, detail, errors))
 }

@@ -66,23 +66,26 @@ pub(crate) async fn rollback(ctx: Ctx) -> Result<Response, ApiError> {
     commit_deployment_action(ctx, |to| DeploymentAction::RollBack { to: to.take() }).await
 }
 
-async fn commit_deployment_action(mut ctx: Ctx, how: impl FnOnce(&mut Option<u64>) -> DeploymentAction) -> Result<Response, ApiError> {
+async fn commit_deployment_action(
+    mut ctx: Ctx,
+    make_action: impl FnOnce(&mut Option<u64>) -> DeploymentAction,
+) -> Result<Response, ApiError> {
     let key = ctx.workload_key()?;
     let body = ctx.take_body();
     let bytes = json::body_bytes(&ctx.parts.headers, body, true).await?;
     let DeploymentActionRequest { reason: why, mut to } =
         if bytes.is_empty() { DeploymentActionRequest::default() } else { json::parse(&bytes)? };
-    let refuse = |pointer: &str, message: String| {
+    let field_error = |pointer: &str, message: String| {
         let error = FieldError { pointer: pointer.into(), message: message.clone() };
         ApiError::invalid(code::INVALID_SPEC, message, vec![error])
     };
     if why.as_ref().is_some_and(|why| why.len() > REASON_MAX || why.contains(char::is_control)) {
-        return Err(refuse("/reason", format!("the reason must be a single line of at most {REASON_MAX} bytes")));
+        return Err(field_error("/reason", format!("the reason must be a single line of at most {REASON_MAX} bytes")));
     }
-    let steering = how(&mut to);
+    let action = make_action(&mut to);
     if to.is_some() {
-        return Err(refuse("/to", "a target release is only valid for a rollback".into()));
+        return Err(field_error("/to", "a target release is only valid for a rollback".into()));
     }
     let deployment = DeploymentId(ctx.store().env.new_id());
-    commit_action(ctx, &bytes, Command::Steer { key, act: steering, why, deployment }).await
+    commit_action(ctx, &bytes, Command::Steer { key, act: action, why, deployment }).await
 }

@@ -99,9 +99,9 @@ impl<'a> DeploymentOutline<'a> {
     responses((status = 200, body = Deployment)))]
 pub(crate) async fn get_deployment(ctx: Ctx) -> Result<Response, ApiError> {
     let query: WatchQuery = ctx.query()?;
-    let wanted = ctx.param("id")?;
+    let raw_id = ctx.param("id")?;
     let id: DeploymentId =
-        wanted.parse().map_err(|_| ApiError::bad_request("the deployment ID must be a UUID; GET /v1/deployments lists the deployments"))?;
+        raw_id.parse().map_err(|_| ApiError::bad_request("the deployment ID must be a UUID; GET /v1/deployments lists the deployments"))?;
     let row = |state: &State| {
         let row = state.deployments.get(&id).filter(|row| ctx.can_see(&row.key)).cloned();
         row.ok_or_else(|| ApiError::not_found(format!("deployment {id} not found; finished deployments are retained for a limited time")))

@@ -68,7 +68,7 @@ pub(crate) async fn ack_endpoints(mut ctx: Ctx) -> Result<Response, ApiError> {
         let error = FieldError { pointer: "/router".into(), message: message.clone() };
         return Err(ApiError::invalid(code::INVALID_SPEC, message, vec![error]));
     }
-    if traffic.len() > TRAFFIC_REPLICAS_MAX || traffic.iter().any(|copy| copy.latency.len() > LATENCY_BUCKETS) {
+    if traffic.len() > TRAFFIC_REPLICAS_MAX || traffic.iter().any(|replica| replica.latency.len() > LATENCY_BUCKETS) {
         let message = format!(
             "traffic can be reported for at most {TRAFFIC_REPLICAS_MAX} replicas at once, with up to \
          {LATENCY_BUCKETS} latency buckets each"

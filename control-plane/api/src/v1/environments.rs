@@ -58,10 +58,10 @@ pub(crate) async fn list_environments(ctx: Ctx) -> Result<Response, ApiError> {
     let after = request.after.as_deref().map(parse).transpose()?;
     let state = ctx.read(query.fresh()).await?;
     let from = after.map_or(Bound::Unbounded, Bound::Excluded);
-    let wanted = |key: &EnvironmentKey| {
+    let is_selected = |key: &EnvironmentKey| {
         query.matches_environment(&key.project, &key.environment) && ctx.principal().can_see(&key.project, &key.environment)
     };
-    let rows = state.environments.range((from, Bound::Unbounded)).filter(|(key, _)| wanted(key));
+    let rows = state.environments.range((from, Bound::Unbounded)).filter(|(key, _)| is_selected(key));
     let now = ctx.store().env.clock.now();
     let page = request.list(state.index, rows, |(key, _)| key.to_string(), |(key, row)| Some(view::environment(&state, key, row, now)))?;
     ctx.page(&page)
@@ -151,14 +151,15 @@ pub(crate) async fn diff_environments(ctx: Ctx) -> Result<Response, ApiError> {
     ctx.json(state.index, &diff)
 }
 
-fn current_release<'s>(state: &'s State, at: &EnvironmentKey, name: &Name) -> Option<(&'s Arc<Workload>, &'s Arc<Release>)> {
-    let key = WorkloadKey { project: at.project.clone(), environment: at.environment.clone(), workload: name.clone() };
+fn current_release<'s>(state: &'s State, environment_key: &EnvironmentKey, name: &Name) -> Option<(&'s Arc<Workload>, &'s Arc<Release>)> {
+    let key =
+        WorkloadKey { project: environment_key.project.clone(), environment: environment_key.environment.clone(), workload: name.clone() };
     let row = state.workload(&key)?;
     Some((row, state.release(&key, row.release)?))
 }
 
 fn workload_diff(state: &State, from: &EnvironmentKey, to: &EnvironmentKey, name: &Name) -> WorkloadDiff {
-    let shown = |(_, release): (&Arc<Workload>, &Arc<Release>)| ReleaseSide {
+    let to_side = |(_, release): (&Arc<Workload>, &Arc<Release>)| ReleaseSide {
         release: release.number,
         created_at: release.created_at,
         promoted_from: release.origin.as_ref().map(view::origin),
@@ -171,7 +172,7 @@ fn workload_diff(state: &State, from: &EnvironmentKey, to: &EnvironmentKey, name
         (Some(a), Some(b)) => (differences(&spec(a), &spec(b)), a.1.source.is_some() && a.1.source == b.1.source),
         _ => (vec![], false),
     };
-    WorkloadDiff { name: name.clone(), from: from.map(shown), to: to.map(shown), same_source, changes }
+    WorkloadDiff { name: name.clone(), from: from.map(to_side), to: to.map(to_side), same_source, changes }
 }
 
 fn rules_diff(state: &State, from: &EnvironmentKey, to: &EnvironmentKey) -> Vec<SpecChange> {
@@ -213,7 +214,7 @@ pub(crate) async fn promote_releases(mut ctx: Ctx) -> Result<Response, ApiError>
         let state = ctx.read(Freshness::default()).await?;
         let promotion = prepare_promotion(&state, &to, &request)?;
         let plan = plan::build_plan(&state, &promotion.spec, None, now)?;
-        let answer = PromoteResponse {
+        let response = PromoteResponse {
             releases: origins_to_api(&promotion.origins),
             deployments: vec![],
             unchanged: plan.workloads.iter().filter(|planned| planned.action == "unchanged").map(|planned| planned.key.clone()).collect(),
@@ -221,7 +222,7 @@ pub(crate) async fn promote_releases(mut ctx: Ctx) -> Result<Response, ApiError>
             index: state.index,
             plan: Some(plan),
         };
-        return ctx.json(state.index, &answer);
+        return ctx.json(state.index, &response);
     }
     let fingerprint = RequestFingerprint::from_request(&ctx, &bytes)?;
     let (mut promoted, mut warnings) = (BTreeMap::new(), vec![]);
@@ -231,8 +232,8 @@ pub(crate) async fn promote_releases(mut ctx: Ctx) -> Result<Response, ApiError>
         if let Some(digest) = &request.if_plan {
             plan::check_planned(&plan::build_plan(state, &promotion.spec, None, now)?, digest)?;
         }
-        let Promotion { spec, mut sources, origins, warnings: odd } = promotion;
-        (promoted, warnings) = (origins_to_api(&origins), odd);
+        let Promotion { spec, mut sources, origins, warnings: promotion_warnings } = promotion;
+        (promoted, warnings) = (origins_to_api(&origins), promotion_warnings);
         let items = spec.workloads.into_iter().map(|(workload, spec)| DeployItem {
             source: sources.remove(&workload).flatten(),
             key: WorkloadKey { project: to.project.clone(), environment: to.environment.clone(), workload },
@@ -257,7 +258,7 @@ fn origins_to_api(origins: &BTreeMap<Name, ReleaseOriginRecord>) -> BTreeMap<Nam
 
 /// Collects the requested releases from the source environment and adapts them to the target.
 fn prepare_promotion(state: &State, to: &EnvironmentKey, request: &PromoteRequest) -> Result<Promotion, ApiError> {
-    let PromoteRequest { from, workloads, release: wanted, if_plan: _ } = request;
+    let PromoteRequest { from, workloads, release: requested_release, if_plan: _ } = request;
     if *from == to.environment {
         return Err(ApiError::bad_request(format!("cannot promote from {from} to the same environment")));
     }
@@ -274,7 +275,7 @@ fn prepare_promotion(state: &State, to: &EnvironmentKey, request: &PromoteReques
         let detail = format!("{} workloads; at most {} can be promoted at once", names.len(), deploy::WORKLOADS_PER_DEPLOY_MAX);
         return Err(ApiError::bad_request(detail));
     }
-    if wanted.is_some() && names.len() != 1 {
+    if requested_release.is_some() && names.len() != 1 {
         return Err(ApiError::bad_request("`release` requires exactly one workload; specify the workload"));
     }
     let spec = ProjectSpec { project: to.project.clone(), environment: to.environment.clone(), workloads: BTreeMap::new() };
@@ -283,19 +284,19 @@ fn prepare_promotion(state: &State, to: &EnvironmentKey, request: &PromoteReques
         let key = WorkloadKey { project: to.project.clone(), environment: from.clone(), workload: name.clone() };
         let row = state.workload(&key).ok_or_else(|| ApiError::from(CommandError::NoSuchWorkload(key.clone())))?;
         // Default to the stable release, so that an unproven one is never promoted by accident.
-        let Some(number) = wanted.or(row.stable) else {
+        let Some(number) = requested_release.or(row.stable) else {
             let detail = format!("{key} has no successfully deployed release yet");
             return Err(ApiError::conflict(detail).hint("wait for its deployment to finish, or specify a release with `--release N`"));
         };
         let release =
             state.release(&key, number).ok_or_else(|| ApiError::from(CommandError::NoSuchRelease { key: key.clone(), release: number }))?;
-        let carried = spec::promote_spec(&release.spec, &key, release.source.as_deref(), &to.environment).map_err(|errors| {
+        let promoted = spec::promote_spec(&release.spec, &key, release.source.as_deref(), &to.environment).map_err(|errors| {
             ApiError::conflict(format!("failed to evaluate the project file of {key} for environment {}: {errors}", to.environment))
                 .hint("deploy the workload from its project directory")
         })?;
-        let mut spec = carried.spec;
-        deploy::apply_defaults_to_workload(state, to, &mut spec, carried.inherited);
-        promotion.warnings.extend(carried.warnings.into_iter().map(|warning| format!("{name}: {warning}")));
+        let mut spec = promoted.spec;
+        deploy::apply_defaults_to_workload(state, to, &mut spec, promoted.inherited);
+        promotion.warnings.extend(promoted.warnings.into_iter().map(|warning| format!("{name}: {warning}")));
         promotion.sources.insert(name.clone(), release.source.clone());
         promotion.origins.insert(name.clone(), ReleaseOriginRecord { environment: from.clone(), release: number });
         promotion.spec.workloads.insert(name, spec);

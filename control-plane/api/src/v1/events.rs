@@ -16,13 +16,13 @@ use super::reads;
 use crate::auth::{Permission, Principal, Scope};
 use crate::problem::ApiError;
 use crate::request::context::Ctx;
-use crate::request::ndjson::{self, HEARTBEAT, NDJSON, NdjsonWriter};
+use crate::request::ndjson::{self, HEARTBEAT_INTERVAL, NDJSON, NdjsonWriter};
 use crate::stream::is_before_window;
 
 /// Maximum number of events per stream chunk.
-const BATCH: usize = 500;
+const BATCH_SIZE: usize = 500;
 /// Changes closer together than this are sent together.
-const COALESCE: Duration = Duration::from_millis(20);
+const COALESCE_WINDOW: Duration = Duration::from_millis(20);
 
 reads! {
     EventsQuery pages {
@@ -81,8 +81,8 @@ pub(crate) async fn list_events(ctx: Ctx) -> Result<Response, ApiError> {
 }
 
 /// Returns whether events after this position may have been evicted.
-fn is_evicted_after(state: &State, place: EventPosition) -> bool {
-    state.events.len() >= EVENTS_KEPT && state.events.get_min().is_some_and(|(first, _)| *first > place)
+fn is_evicted_after(state: &State, position: EventPosition) -> bool {
+    state.events.len() >= EVENTS_KEPT && state.events.get_min().is_some_and(|(first, _)| *first > position)
 }
 
 fn events_gone_error(state: &State, since: u64) -> ApiError {
@@ -101,12 +101,12 @@ fn is_visible(event: &state::Event, reader: &Principal) -> bool {
 
 /// Returns the position just before the newest `count` events that `reader` may see.
 fn before_newest(state: &State, reader: &Principal, count: usize) -> EventPosition {
-    let shown = state.events.iter().rev().filter(|(_, event)| is_visible(event, reader));
-    shown.map(|(place, _)| *place).nth(count).unwrap_or((0, 0))
+    let visible = state.events.iter().rev().filter(|(_, event)| is_visible(event, reader));
+    visible.map(|(position, _)| *position).nth(count).unwrap_or((0, 0))
 }
 
-fn visible_events_after<'a>(state: &'a State, reader: &'a Principal, place: EventPosition) -> impl Iterator<Item = &'a state::Event> {
-    let rows = state.events.range((std::ops::Bound::Excluded(place), std::ops::Bound::Unbounded)).map(|(_, event)| &**event);
+fn visible_events_after<'a>(state: &'a State, reader: &'a Principal, position: EventPosition) -> impl Iterator<Item = &'a state::Event> {
+    let rows = state.events.range((std::ops::Bound::Excluded(position), std::ops::Bound::Unbounded)).map(|(_, event)| &**event);
     rows.filter(|event| is_visible(event, reader))
 }
 
@@ -115,11 +115,11 @@ async fn stream_events(
     store: Store,
     mut state: Arc<State>,
     (reader, filter): (Principal, Option<Filter>),
-    mut at: EventPosition,
+    mut position: EventPosition,
     follow: bool,
     request_id: String,
 ) {
-    let wanted = |event: &Event| {
+    let matches_filter = |event: &Event| {
         let fits = |filter: &Filter| serde_json::to_value(event).is_ok_and(|event| filter.matches(&event));
         filter.as_ref().is_none_or(fits)
     };
@@ -128,14 +128,14 @@ async fn stream_events(
     let mut last_sent = tokio::time::Instant::now();
     loop {
         loop {
-            let mut batch: Vec<Event> = visible_events_after(&state, &reader, at).take(BATCH).map(view::event).collect();
+            let mut batch: Vec<Event> = visible_events_after(&state, &reader, position).take(BATCH_SIZE).map(view::event).collect();
             let Some(last) = batch.last() else {
                 // The remaining events are not visible to this reader.
-                at = state.events.get_max().map_or(at, |(newest, _)| at.max(*newest));
+                position = state.events.get_max().map_or(position, |(newest, _)| position.max(*newest));
                 break;
             };
-            at = (last.index, last.n);
-            batch.retain(wanted);
+            position = (last.index, last.n);
+            batch.retain(matches_filter);
             if batch.is_empty() {
                 continue;
             }
@@ -149,7 +149,7 @@ async fn stream_events(
         }
         tokio::select! {
             () = lines.ended() => return,
-            () = tokio::time::sleep_until(last_sent + HEARTBEAT) => {
+            () = tokio::time::sleep_until(last_sent + HEARTBEAT_INTERVAL) => {
                 if !lines.heartbeat().await {
                     return;
                 }
@@ -159,17 +159,17 @@ async fn stream_events(
                 if changed.is_err() {
                     return;
                 }
-                tokio::time::sleep(COALESCE).await;
+                tokio::time::sleep(COALESCE_WINDOW).await;
             }
         }
         state = store.state();
         // The reader fell behind the retained window. Report the gap instead of skipping events silently.
-        if is_evicted_after(&state, at) {
-            let problem = events_gone_error(&state, at.0).problem(&request_id);
+        if is_evicted_after(&state, position) {
+            let problem = events_gone_error(&state, position.0).problem(&request_id);
             lines.send([&problem]).await;
             return;
         }
     }
 }
 
-const _: () = assert!(BATCH >= PAGE_DEFAULT);
+const _: () = assert!(BATCH_SIZE >= PAGE_DEFAULT);

@@ -19,7 +19,7 @@ use crate::request::access;
 use crate::request::context::{Ctx, Freshness};
 
 /// Number of export chunks (64 KiB each) buffered for a slow reader before the writer blocks.
-const QUEUE: usize = 16;
+const CHUNK_QUEUE: usize = 16;
 
 /// Export the whole state as one file, encrypted with age to recipients or a passphrase.
 ///
@@ -31,20 +31,20 @@ pub(crate) async fn snapshot(mut ctx: Ctx) -> Result<Response, ApiError> {
     let body = ctx.take_body();
     let bytes = json::body_bytes(&ctx.parts.headers, body, false).await?;
     let SnapshotRequest { recipients, passphrase } = json::parse(&bytes)?;
-    let lock = EncryptionKey::new(&recipients, passphrase).map_err(|e| ApiError::bad_request(e.to_string()))?;
+    let key = EncryptionKey::new(&recipients, passphrase).map_err(|e| ApiError::bad_request(e.to_string()))?;
     let permit = ctx.shared.exports.clone().try_acquire_owned();
     let permit = permit.map_err(|_| ApiError::overloaded("another export is in progress"))?;
     ctx.read(Freshness::default()).await?;
-    let (head, state) = ExportHeader::capture(ctx.store()).ok_or_else(|| ApiError::conflict("the cluster has not been created yet"))?;
-    tracing::info!(index = head.index, recipients = recipients.len(), "exporting the state");
+    let (header, state) = ExportHeader::capture(ctx.store()).ok_or_else(|| ApiError::conflict("the cluster has not been created yet"))?;
+    tracing::info!(index = header.index, recipients = recipients.len(), "exporting the state");
 
-    let index = head.index;
-    let (queue, pieces) = mpsc::channel(QUEUE);
+    let index = header.index;
+    let (queue, chunk_rx) = mpsc::channel(CHUNK_QUEUE);
     let work = tokio::task::spawn_blocking(move || {
         let out = ChunkWriter(queue);
-        export::write(out, &lock, &head, &state).map(drop).map_err(io::Error::other)
+        export::write(out, &key, &header, &state).map(drop).map_err(io::Error::other)
     });
-    let body = stream::unfold(Some(RunningExport { pieces, work, _permit: permit }), next_chunk);
+    let body = stream::unfold(Some(RunningExport { chunks: chunk_rx, worker: work, _permit: permit }), next_chunk);
     let revoked = access::wait_until_revoked(ctx.shared.clone(), ctx.authorized.clone());
     let mut response = Response::new(Body::from_stream(access::while_allowed(body, revoked)));
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/octet-stream"));
@@ -54,18 +54,18 @@ pub(crate) async fn snapshot(mut ctx: Ctx) -> Result<Response, ApiError> {
 
 /// A running export. Dropping it closes the queue, which stops the worker at its next chunk.
 struct RunningExport {
-    pieces: mpsc::Receiver<Bytes>,
-    work: JoinHandle<io::Result<()>>,
+    chunks: mpsc::Receiver<Bytes>,
+    worker: JoinHandle<io::Result<()>>,
     _permit: OwnedSemaphorePermit,
 }
 
 async fn next_chunk(running: Option<RunningExport>) -> Option<(io::Result<Bytes>, Option<RunningExport>)> {
     let mut running = running?;
-    if let Some(piece) = running.pieces.recv().await {
-        return Some((Ok(piece), Some(running)));
+    if let Some(chunk) = running.chunks.recv().await {
+        return Some((Ok(chunk), Some(running)));
     }
     // A closed queue means a complete file only if the worker succeeded. Otherwise abort the response.
-    match running.work.await {
+    match running.worker.await {
         Ok(Ok(())) => None,
         Ok(Err(error)) => {
             tracing::error!(%error, "an export failed");

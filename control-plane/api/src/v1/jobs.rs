@@ -106,14 +106,14 @@ pub(crate) async fn start_run(mut ctx: Ctx) -> Result<Response, ApiError> {
     let fingerprint = RequestFingerprint::from_request(&ctx, &bytes)?;
     // A retry requests the same run.
     let id = RunId(fingerprint.id().0);
-    let order = JobRunRequest { key: key.clone(), id, params, payload };
-    let committed = commit(&ctx, fingerprint, &query, |_| Ok(Command::StartRun(order))).await?;
+    let request = JobRunRequest { key: key.clone(), id, params, payload };
+    let committed = commit(&ctx, fingerprint, &query, |_| Ok(Command::StartRun(request))).await?;
     let state = &committed.state;
     let Some(run) = state.runs_of(&key).rev().find(|run| run.id == id) else {
         return Err(ApiError::not_found(format!("the run of {key} that this request started is no longer retained")));
     };
-    let answer = run_response(&ctx, &committed, run)?;
-    Ok(committed.with_operation_location(&ctx, answer, Some(view::OperationRow::Run(run))))
+    let response = run_response(&ctx, &committed, run)?;
+    Ok(committed.with_operation_location(&ctx, response, Some(view::OperationRow::Run(run))))
 }
 
 /// Cancel a queued or active run and stop its replicas.

@@ -123,12 +123,12 @@ pub(crate) async fn create_key(mut ctx: Ctx) -> Result<Response, ApiError> {
         expires_at: ttl.map(|ttl| now + ttl),
         used_at: None,
     };
-    let of = to_api(KeyId(id), &row);
+    let metadata = to_api(KeyId(id), &row);
     if let ApplyResult::Refused(refusal) = ctx.store().propose(Command::Access(AccessChange::AddKey { id: KeyId(id), key: row })).await? {
         return Err(refusal.into());
     }
     let key = SecretValue::new(credential.expose(CredentialKind::Key)).map_err(ApiError::internal)?;
-    let mut response = ctx.json(ctx.store().state().index, &CreateKeyResponse { key, of })?;
+    let mut response = ctx.json(ctx.store().state().index, &CreateKeyResponse { key, of: metadata })?;
     *response.status_mut() = StatusCode::CREATED;
     Ok(response)
 }
@@ -139,6 +139,6 @@ pub(crate) async fn create_key(mut ctx: Ctx) -> Result<Response, ApiError> {
 pub(crate) async fn revoke_key(mut ctx: Ctx) -> Result<Response, ApiError> {
     let id = key_id_param(&ctx)?;
     let bytes = actions::read_empty_body(&mut ctx).await?;
-    let end = |state: &State| find(&ctx, state, id).map(|_| AccessChange::RemoveKey { id });
-    commit_change_with(&ctx, &bytes, end).await?.respond_removed(&ctx)
+    let revoke = |state: &State| find(&ctx, state, id).map(|_| AccessChange::RemoveKey { id });
+    commit_change_with(&ctx, &bytes, revoke).await?.respond_removed(&ctx)
 }

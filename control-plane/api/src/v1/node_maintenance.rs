@@ -79,13 +79,13 @@ pub(crate) async fn patch_node(mut ctx: Ctx) -> Result<Response, ApiError> {
 }
 
 fn check_labels<'a>(labels: impl ExactSizeIterator<Item = (&'a String, Option<&'a String>)>) -> Result<(), ApiError> {
-    let good_key = |k: &str| (1..=63).contains(&k.len()) && k.chars().all(|c| c.is_ascii_alphanumeric() || "_.-/".contains(c));
-    let good = |v: &str| v.len() <= LABEL_MAX && !v.contains(char::is_control);
+    let is_valid_key = |k: &str| (1..=63).contains(&k.len()) && k.chars().all(|c| c.is_ascii_alphanumeric() || "_.-/".contains(c));
+    let is_valid_value = |v: &str| v.len() <= LABEL_MAX && !v.contains(char::is_control);
     if labels.len() > NODE_LABELS_MAX {
         return Err(ApiError::bad_request(format!("at most {NODE_LABELS_MAX} labels are allowed")));
     }
     for (key, value) in labels {
-        if !good_key(key) || !value.is_none_or(|value| good(value)) {
+        if !is_valid_key(key) || !value.is_none_or(|value| is_valid_value(value)) {
             let key: String = key.chars().take(64).collect();
             let message = format!(
                 "{key:?}: a label key must be 1 to 63 characters from a-z A-Z 0-9 _ . - /, and its value at most {LABEL_MAX} bytes \
@@ -216,11 +216,11 @@ pub(crate) async fn rebalance(mut ctx: Ctx) -> Result<Response, ApiError> {
     let state = &committed.state;
     // Moves beyond the budget were not flagged for migration.
     planned.retain(|m| state.allocs.get(&m.alloc).is_some_and(|a| a.migrate));
-    let answer = RebalanceResponse {
+    let response = RebalanceResponse {
         index: state.index,
         moves: view::rebalance_moves(state, &planned),
         changed: committed.has_changed(),
         settings: view::rebalance_settings(state),
     };
-    committed.respond(&ctx, &answer)
+    committed.respond(&ctx, &response)
 }

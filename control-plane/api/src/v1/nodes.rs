@@ -49,9 +49,9 @@ pub(crate) async fn get_node(ctx: Ctx) -> Result<Response, ApiError> {
     responses((status = 200, body = ActionResponse)))]
 pub(crate) async fn remove_node(mut ctx: Ctx) -> Result<Response, ApiError> {
     let bytes = actions::read_empty_body(&mut ctx).await?;
-    let wanted = ctx.param("node")?.to_owned();
+    let id_or_name = ctx.param("node")?.to_owned();
     let remove = |state: &State| {
-        let node = find_node(state, &wanted)?;
+        let node = find_node(state, &id_or_name)?;
         // Removal marks the node's replicas as gone immediately, but an exclusive replica may keep running until its
         // lease ends.
         if let Some(alloc) =

@@ -19,8 +19,8 @@ use crate::request::watch;
 /// An operation's position in the list, as stored in a page token.
 type Cursor = (Timestamp, String);
 
-fn cursor_of(work: &OperationRow<'_>) -> Cursor {
-    (work.created_at(), work.id())
+fn cursor_of(row: &OperationRow<'_>) -> Cursor {
+    (row.created_at(), row.id())
 }
 
 fn parse_cursor(token: &str) -> Option<Cursor> {
@@ -38,19 +38,20 @@ pub(crate) async fn list_operations(ctx: Ctx) -> Result<Response, ApiError> {
     let last = request.after::<String>()?;
     let last = last.map(|text| parse_cursor(&text).ok_or_else(|| ApiError::bad_request("query: invalid page_token"))).transpose()?;
     let state = ctx.read(query.fresh()).await?;
-    let wanted =
-        |work: &OperationRow<'_>| query.matches_environment(&work.key().project, &work.key().environment) && ctx.can_see(work.key());
-    let mut rows: Vec<(Cursor, OperationRow<'_>)> = OperationRow::all(&state).filter(wanted).map(|work| (cursor_of(&work), work)).collect();
-    rows.retain(|(place, _)| last.as_ref().is_none_or(|last| place < last));
+    let is_selected =
+        |row: &OperationRow<'_>| query.matches_environment(&row.key().project, &row.key().environment) && ctx.can_see(row.key());
+    let mut rows: Vec<(Cursor, OperationRow<'_>)> =
+        OperationRow::all(&state).filter(is_selected).map(|row| (cursor_of(&row), row)).collect();
+    rows.retain(|(cursor, _)| last.as_ref().is_none_or(|last| cursor < last));
     rows.sort_unstable_by(|(one, _), (other, _)| other.cmp(one));
     let token = |((at, id), _): &(Cursor, OperationRow<'_>)| format!("{}.{id}", at.0);
-    let page = request.list(state.index, rows.into_iter(), token, |(_, work)| Some(view::operation(&state, work)))?;
+    let page = request.list(state.index, rows.into_iter(), token, |(_, row)| Some(view::operation(&state, row)))?;
     ctx.page(&page)
 }
 
 fn find_operation<'a>(ctx: &Ctx, state: &'a State, id: &str) -> Result<OperationRow<'a>, ApiError> {
-    let work = OperationRow::find(state, id).filter(|work| ctx.can_see(work.key()));
-    work.ok_or_else(|| ApiError::not_found("operation not found; finished operations are retained for a limited time"))
+    let row = OperationRow::find(state, id).filter(|row| ctx.can_see(row.key()));
+    row.ok_or_else(|| ApiError::not_found("operation not found; finished operations are retained for a limited time"))
 }
 
 /// Get an operation. To wait for a change, pass `wait` with `index` or `If-None-Match`.
@@ -76,31 +77,31 @@ pub(crate) async fn cancel_operation(mut ctx: Ctx) -> Result<Response, ApiError>
     let query: ChangeQuery = ctx.query()?;
     let id = ctx.param("id")?.to_owned();
     let bytes = actions::read_empty_body(&mut ctx).await?;
-    let known = ctx.store().state();
-    let work = find_operation(&ctx, &known, &id)?;
-    let permission = match work {
+    let snapshot = ctx.store().state();
+    let target = find_operation(&ctx, &snapshot, &id)?;
+    let permission = match target {
         OperationRow::Run(_) => Permission::Run,
         OperationRow::Backup(..) => Permission::Backup,
         OperationRow::Deployment(_) | OperationRow::Build(_) => Permission::Deploy,
     };
-    ctx.require(permission, &Scope::for_workload(work.key()))?;
+    ctx.require(permission, &Scope::for_workload(target.key()))?;
     let fingerprint = RequestFingerprint::from_request(&ctx, &bytes)?;
     let next = DeploymentId(ctx.store().env.new_id());
     let command = |state: &State| {
-        let work = find_operation(&ctx, state, &id)?;
-        if view::operation(state, work).state > OperationState::Working {
+        let target = find_operation(&ctx, state, &id)?;
+        if view::operation(state, target).state > OperationState::Working {
             return Err(ApiError::conflict("the operation has already finished"));
         }
-        match work {
+        match target {
             // An abort applies to the workload's waiting deployment first, if there is one.
             OperationRow::Deployment(row) if state.workload(&row.key).and_then(|w| w.held).is_some_and(|held| held != row.id) => {
                 Err(ApiError::conflict("a newer deployment of the workload is waiting; cancel that one first"))
             }
             OperationRow::Deployment(row) => {
-                let row_of = ObjectRef::Workload(row.key.clone());
+                let object_ref = ObjectRef::Workload(row.key.clone());
                 let abort = Command::Steer { key: row.key.clone(), act: DeploymentAction::Abort, why: None, deployment: next };
                 // Guard against a concurrent deploy, whose deployment would be aborted instead.
-                Ok(Command::If { stamp: state.etag(&row_of), row: row_of, then: Box::new(abort) })
+                Ok(Command::If { stamp: state.etag(&object_ref), row: object_ref, then: Box::new(abort) })
             }
             OperationRow::Build(row) => {
                 Ok(Command::Build { id: row.id, step: BuildStep::Cancel { reason: Reason::CalledOff { why: None } } })

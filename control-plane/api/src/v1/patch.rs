@@ -30,10 +30,10 @@ use crate::request::preconditions;
 
 /// Handles a `PATCH` by delegating to the `PUT` handler of the same path.
 pub(crate) async fn patch(mut ctx: Ctx) -> Result<Response, ApiError> {
-    let whole = ctx.shared.routes.iter().find(|route| route.method == Method::PUT && route.path == ctx.route.path);
-    let whole = whole.ok_or_else(|| ApiError::internal("the PATCH route has no matching PUT route"))?;
+    let put_route = ctx.shared.routes.iter().find(|route| route.method == Method::PUT && route.path == ctx.route.path);
+    let put_route = put_route.ok_or_else(|| ApiError::internal("the PATCH route has no matching PUT route"))?;
     expand_merge_patch(&mut ctx).await?;
-    (whole.handler)(ctx).await
+    (put_route.handler)(ctx).await
 }
 
 /// Rewrites the request as a full replacement: the body becomes the current settings with the patch applied.

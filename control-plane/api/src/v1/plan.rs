@@ -21,9 +21,9 @@ use crate::problem::ApiError;
 use crate::request::context::{Ctx, Freshness};
 
 /// Maximum number of moves listed per workload. The counts include all moves.
-const MOVES_SHOWN: usize = 1000;
+const LISTED_MOVES_MAX: usize = 1000;
 /// Maximum number of changed fields listed per workload.
-const CHANGES_SHOWN: usize = 200;
+const LISTED_CHANGES_MAX: usize = 200;
 
 /// Preview a deploy of a project file: which replicas would start and stop, where and why. Changes nothing.
 ///
@@ -39,8 +39,8 @@ pub(crate) async fn plan(mut ctx: Ctx) -> Result<Response, ApiError> {
     let state = ctx.read(Freshness::default()).await?;
     let now = ctx.store().env.clock.now();
     let spec = apply_environment_defaults(&state, request.spec, &request.unsaid)?;
-    let answer = build_plan(&state, &spec, request.source.as_deref(), now)?;
-    ctx.json(state.index, &answer)
+    let response = build_plan(&state, &spec, request.source.as_deref(), now)?;
+    ctx.json(state.index, &response)
 }
 
 /// Checks that a deploy still matches the plan with this digest, and that the plan was complete.
@@ -73,7 +73,7 @@ pub(crate) fn build_plan(state: &State, spec: &ProjectSpec, source: Option<&str>
     let mut workloads: Vec<PlannedWorkload> = plan.workloads.iter().map(|planned| to_api(state, planned, &spec.workloads)).collect();
     let digest = blake3::hash(&to_json(&(without_deadlines(&workloads), plan.truncated, spec))?).to_hex().to_string();
     for planned in &mut workloads {
-        planned.moves.truncate(MOVES_SHOWN); // the digest covers all moves
+        planned.moves.truncate(LISTED_MOVES_MAX); // the digest covers all moves
         planned.moves.iter_mut().for_each(use_standard_terms);
     }
     Ok(PlanResponse { index: plan.index, digest, cut_short: plan.truncated, workloads, spec: spec.clone() })
@@ -106,10 +106,10 @@ fn without_deadlines(workloads: &[PlannedWorkload]) -> Vec<PlannedWorkload> {
 
 fn to_api(state: &State, planned: &WorkloadDryRun, specs: &BTreeMap<Name, WorkloadSpec>) -> PlannedWorkload {
     let WorkloadDryRun { key, action, release, moves, waits, unplaced } = planned;
-    let held = state.workload(key);
+    let existing = state.workload(key);
     let strategy = specs.get(&key.workload).map(|spec| spec.update.strategy.as_str()).unwrap_or_default();
     let mut changes = Vec::new();
-    if let (Some(workload), Some(wanted)) = (held, specs.get(&key.workload))
+    if let (Some(workload), Some(wanted)) = (existing, specs.get(&key.workload))
         && let Some(release) = state.release(key, workload.release)
     {
         // The replica count may have been scaled since the release. A file without `replicas` keeps it.
@@ -117,7 +117,7 @@ fn to_api(state: &State, planned: &WorkloadDryRun, specs: &BTreeMap<Name, Worklo
         let new = WorkloadSpec { copies: wanted.copies.or(old.copies), ..wanted.clone() };
         changes = differences(&old, &new);
     }
-    let before = held.map_or(0, |w| w.copies);
+    let previous_replicas = existing.map_or(0, |w| w.copies);
     let listed = moves.iter().map(|m| PlannedMove {
         copy: match m.kind {
             PlannedChangeKind::ReleaseCommand => format!("{}-release", key.workload),
@@ -136,9 +136,11 @@ fn to_api(state: &State, planned: &WorkloadDryRun, specs: &BTreeMap<Name, Worklo
         node_name: state.nodes.get(&m.node).map(|n| n.facts.name.clone()),
         reason: match &m.kind {
             PlannedChangeKind::Stop(reason) => Some(reason.to_string()),
-            PlannedChangeKind::Place if held.is_none() => Some("it is new".into()),
-            PlannedChangeKind::Place if m.slot >= before => Some("more copies are wanted".into()),
-            PlannedChangeKind::Place => held.filter(|w| w.release != m.release).map(|w| format!("in the place of release {}", w.release)),
+            PlannedChangeKind::Place if existing.is_none() => Some("it is new".into()),
+            PlannedChangeKind::Place if m.slot >= previous_replicas => Some("more copies are wanted".into()),
+            PlannedChangeKind::Place => {
+                existing.filter(|w| w.release != m.release).map(|w| format!("in the place of release {}", w.release))
+            }
             PlannedChangeKind::Adopt => Some("its changes need no restart".into()),
             PlannedChangeKind::ReleaseCommand => Some("before the first copy starts".into()),
         },
@@ -154,12 +156,12 @@ fn to_api(state: &State, planned: &WorkloadDryRun, specs: &BTreeMap<Name, Worklo
         }
         .into(),
         release: *release,
-        revision: held.map(|w| w.revision),
+        revision: existing.map(|w| w.revision),
         strategy: strategy.into(),
         changes,
-        placed: count(|what| matches!(what, PlannedChangeKind::Place)),
-        stopped: count(|what| matches!(what, PlannedChangeKind::Stop(_))),
-        in_place: count(|what| matches!(what, PlannedChangeKind::Adopt)),
+        placed: count(|change| matches!(change, PlannedChangeKind::Place)),
+        stopped: count(|change| matches!(change, PlannedChangeKind::Stop(_))),
+        in_place: count(|change| matches!(change, PlannedChangeKind::Adopt)),
         moves: listed.collect(),
         waits: waits.as_ref().map(ReasonView::from),
         unplaced: unplaced.iter().map(|(slot, reason)| format!("{}-{slot}: {reason}", key.workload)).collect(),
@@ -168,23 +170,23 @@ fn to_api(state: &State, planned: &WorkloadDryRun, specs: &BTreeMap<Name, Worklo
 
 /// Returns the leaf fields in which two values differ, as dotted paths; at most 200.
 pub(crate) fn differences(from: &impl Serialize, to: &impl Serialize) -> Vec<SpecChange> {
-    let mut found = Vec::new();
+    let mut changes = Vec::new();
     let json = |value: Result<Value, _>| value.unwrap_or(Value::Null);
-    collect_differences("", &json(serde_json::to_value(from)), &json(serde_json::to_value(to)), &mut found);
-    found.truncate(CHANGES_SHOWN);
-    found
+    collect_differences("", &json(serde_json::to_value(from)), &json(serde_json::to_value(to)), &mut changes);
+    changes.truncate(LISTED_CHANGES_MAX);
+    changes
 }
 
-fn collect_differences(field: &str, from: &Value, to: &Value, found: &mut Vec<SpecChange>) {
+fn collect_differences(field: &str, from: &Value, to: &Value, changes: &mut Vec<SpecChange>) {
     if let (Value::Object(from), Value::Object(to)) = (from, to) {
         let mut names: Vec<&String> = from.keys().chain(to.keys().filter(|name| !from.contains_key(*name))).collect();
         names.sort();
         for name in names {
             let path = if field.is_empty() { name.clone() } else { format!("{field}.{name}") };
-            collect_differences(&path, from.get(name).unwrap_or(&Value::Null), to.get(name).unwrap_or(&Value::Null), found);
+            collect_differences(&path, from.get(name).unwrap_or(&Value::Null), to.get(name).unwrap_or(&Value::Null), changes);
         }
     } else if from != to {
         let text = |value: &Value| (!value.is_null()).then(|| value.to_string());
-        found.push(SpecChange { field: field.to_owned(), from: text(from), to: text(to) });
+        changes.push(SpecChange { field: field.to_owned(), from: text(from), to: text(to) });
     }
 }

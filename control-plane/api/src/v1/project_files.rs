@@ -25,20 +25,20 @@ use crate::request::context::{Ctx, Freshness};
 pub(crate) async fn read_project_file(mut ctx: Ctx) -> Result<Response, ApiError> {
     let body = ctx.take_body();
     let bytes = json::body_bytes(&ctx.parts.headers, body, false).await?;
-    let asked: ReadFileRequest = json::parse(&bytes)?;
-    let answer = match asked.files {
-        Some(files) => parse_with_files(&ctx, asked, files).await?,
-        None => parse_text_only(&ctx, asked).await?,
+    let file_request: ReadFileRequest = json::parse(&bytes)?;
+    let response = match file_request.files {
+        Some(files) => parse_with_files(&ctx, file_request, files).await?,
+        None => parse_text_only(&ctx, file_request).await?,
     };
     // The file may name a different project than the request does.
-    let spec = &answer.request.spec;
+    let spec = &response.request.spec;
     ctx.require(Permission::Deploy, &Scope::Environment(spec.project.clone(), spec.environment.clone()))?;
     check_spec(spec)?;
-    ctx.json(ctx.store().state().index, &answer)
+    ctx.json(ctx.store().state().index, &response)
 }
 
-async fn parse_text_only(ctx: &Ctx, asked: ReadFileRequest) -> Result<ReadFileResponse, ApiError> {
-    let ReadFileRequest { source, project, environment, files: _ } = asked;
+async fn parse_text_only(ctx: &Ctx, file_request: ReadFileRequest) -> Result<ReadFileResponse, ApiError> {
+    let ReadFileRequest { source, project, environment, files: _ } = file_request;
     let state = ctx.read(Freshness::default()).await?;
     let running = |key: &WorkloadKey| {
         let release = state.release(key, state.workload(key)?.release)?;
@@ -52,9 +52,9 @@ async fn parse_text_only(ctx: &Ctx, asked: ReadFileRequest) -> Result<ReadFileRe
     Ok(ReadFileResponse { request, warnings: parsed.warnings, source: None, found: None })
 }
 
-async fn parse_with_files(ctx: &Ctx, asked: ReadFileRequest, files: Digest) -> Result<ReadFileResponse, ApiError> {
+async fn parse_with_files(ctx: &Ctx, request: ReadFileRequest, files: Digest) -> Result<ReadFileResponse, ApiError> {
     // Check the permission before reading any files.
-    ctx.require(Permission::Deploy, &Scope::Environment(asked.project.clone(), asked.environment.clone()))?;
+    ctx.require(Permission::Deploy, &Scope::Environment(request.project.clone(), request.environment.clone()))?;
     let deps = &ctx.shared.deps;
     let sources = deps
         .sources
@@ -65,8 +65,8 @@ async fn parse_with_files(ctx: &Ctx, asked: ReadFileRequest, files: Digest) -> R
         return Err(ApiError::too_large(UPLOADED_MAX.0 as usize).hint("for larger folders, run `optimus deploy` in the folder"));
     }
     let containers = builds::cluster_supports_containers(&ctx.store().state());
-    sources.read(bundle, asked, containers).await.map_err(|why| {
-        let error = ApiError::invalid(code::INVALID_SPEC, why.detail, why.errors);
-        if let Some(hint) = why.hint { error.hint(hint) } else { error }
+    sources.read(bundle, request, containers).await.map_err(|failure| {
+        let error = ApiError::invalid(code::INVALID_SPEC, failure.detail, failure.errors);
+        if let Some(hint) = failure.hint { error.hint(hint) } else { error }
     })
 }

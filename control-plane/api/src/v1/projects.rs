@@ -19,7 +19,12 @@ pub(crate) async fn list_projects(ctx: Ctx) -> Result<Response, ApiError> {
     let state = ctx.read(query.fresh()).await?;
     let all = view::projects(&state, |key| is_visible(&ctx, key)).into_iter();
     let rows = all.filter(|(name, _)| request.after.as_deref().is_none_or(|after| name.as_str() > after));
-    ctx.page(&request.list(state.index, rows, |(name, _)| name.to_string(), |(name, of)| Some(view::project(&state, name, &of)))?)
+    ctx.page(&request.list(
+        state.index,
+        rows,
+        |(name, _)| name.to_string(),
+        |(name, environments)| Some(view::project(&state, name, &environments)),
+    )?)
 }
 
 /// Get a project, limited to the environments you may see.
@@ -29,9 +34,9 @@ pub(crate) async fn get_project(ctx: Ctx) -> Result<Response, ApiError> {
     let query: ReadQuery = ctx.query()?;
     let name = ctx.name("project")?;
     let state = ctx.read(query.fresh()).await?;
-    let of = view::projects(&state, |key| key.project == name && is_visible(&ctx, key)).remove(&name);
+    let environments = view::projects(&state, |key| key.project == name && is_visible(&ctx, key)).remove(&name);
     let missing = || ApiError::not_found(format!("project {name} not found")).hint("`optimus projects` lists the projects you can access");
-    ctx.object(&state, &view::project(&state, &name, &of.ok_or_else(missing)?))
+    ctx.object(&state, &view::project(&state, &name, &environments.ok_or_else(missing)?))
 }
 
 fn is_visible(ctx: &Ctx, key: &EnvironmentKey) -> bool {

@@ -58,7 +58,8 @@ fn find(state: &State, name: &Name) -> Result<Arc<IdentityProviderRow>, ApiError
 
 /// Finds a provider that is for interactive user logins.
 fn find_login_provider(state: &State, name: &Name) -> Result<Arc<IdentityProviderRow>, ApiError> {
-    find(state, name).and_then(|of| if of.acts_as.is_none() { Ok(of) } else { Err(ProviderError::Unknown(name.clone()).into()) })
+    find(state, name)
+        .and_then(|provider| if provider.acts_as.is_none() { Ok(provider) } else { Err(ProviderError::Unknown(name.clone()).into()) })
 }
 
 /// Verifies a program's identity token and returns the user that the provider maps it to.
@@ -84,9 +85,9 @@ pub(crate) async fn begin_login(ctx: Ctx) -> Result<Response, ApiError> {
     let name = ctx.name("provider")?;
     let (state, env, auth) = (ctx.store().state(), &ctx.store().env, &ctx.shared.deps.auth);
     let provider = find_login_provider(&state, &name)?;
-    let begun = auth.providers.begin(auth.tokens(), (&name, &provider), &redirect_uri(&ctx)?, env).await?;
-    let mut response = ctx.json(state.index, &LoginRedirect { url: begun.url })?;
-    set_cookie(&mut response, &begun.cookie, PENDING_LOGIN_TTL.0 / 1000);
+    let login = auth.providers.begin(auth.tokens(), (&name, &provider), &redirect_uri(&ctx)?, env).await?;
+    let mut response = ctx.json(state.index, &LoginRedirect { url: login.url })?;
+    set_cookie(&mut response, &login.cookie, PENDING_LOGIN_TTL.0 / 1000);
     Ok(response)
 }
 
@@ -96,16 +97,16 @@ pub(super) fn set_cookie(response: &mut Response, value: &str, max_age: u64) {
 }
 
 /// Completes an OIDC login after the browser returns from the provider, and returns the verified identity.
-pub(super) async fn complete_login(ctx: &Ctx, returned: CallbackParams<'_>) -> Result<VerifiedIdentity, ApiError> {
+pub(super) async fn complete_login(ctx: &Ctx, callback: CallbackParams<'_>) -> Result<VerifiedIdentity, ApiError> {
     let (env, auth, headers) = (&ctx.store().env, &ctx.shared.deps.auth, &ctx.parts.headers);
-    let name = OidcClient::callback_provider(auth.tokens(), headers, returned.state, env.clock.now())?;
+    let name = OidcClient::callback_provider(auth.tokens(), headers, callback.state, env.clock.now())?;
     let state = ctx.store().state();
     let provider = find_login_provider(&state, &name)?;
     let open = |version: &Arc<SecretVersion>| ctx.shared.deps.secrets.open(&state, &IdentityProviderRow::secret_key(&name), version);
     let secret = provider.secret.as_ref().map(open).transpose().map_err(ApiError::internal)?;
     auth.providers.retain(|name| state.access.providers.contains_key(name));
-    let page = redirect_uri(ctx)?;
-    let verification = auth.providers.finish(auth.tokens(), (&name, &provider, secret), &page, headers, returned, env);
+    let redirect = redirect_uri(ctx)?;
+    let verification = auth.providers.finish(auth.tokens(), (&name, &provider, secret), &redirect, headers, callback, env);
     auth.with_throttle(auth_attempt(ctx), async { Ok(verification.await?) }).await
 }
 
@@ -215,7 +216,7 @@ fn validate_provider(name: &Name, request: IdentityProviderRequest) -> Result<Id
     }
     if let Some(pem) = &ca_pem {
         let read = if pem.len() > CA_MAX { Err(format!("longer than {CA_MAX} bytes")) } else { oidc::parse_certificates(pem).map(drop) };
-        read.map_err(|why| ApiError::bad_request(format!("invalid `ca_pem`: {why}")))?;
+        read.map_err(|reason| ApiError::bad_request(format!("invalid `ca_pem`: {reason}")))?;
     }
     let scopes: BTreeSet<String> = scopes.into_iter().filter(|scope| scope != "openid").collect();
     let changed_at = optimus_common::Timestamp::default();

@@ -22,12 +22,12 @@ fn quota_key(ctx: &Ctx, environment: bool) -> Result<QuotaKey, ApiError> {
 
 /// Parses `shop` or `shop/prod`, as stored in page tokens.
 fn parse_scope(text: &str) -> Result<QuotaKey, ApiError> {
-    let bad = |_| ApiError::bad_request("query: invalid page_token");
+    let invalid_token = |_| ApiError::bad_request("query: invalid page_token");
     let (project, environment) = match text.split_once('/') {
-        Some((project, environment)) => (project, Some(Name::new(environment).map_err(bad)?)),
+        Some((project, environment)) => (project, Some(Name::new(environment).map_err(invalid_token)?)),
         None => (text, None),
     };
-    Ok(QuotaKey { project: Name::new(project).map_err(bad)?, environment })
+    Ok(QuotaKey { project: Name::new(project).map_err(invalid_token)?, environment })
 }
 
 /// List quotas and their usage, by project and environment.
@@ -39,12 +39,12 @@ pub(crate) async fn list_quotas(ctx: Ctx) -> Result<Response, ApiError> {
     let after = request.after.as_deref().map(parse_scope).transpose()?;
     let state = ctx.read(query.fresh()).await?;
     let from = after.map_or(Bound::Unbounded, Bound::Excluded);
-    let wanted = |key: &QuotaKey| {
+    let is_selected = |key: &QuotaKey| {
         query.project.as_ref().is_none_or(|name| *name == key.project)
             && (query.environment.is_none() || query.environment == key.environment)
             && Scope::new(Some(key.project.clone()), key.environment.clone()).is_some_and(|at| ctx.principal().may(Permission::View, &at))
     };
-    let rows = state.quotas.range((from, Bound::Unbounded)).filter(|(key, _)| wanted(key));
+    let rows = state.quotas.range((from, Bound::Unbounded)).filter(|(key, _)| is_selected(key));
     let page = request.list(state.index, rows, |(key, _)| key.to_string(), |(key, row)| Some(view::quota(&state, key, row)))?;
     ctx.page(&page)
 }

@@ -49,14 +49,14 @@ fn drift(state: &state::State, current: &state::Release) -> Option<Vec<SpecChang
     let key = &current.key;
     let workload = state.workload(key).filter(|workload| workload.release == current.number)?;
     // A release created by patching the spec has no file, so use the latest earlier release that has one.
-    let written = state.releases_of(key).filter(|release| release.number <= current.number && release.source.is_some()).last()?;
-    let read = spec::promote_spec(&written.spec, key, written.source.as_deref(), &key.environment);
-    let PromotedSpec { spec: mut file, inherited: unsaid, .. } = read.ok()?;
+    let with_source = state.releases_of(key).filter(|release| release.number <= current.number && release.source.is_some()).last()?;
+    let evaluated = spec::promote_spec(&with_source.spec, key, with_source.source.as_deref(), &key.environment);
+    let PromotedSpec { spec: mut file, inherited: inherited_fields, .. } = evaluated.ok()?;
     deploy::apply_defaults_to_workload(
         state,
         &EnvironmentKey { project: key.project.clone(), environment: key.environment.clone() },
         &mut file,
-        unsaid,
+        inherited_fields,
     );
     // A file without `replicas` keeps the current replica count.
     file.copies = file.copies.or(Some(workload.copies));

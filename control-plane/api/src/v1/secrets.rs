@@ -21,7 +21,7 @@ fn secret_key(ctx: &Ctx) -> Result<SecretKey, ApiError> {
     let name = ctx.param("secret")?.to_owned();
     match optimus_common::spec::secret_name_error(&name) {
         None => Ok(SecretKey { vault, name }),
-        Some(why) => Err(ApiError::bad_request(why)),
+        Some(reason) => Err(ApiError::bad_request(reason)),
     }
 }
 
@@ -37,20 +37,20 @@ fn to_api(state: &State, key: &SecretKey) -> Result<v1::Secret, ApiError> {
 pub(crate) async fn list_secrets(ctx: Ctx) -> Result<Response, ApiError> {
     let query: ScopedQuery = ctx.query()?;
     let request = query.page(&ctx, "secrets")?;
-    let bad = || ApiError::bad_request("query: invalid page_token");
+    let invalid_token = || ApiError::bad_request("query: invalid page_token");
     let parse = |text: &str| {
         let mut parts = text.splitn(3, '/');
-        let mut name = || parts.next().and_then(|part| Name::new(part).ok()).ok_or_else(bad);
+        let mut name = || parts.next().and_then(|part| Name::new(part).ok()).ok_or_else(invalid_token);
         let vault = SecretScope { project: name()?, environment: name()? };
-        Ok::<_, ApiError>(SecretKey { vault, name: parts.next().ok_or_else(bad)?.to_owned() })
+        Ok::<_, ApiError>(SecretKey { vault, name: parts.next().ok_or_else(invalid_token)?.to_owned() })
     };
     let after = request.after.as_deref().map(parse).transpose()?;
     let state = ctx.read(query.fresh()).await?;
     let from = after.map_or(std::ops::Bound::Unbounded, std::ops::Bound::Excluded);
-    let wanted = |SecretKey { vault: SecretScope { project, environment }, .. }: &SecretKey| {
+    let is_selected = |SecretKey { vault: SecretScope { project, environment }, .. }: &SecretKey| {
         query.matches_environment(project, environment) && ctx.principal().can_see(project, environment)
     };
-    let rows = state.secrets.range((from, std::ops::Bound::Unbounded)).filter(|(key, _)| wanted(key));
+    let rows = state.secrets.range((from, std::ops::Bound::Unbounded)).filter(|(key, _)| is_selected(key));
     let page = request.list(
         state.index,
         rows,
@@ -75,7 +75,7 @@ fn parse_request(bytes: &[u8]) -> Result<SecretRequest, ApiError> {
     serde_json::from_slice(bytes).map_err(|_| {
         let value = serde_json::from_slice::<serde_json::Value>(bytes).ok().and_then(|body| body.get("value")?.as_str().map(str::to_owned));
         match value.map(SecretValue::new) {
-            Some(Err(bad)) => ApiError::bad_request(bad.to_string()),
+            Some(Err(error)) => ApiError::bad_request(error.to_string()),
             _ => ApiError::bad_request("the request body must be {\"value\": TEXT}, optionally with \"restart\": true"),
         }
     })
@@ -99,7 +99,7 @@ pub(crate) async fn set_secret(mut ctx: Ctx) -> Result<Response, ApiError> {
     let fingerprint = RequestFingerprint::from_request(&ctx, &secrets.keyed_digest(&bytes))?;
     let committed = commit(&ctx, fingerprint, &query, |state| {
         let newest = state.secrets.get(&key).and_then(|row| row.versions.last());
-        if newest.is_some_and(|version| secrets.open(state, &key, version).is_ok_and(|held| held == value)) {
+        if newest.is_some_and(|version| secrets.open(state, &key, version).is_ok_and(|stored| stored == value)) {
             return Ok(None);
         }
         let (sealed, vault) = secrets.seal(state, &key, &value).map_err(|e| ApiError::conflict(e.to_string()))?;
@@ -108,8 +108,8 @@ pub(crate) async fn set_secret(mut ctx: Ctx) -> Result<Response, ApiError> {
     .await?;
     let secret = to_api(&committed.state, &key)?;
     let (mut restarted, mut refreshed) = (Vec::new(), Vec::new());
-    let behind = secret.readers.iter().filter(|reader| restart && !query.dry_run && reader.version.is_some_and(|v| v < secret.version));
-    for reader in behind {
+    let outdated = secret.readers.iter().filter(|reader| restart && !query.dry_run && reader.version.is_some_and(|v| v < secret.version));
+    for reader in outdated {
         let (project, environment) = (key.vault.project.clone(), key.vault.environment.clone());
         let workload = optimus_common::WorkloadKey { project, environment, workload: reader.workload.clone() };
         let deployment = DeploymentId(ctx.store().env.new_id());

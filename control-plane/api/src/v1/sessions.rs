@@ -60,9 +60,9 @@ fn login_actor(ctx: &Ctx, who: String) -> Actor {
 async fn open_session(ctx: &Ctx, name: &UserName, browser: bool, device: Option<&str>, ttl: Option<Span>) -> Result<NewSession, ApiError> {
     let client = ctx.parts.headers.get(USER_AGENT).and_then(|value| value.to_str().ok()).unwrap_or_default().to_owned();
     let from = (ctx.trace.client.to_string(), client);
-    let acting = Arc::new(AuditContext::new(login_actor(ctx, format!("user {name}"))));
+    let audit = Arc::new(AuditContext::new(login_actor(ctx, format!("user {name}"))));
     let opening = ctx.shared.deps.auth.open_session(ctx.store(), name.clone(), browser, from, device, ttl);
-    Ok(acting.scope(opening).await?)
+    Ok(audit.scope(opening).await?)
 }
 
 /// Checks a password and opens a session for its user.
@@ -73,8 +73,8 @@ async fn log_in_with_password(ctx: &Ctx, user: String, password: &SecretValue, b
         Err(error) => {
             if matches!(error, LoginError::WrongCredentials | LoginError::Auth(AuthError::Throttled { .. })) {
                 // Only log known user names, because the user may have typed a password into the name field.
-                let known = UserName::new(&user).ok().filter(|name| ctx.store().state().access.users.contains_key(name));
-                let who = known.map_or_else(|| "nobody known".to_owned(), |name| format!("somebody as {name}"));
+                let known_user = UserName::new(&user).ok().filter(|name| ctx.store().state().access.users.contains_key(name));
+                let who = known_user.map_or_else(|| "nobody known".to_owned(), |name| format!("somebody as {name}"));
                 ctx.shared.audit_buffer.record_denial(ctx.store(), login_actor(ctx, who), error.to_string());
             }
             Err(error.into())
@@ -90,12 +90,12 @@ fn audit_denial(ctx: &Ctx, error: &ApiError) {
 }
 
 /// Opens a session for a browser that has returned from an identity provider.
-async fn log_in_with_provider(ctx: &Ctx, returned: CallbackParams<'_>) -> Result<NewSession, ApiError> {
+async fn log_in_with_provider(ctx: &Ctx, callback: CallbackParams<'_>) -> Result<NewSession, ApiError> {
     let denied = |error: &ApiError| audit_denial(ctx, error);
-    let vouched = providers::complete_login(ctx, returned).await.inspect_err(denied)?;
-    let acting = Arc::new(AuditContext::new(login_actor(ctx, format!("identity provider {}", vouched.issuer))));
-    let taken = acting.scope(ctx.shared.deps.auth.provision_user(ctx.store(), vouched)).await;
-    let name = taken.map_err(ApiError::from).inspect_err(denied)?;
+    let identity = providers::complete_login(ctx, callback).await.inspect_err(denied)?;
+    let audit = Arc::new(AuditContext::new(login_actor(ctx, format!("identity provider {}", identity.issuer))));
+    let provisioned = audit.scope(ctx.shared.deps.auth.provision_user(ctx.store(), identity)).await;
+    let name = provisioned.map_err(ApiError::from).inspect_err(denied)?;
     open_session(ctx, &name, true, None, None).await
 }
 
@@ -168,12 +168,12 @@ fn set_cookie(response: &mut Response, value: &str, max_age: u64) {
 pub(crate) async fn create_tokens(mut ctx: Ctx) -> Result<Response, ApiError> {
     let (_, TokenRequest { user, password, refresh_token, device_secret, provider, identity_token }) = read_body(&mut ctx).await?;
     let auth = ctx.shared.deps.auth.clone();
-    let vouched = match (provider, identity_token) {
+    let provider_token = match (provider, identity_token) {
         (None, None) => None,
         (Some(provider), Some(token)) => Some((provider, token)),
         _ => return Err(ApiError::bad_request("`identity_token` and `provider` must be specified together")),
     };
-    let (user, tokens) = match (user, password, refresh_token, device_secret, vouched) {
+    let (user, tokens) = match (user, password, refresh_token, device_secret, provider_token) {
         (Some(user), Some(password), None, None, None) => {
             let (user, opened) = log_in_with_password(&ctx, user, &password, false).await?;
             let tokens = auth.issue_tokens(ctx.store(), &user, opened).await?;
@@ -201,15 +201,15 @@ pub(crate) async fn create_tokens(mut ctx: Ctx) -> Result<Response, ApiError> {
             }
         },
         _ => {
-            let ways = "`user` and `password`, `provider` and `identity_token`, `refresh_token`, or a `device_secret` of at least 32 \
+            let options = "`user` and `password`, `provider` and `identity_token`, `refresh_token`, or a `device_secret` of at least 32 \
                  characters";
-            return Err(ApiError::bad_request(format!("specify {ways}")));
+            return Err(ApiError::bad_request(format!("specify {options}")));
         }
     };
     let TokenPair { access, access_expires_at, refresh, refresh_expires_at } = tokens;
     let state = ctx.store().state();
     let ca_pem = state.cluster.iter().flat_map(|cluster| cluster.roots()).filter(|der| !der.is_empty()).map(pem).collect();
-    let answer = AccessTokenResponse {
+    let body = AccessTokenResponse {
         user,
         access_token: SecretValue::new(access).map_err(ApiError::internal)?,
         expires_at: access_expires_at,
@@ -217,7 +217,7 @@ pub(crate) async fn create_tokens(mut ctx: Ctx) -> Result<Response, ApiError> {
         refresh_expires_at,
         ca_pem,
     };
-    let mut response = ctx.json(state.index, &answer)?;
+    let mut response = ctx.json(state.index, &body)?;
     *response.status_mut() = StatusCode::CREATED;
     Ok(response)
 }
@@ -227,7 +227,7 @@ pub(crate) async fn create_tokens(mut ctx: Ctx) -> Result<Response, ApiError> {
     responses((status = 200, body = serde_json::Value)))]
 pub(crate) async fn jwks(ctx: Ctx) -> Result<Response, ApiError> {
     let state = ctx.store().state();
-    let ours = state.access.signing.iter().map(|key| {
+    let access_keys = state.access.signing.iter().map(|key| {
         let x = URL_SAFE_NO_PAD.encode(&key.public);
         serde_json::json!({ "kty": "OKP", "crv": "Ed25519", "use": "sig", "alg": "EdDSA", "kid": key.id, "x": x })
     });
@@ -237,7 +237,7 @@ pub(crate) async fn jwks(ctx: Ctx) -> Result<Response, ApiError> {
         let (x, y) = (URL_SAFE_NO_PAD.encode(x), URL_SAFE_NO_PAD.encode(y));
         Some(serde_json::json!({ "kty": "EC", "crv": "P-256", "use": "sig", "alg": "ES256", "kid": key.id, "x": x, "y": y }))
     });
-    ctx.json(state.index, &serde_json::json!({ "keys": workload_keys.chain(ours).collect::<Vec<_>>() }))
+    ctx.json(state.index, &serde_json::json!({ "keys": workload_keys.chain(access_keys).collect::<Vec<_>>() }))
 }
 
 /// Get the OpenID Connect discovery document for verifying workload identity tokens. Returns 404 until an issuer is
@@ -319,6 +319,6 @@ fn find<'s>(ctx: &Ctx, state: &'s State, id: SessionId) -> Result<&'s Row, ApiEr
 pub(crate) async fn revoke_session(mut ctx: Ctx) -> Result<Response, ApiError> {
     let id = session_id_param(&ctx)?;
     let bytes = actions::read_empty_body(&mut ctx).await?;
-    let end = |state: &State| find(&ctx, state, id).map(|_| AccessChange::EndSession { id });
-    commit_change_with(&ctx, &bytes, end).await?.respond_removed(&ctx)
+    let revoke = |state: &State| find(&ctx, state, id).map(|_| AccessChange::EndSession { id });
+    commit_change_with(&ctx, &bytes, revoke).await?.respond_removed(&ctx)
 }

@@ -23,14 +23,14 @@ pub(super) async fn commit_update<T: serde::Serialize>(
     ctx: Ctx,
     bytes: &[u8],
     command: Command,
-    show: impl FnOnce(&state::State) -> Option<T>,
+    render: impl FnOnce(&state::State) -> Option<T>,
 ) -> Result<Response, ApiError> {
     let query: ChangeQuery = ctx.query()?;
     let fingerprint = RequestFingerprint::from_request(&ctx, bytes)?;
     let committed = commit(&ctx, fingerprint, &query, |_| Ok(command)).await?;
     // Another request may have removed the object in the meantime.
-    let shown = show(&committed.state).ok_or_else(|| ApiError::conflict("the object was removed by a concurrent request"))?;
-    committed.respond_with_object(&ctx, &shown)
+    let object = render(&committed.state).ok_or_else(|| ApiError::conflict("the object was removed by a concurrent request"))?;
+    committed.respond_with_object(&ctx, &object)
 }
 
 pub(super) async fn read_body<T: serde::de::DeserializeOwned + serde::Serialize>(ctx: &mut Ctx) -> Result<(Vec<u8>, T), ApiError> {

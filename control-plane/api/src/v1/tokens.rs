@@ -55,11 +55,11 @@ pub(crate) async fn create_join_token(mut ctx: Ctx) -> Result<Response, ApiError
         let detail = format!("`{}`: {}", first.pointer, first.message);
         return Err(ApiError::invalid(code::BAD_REQUEST, detail, errors));
     }
-    let answer = ctx.shared.deps.joins.create(request.role, ttl, uses).await.map_err(|error| match error {
-        JoinTokenError::Refused(why) => ApiError::conflict(why),
+    let created = ctx.shared.deps.joins.create(request.role, ttl, uses).await.map_err(|error| match error {
+        JoinTokenError::Refused(reason) => ApiError::conflict(reason),
         JoinTokenError::Propose(error) => error.into(),
     })?;
-    let mut response = ctx.json(ctx.store().state().index, &answer)?;
+    let mut response = ctx.json(ctx.store().state().index, &created)?;
     *response.status_mut() = StatusCode::CREATED;
     Ok(response)
 }
@@ -75,11 +75,11 @@ pub(crate) async fn list_join_tokens(ctx: Ctx) -> Result<Response, ApiError> {
     let now = ctx.store().env.clock.now();
     let rows = state.tokens.range((after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded)).map(|(_, row)| row);
     let rows = rows.filter(|row| row.expires_at > now && row.uses_left > 0);
-    let shown = |row: &Arc<JoinToken>| {
+    let to_api = |row: &Arc<JoinToken>| {
         let JoinToken { id, secret_hash: _, created_at, expires_at, uses_left, role } = &**row;
         Some(ActiveJoinToken { id: *id, role: *role, uses_left: *uses_left, created_at: *created_at, expires_at: *expires_at })
     };
-    ctx.page(&request.list(state.index, rows, |row| row.id.to_string(), shown)?)
+    ctx.page(&request.list(state.index, rows, |row| row.id.to_string(), to_api)?)
 }
 
 /// Revoke a join token. Hosts that have already joined with it are not affected.

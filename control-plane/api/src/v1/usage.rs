@@ -47,38 +47,38 @@ pub(crate) struct HistoryQuery {
 
 impl HistoryQuery {
     fn request(self, alloc: Option<AllocId>, now: Timestamp) -> Result<(HistoryRequest, Vec<Metric>), ApiError> {
-        let bad = |what: &str, why: String| ApiError::bad_request(format!("query: {what}: {why}"));
+        let invalid_param = |param: &str, reason: String| ApiError::bad_request(format!("query: {param}: {reason}"));
         let names = self.metrics.as_deref().unwrap_or("cpu,memory_working");
         let mut metrics = Vec::new();
         for name in names.split(',') {
             let metric: Metric = name.trim().parse().map_err(|error| {
                 let known: Vec<_> = Metric::ALL.iter().map(|m| m.as_str()).collect();
-                bad("metrics", format!("{error}")).hint(format!("valid metrics: {}", known.join(", ")))
+                invalid_param("metrics", format!("{error}")).hint(format!("valid metrics: {}", known.join(", ")))
             })?;
             if metrics.contains(&metric) {
-                return Err(bad("metrics", format!("`{metric}` is specified more than once")));
+                return Err(invalid_param("metrics", format!("`{metric}` is specified more than once")));
             }
             metrics.push(metric);
         }
-        let time = |what: &str, text: Option<String>, default: Timestamp| match text {
+        let time = |param: &str, text: Option<String>, default: Timestamp| match text {
             None => Ok(default),
             Some(text) => match text.parse::<Span>() {
                 Ok(ago) => Ok(now - ago),
                 Err(_) => serde_json::from_value(serde_json::Value::String(text))
-                    .map_err(|_| bad(what, "must be a timestamp or a duration".into())),
+                    .map_err(|_| invalid_param(param, "must be a timestamp or a duration".into())),
             },
         };
         let (from, to) = (time("from", self.from, now - RANGE_DEFAULT)?, time("to", self.to, now)?);
         if from >= to {
-            return Err(bad("from", "must be before `to`".into()));
+            return Err(invalid_param("from", "must be before `to`".into()));
         }
         let length = to.since(from).0;
         let step = self.step.unwrap_or(Span(length.div_ceil(POINTS_DEFAULT).max(STEP_MIN.0)));
         if step < STEP_MIN {
-            return Err(bad("step", format!("{step} is below the minimum of {STEP_MIN}")));
+            return Err(invalid_param("step", format!("{step} is below the minimum of {STEP_MIN}")));
         }
         if length.div_ceil(step.0) > POINTS_MAX {
-            return Err(bad("step", format!("{} points exceed the limit of {POINTS_MAX}", length.div_ceil(step.0))));
+            return Err(invalid_param("step", format!("{} points exceed the limit of {POINTS_MAX}", length.div_ceil(step.0))));
         }
         Ok((HistoryRequest { alloc, metrics: metrics.iter().map(|m| *m as u8).collect(), from, to, step }, metrics))
     }
@@ -108,8 +108,8 @@ pub(crate) async fn allocation_metrics(ctx: Ctx) -> Result<Response, ApiError> {
 async fn history_response(ctx: Ctx, index: u64, node: NodeId, alloc: Option<AllocId>, query: HistoryQuery) -> Result<Response, ApiError> {
     let (request, metrics) = query.request(alloc, ctx.store().env.clock.now())?;
     let HistoryRequest { from, to, step, .. } = request;
-    let answer = ctx.shared.deps.agents.history(node, request).await?;
-    let series = metrics.into_iter().zip(answer.series).map(|(metric, points)| MetricSeries {
+    let response = ctx.shared.deps.agents.history(node, request).await?;
+    let series = metrics.into_iter().zip(response.series).map(|(metric, points)| MetricSeries {
         metric,
         unit: metric.unit(),
         mean: points.iter().map(|point| point.map(|p| p.mean)).collect(),
@@ -170,7 +170,7 @@ pub(crate) async fn get_usage(ctx: Ctx) -> Result<Response, ApiError> {
         ctx.require(Permission::Nodes, &Scope::Everything)?;
     }
     let state = ctx.read(Freshness { consistency: Some(Consistency::Stale), ..Freshness::default() }).await?;
-    let only = query.node.as_deref().map(|node| find_node(&state, node)).transpose()?.map(|node| node.id);
+    let node_filter = query.node.as_deref().map(|node| find_node(&state, node)).transpose()?.map(|node| node.id);
     let now = ctx.store().env.clock.monotonic();
     // Closeness to a limit changes slowly. Polling for it, as an open overview page does, should not make agents report
     // more often.
@@ -179,7 +179,7 @@ pub(crate) async fn get_usage(ctx: Ctx) -> Result<Response, ApiError> {
     let (mut items, mut missing) = (Vec::new(), Vec::new());
     // A principal without the nodes permission only learns of nodes that run its replicas.
     let all_hosts = ctx.principal().may(Permission::Nodes, &Scope::Everything);
-    for node in state.nodes.values().filter(|node| only.is_none_or(|only| only == node.id)) {
+    for node in state.nodes.values().filter(|node| node_filter.is_none_or(|node_filter| node_filter == node.id)) {
         let fresh = usages.get(&node.id).filter(|usage| now.saturating_sub(usage.received_at) <= MAX_SAMPLE_AGE);
         let Some(usage) = fresh else {
             if all_hosts || state.allocs_on(node.id).any(|alloc| ctx.can_see(&alloc.key)) {
@@ -206,9 +206,9 @@ pub(crate) async fn get_usage(ctx: Ctx) -> Result<Response, ApiError> {
 
 /// Returns the usage of the nearest limit, in thousandths.
 fn limit_utilization(row: &UsageRow) -> u64 {
-    let of = |used: u64, limit: u64| used.saturating_mul(1000) / limit.max(1);
-    let cpu = row.cpu.map_or(0, |cpu| of(cpu.0.into(), row.cpu_limit.0.into()));
-    cpu.max(row.memory.map_or(0, |memory| of(memory.0, row.memory_limit.0)))
+    let per_mille = |used: u64, limit: u64| used.saturating_mul(1000) / limit.max(1);
+    let cpu = row.cpu.map_or(0, |cpu| per_mille(cpu.0.into(), row.cpu_limit.0.into()));
+    cpu.max(row.memory.map_or(0, |memory| per_mille(memory.0, row.memory_limit.0)))
 }
 
 impl UsageQuery {
@@ -277,7 +277,7 @@ mod tests {
         assert_eq!(metrics, [Metric::Cpu, Metric::MemoryWorking]);
         assert_eq!((request.from, request.to, request.step), (NOW - RANGE_DEFAULT, NOW, Span::secs(5)));
         let (request, _) = query(Some("fds"), Some("10s"), None).request(None, NOW).unwrap();
-        assert_eq!(request.step, Span::secs(1), "never finer than is measured");
+        assert_eq!(request.step, Span::secs(1), "the step is never shorter than the sampling interval");
     }
 
     #[test]

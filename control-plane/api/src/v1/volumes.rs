@@ -48,10 +48,10 @@ pub(crate) async fn list_volumes(ctx: Ctx) -> Result<Response, ApiError> {
     let after = request.after.as_deref().map(parse_volume).transpose()?;
     let state = ctx.read(query.fresh()).await?;
     let from = after.map_or(Bound::Unbounded, Bound::Excluded);
-    let wanted = |key: &VolumeKey| {
+    let is_selected = |key: &VolumeKey| {
         query.matches_environment(&key.project, &key.environment) && ctx.principal().can_see(&key.project, &key.environment)
     };
-    let rows = state.volumes.range((from, Bound::Unbounded)).filter(|(key, _)| wanted(key)).map(|(_, row)| row);
+    let rows = state.volumes.range((from, Bound::Unbounded)).filter(|(key, _)| is_selected(key)).map(|(_, row)| row);
     let page = request.list(state.index, rows, |row: &&Arc<state::Volume>| row.key.to_string(), |row| Some(view::volume(&state, row)))?;
     ctx.page(&page)
 }
@@ -101,8 +101,8 @@ pub(crate) async fn remove_volume(mut ctx: Ctx) -> Result<Response, ApiError> {
     let state = ctx.read(Freshness::default()).await?;
     let volume = state.volumes.get(&key).filter(|_| files).map(|row| view::volume(&state, row));
     if let Some(volume) = volume.as_ref().filter(|volume| !volume.node_up) {
-        let away = format!("node {} is down, so the volume's files cannot be deleted", volume.node_name);
-        return Err(ApiError::conflict(away).hint("omit `files` to remove the volume and leave its files on the node"));
+        let detail = format!("node {} is down, so the volume's files cannot be deleted", volume.node_name);
+        return Err(ApiError::conflict(detail).hint("omit `files` to remove the volume and leave its files on the node"));
     }
     let fingerprint = RequestFingerprint::from_request(&ctx, &bytes)?;
     let command = Command::RemoveVolume { key: key.clone() };
@@ -111,9 +111,10 @@ pub(crate) async fn remove_volume(mut ctx: Ctx) -> Result<Response, ApiError> {
         return committed.respond_removed(&ctx);
     }
     // Use a status that clients do not retry: a retry would find no volume and report success.
-    let left = |what: String| ApiError::conflict(what).hint("create the volume again on the same node, then remove it with its files");
+    let files_remain =
+        |message: String| ApiError::conflict(message).hint("create the volume again on the same node, then remove it with its files");
     let Some(volume) = volume.filter(|_| !committed.replayed) else {
-        return Err(left(
+        return Err(files_remain(
             "the volume was removed, but only the first attempt of this request reported whether its files were deleted".into(),
         ));
     };
@@ -121,6 +122,8 @@ pub(crate) async fn remove_volume(mut ctx: Ctx) -> Result<Response, ApiError> {
     let VolumeKey { project, environment, name } = key;
     let erased = ctx.shared.deps.agents.erase_volume(volume.node, VolumeDeleteRequest { project, environment, name });
     let erased = tokio::time::timeout(ERASE_TIMEOUT, erased).await.unwrap_or(Err(AgentCallError::TimedOut));
-    erased.map_err(|why| left(format!("the volume was removed, but some of its files on {} were not deleted: {why}", volume.node_name)))?;
+    erased.map_err(|error| {
+        files_remain(format!("the volume was removed, but some of its files on {} were not deleted: {error}", volume.node_name))
+    })?;
     committed.respond_removed(&ctx)
 }

@@ -20,7 +20,7 @@ use crate::request::context::{Ctx, Freshness};
 use crate::request::idempotency::RequestFingerprint;
 
 /// Event fields that a webhook filter may use.
-const FIELDS: [&str; 7] = ["index", "n", "at", "kind", "subject", "message", "reason"];
+const FILTER_FIELDS: [&str; 7] = ["index", "n", "at", "kind", "subject", "message", "reason"];
 
 fn to_api(name: &Name, row: &Row) -> Webhook {
     let Row { sealed: _, host, form, filter, revision: _, changed_at, told: _, last_told_at, failing } = row;
@@ -77,14 +77,14 @@ pub(crate) async fn set_webhook(mut ctx: Ctx) -> Result<Response, ApiError> {
     let name = ctx.name("webhook")?;
     let (bytes, WebhookRequest { url, form, filter, secret }) = read_body::<WebhookRequest>(&mut ctx).await?;
     let sender = &ctx.shared.deps.webhooks;
-    let url =
-        egress_policy::check_url(url.reveal(), sender.allows_loopback()).map_err(|why| ApiError::bad_request(format!("`url`: {why}")))?;
+    let url = egress_policy::check_url(url.reveal(), sender.allows_loopback())
+        .map_err(|reason| ApiError::bad_request(format!("`url`: {reason}")))?;
     let filter = filter.unwrap_or_else(|| DEFAULT_WEBHOOK_FILTER.to_owned());
-    let parsed = Filter::parse(&filter).map_err(|why| ApiError::bad_request(format!("`filter`: {why}")))?;
-    let unknown = parsed.fields().into_iter().find(|path| !path.first().is_some_and(|first| FIELDS.contains(&first.as_str())));
+    let parsed = Filter::parse(&filter).map_err(|reason| ApiError::bad_request(format!("`filter`: {reason}")))?;
+    let unknown = parsed.fields().into_iter().find(|path| !path.first().is_some_and(|first| FILTER_FIELDS.contains(&first.as_str())));
     if let Some(path) = unknown {
         let error = ApiError::bad_request(format!("`filter`: unknown event field `{}`", path.join(".")));
-        return Err(error.hint(format!("valid fields: {}", FIELDS.join(", "))));
+        return Err(error.hint(format!("valid fields: {}", FILTER_FIELDS.join(", "))));
     }
     let state = ctx.read(Freshness::default()).await?;
     let text =

@@ -34,14 +34,14 @@ reads! {
     responses((status = 200, body = Page<Workload>)))]
 pub(crate) async fn list_workloads(ctx: Ctx) -> Result<Response, ApiError> {
     let query: WorkloadsQuery = ctx.query()?;
-    let shown = |name: &Option<Name>| name.as_ref().map_or("*", Name::as_str).to_owned();
-    let scope = format!("workloads {} {}", shown(&query.project), shown(&query.environment));
+    let name_or_wildcard = |name: &Option<Name>| name.as_ref().map_or("*", Name::as_str).to_owned();
+    let scope = format!("workloads {} {}", name_or_wildcard(&query.project), name_or_wildcard(&query.environment));
     let request = query.page_of(&ctx, scope)?;
     let after = request.after.as_deref().map(parse_key).transpose()?;
     let now = ctx.store().env.clock.now();
-    let lines = request.requests_field("usage").then(|| ctx.shared.deps.agents.workload_usage());
-    let show = |state: &State, row: &state::Workload| {
-        let usage = lines.as_ref().and_then(|lines| lines.get(&row.key));
+    let usage_by_workload = request.requests_field("usage").then(|| ctx.shared.deps.agents.workload_usage());
+    let to_view = |state: &State, row: &state::Workload| {
+        let usage = usage_by_workload.as_ref().and_then(|usage_by_workload| usage_by_workload.get(&row.key));
         Workload { usage, ..view::workload(state, row, now) }
     };
     let page = |state: &State| {
@@ -58,14 +58,14 @@ pub(crate) async fn list_workloads(ctx: Ctx) -> Result<Response, ApiError> {
                 rows,
                 key,
                 |&(row, summary)| WorkloadOutline::new(state, row, summary),
-                |(row, _)| show(state, row),
+                |(row, _)| to_view(state, row),
             );
         }
         request.list(
             state.index,
             query.rows(&ctx, state, after.clone()),
             |row: &&Arc<state::Workload>| row.key.to_string(),
-            |row| Some(show(state, row)),
+            |row| Some(to_view(state, row)),
         )
     };
     let mut state = ctx.read(query.fresh()).await?;
@@ -164,14 +164,19 @@ impl WorkloadsQuery {
         after: Option<WorkloadKey>,
     ) -> CountedRows<impl Iterator<Item = &'s Arc<state::Workload>> + use<'s>> {
         let from = after.as_ref().map(EnvironmentKey::for_workload);
-        let shown = |of: &EnvironmentKey| {
-            self.matches_environment(&of.project, &of.environment) && ctx.principal().can_see(&of.project, &of.environment)
+        let is_visible = |env_key: &EnvironmentKey| {
+            self.matches_environment(&env_key.project, &env_key.environment)
+                && ctx.principal().can_see(&env_key.project, &env_key.environment)
         };
-        let environments = state.workloads_by_environment().filter(|&(of, _)| from.as_ref().is_none_or(|from| of >= from) && shown(of));
+        let environments = state
+            .workloads_by_environment()
+            .filter(|&(env_key, _)| from.as_ref().is_none_or(|from| env_key >= from) && is_visible(env_key));
         let environments: Vec<_> = environments.collect();
         CountedRows {
-            left: environments.iter().map(|(_, count)| *count as usize).sum(),
-            rows: environments.into_iter().flat_map(move |(of, _)| state.workloads_after(&of.project, &of.environment, after.as_ref())),
+            remaining: environments.iter().map(|(_, count)| *count as usize).sum(),
+            rows: environments
+                .into_iter()
+                .flat_map(move |(env_key, _)| state.workloads_after(&env_key.project, &env_key.environment, after.as_ref())),
         }
     }
 
@@ -220,12 +225,12 @@ pub(crate) async fn get_workload(ctx: Ctx) -> Result<Response, ApiError> {
     let now = ctx.store().env.clock.now();
     let mut state = ctx.read(query.fresh()).await?;
     let key = resolve_key(&ctx, &state)?;
-    let show = |state: &State| Ok::<_, ApiError>(view::workload(state, find_workload(state, &key)?, now));
+    let to_view = |state: &State| Ok::<_, ApiError>(view::workload(state, find_workload(state, &key)?, now));
     if let Some(wait) = watch::parse_long_poll(query.index, query.wait, &ctx.parts.headers)? {
-        let render = |state: &State| to_json(&show(state)?);
+        let render = |state: &State| to_json(&to_view(state)?);
         state = watch::wait_for_change(&ctx, state, wait, |subject| watch::is_about(subject, &key), render).await?;
     }
-    ctx.object_for_row(&state, Some(&ObjectRef::Workload(key.clone())), &show(&state)?)
+    ctx.object_for_row(&state, Some(&ObjectRef::Workload(key.clone())), &to_view(&state)?)
 }
 
 /// Explain a workload's current state.

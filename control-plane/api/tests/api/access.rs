@@ -17,19 +17,19 @@ async fn every_route_rejects_unauthenticated_requests() {
             std::mem::replace(&mut server, start().await).stop().await;
         }
         let path = fill_template(route.path);
-        let none = TestResponse::read(server.anonymous(route.method.as_str(), &path).send().await.unwrap()).await;
+        let unauthenticated = TestResponse::read(server.anonymous(route.method.as_str(), &path).send().await.unwrap()).await;
         if route.permission == Permission::Public {
             // Login routes are public, but reject this empty request.
-            let fine = match route.path {
+            let expected = match route.path {
                 "/v1/sessions" | "/v1/tokens" => 415,
                 "/v1/identity-providers/{provider}:begin" | "/.well-known/openid-configuration" => 404,
                 _ => 200,
             };
-            assert_eq!(none.status, fine, "{} {path}", route.method);
+            assert_eq!(unauthenticated.status, expected, "{} {path}", route.method);
             continue;
         }
-        none.assert_problem(401, "OPT-1102");
-        assert!(none.header("www-authenticate").starts_with("Bearer"));
+        unauthenticated.assert_problem(401, "OPT-1102");
+        assert!(unauthenticated.header("www-authenticate").starts_with("Bearer"));
         let wrong = server.anonymous(route.method.as_str(), &path).bearer_auth(format!("{}x", server.token.expose()));
         TestResponse::read(wrong.send().await.unwrap()).await.assert_problem(401, "OPT-1102");
     }
@@ -41,13 +41,13 @@ async fn wrong_credentials_are_throttled_and_lock_nobody_out() {
     let server = start().await;
     let mut throttled = None;
     for _ in 0..200 {
-        let answer = TestResponse::read(server.anonymous("GET", "/v1/status").bearer_auth("guess").send().await.unwrap()).await;
-        if answer.status != 401 {
-            throttled = Some(answer);
+        let response = TestResponse::read(server.anonymous("GET", "/v1/status").bearer_auth("guess").send().await.unwrap()).await;
+        if response.status != 401 {
+            throttled = Some(response);
             break;
         }
     }
-    let throttled = throttled.expect("guessing was never slowed down");
+    let throttled = throttled.expect("wrong credentials must be throttled");
     throttled.assert_problem(429, "OPT-1102");
     assert!(throttled.header("retry-after").parse::<u64>().unwrap() >= 1);
     assert_eq!(server.get("/v1/status").await.status, 200);
@@ -57,15 +57,15 @@ async fn wrong_credentials_are_throttled_and_lock_nobody_out() {
 #[tokio::test]
 async fn responses_carry_request_ids_and_security_headers() {
     let server = start().await;
-    let answer = TestResponse::read(server.request("GET", "/v1/status").header("x-request-id", "ci-42").send().await.unwrap()).await;
-    assert_eq!(answer.header("x-request-id"), "ci-42");
-    assert_eq!(answer.header("x-content-type-options"), "nosniff");
-    assert_eq!(answer.header("cache-control"), "no-store");
-    assert!(answer.header("content-security-policy").starts_with("default-src 'none'"));
-    assert_eq!(answer.header("optimus-leader"), "1");
-    assert_eq!(answer.header("optimus-index"), answer.json()["index"].to_string());
-    let odd = TestResponse::read(server.request("GET", "/v1/status").header("x-request-id", "<script>").send().await.unwrap()).await;
-    assert_eq!(odd.header("x-request-id").len(), 36, "an id of ours");
+    let response = TestResponse::read(server.request("GET", "/v1/status").header("x-request-id", "ci-42").send().await.unwrap()).await;
+    assert_eq!(response.header("x-request-id"), "ci-42");
+    assert_eq!(response.header("x-content-type-options"), "nosniff");
+    assert_eq!(response.header("cache-control"), "no-store");
+    assert!(response.header("content-security-policy").starts_with("default-src 'none'"));
+    assert_eq!(response.header("optimus-leader"), "1");
+    assert_eq!(response.header("optimus-index"), response.json()["index"].to_string());
+    let unsafe_id = TestResponse::read(server.request("GET", "/v1/status").header("x-request-id", "<script>").send().await.unwrap()).await;
+    assert_eq!(unsafe_id.header("x-request-id").len(), 36, "an unsafe request id must be replaced by a generated one");
     server.stop().await;
 }
 
@@ -73,7 +73,7 @@ async fn responses_carry_request_ids_and_security_headers() {
 async fn foreign_hosts_and_origins_are_refused() {
     let server = start().await;
     // Send raw HTTP/1.1, because the client would not send a foreign Host.
-    let ask = async |host: &str, origin: &str| {
+    let send = async |host: &str, origin: &str| {
         let mut stream = server.connect_raw().await;
         let origin = if origin.is_empty() { String::new() } else { format!("origin: {origin}\r\n") };
         let request = format!(
@@ -86,15 +86,15 @@ async fn foreign_hosts_and_origins_are_refused() {
         String::from_utf8(answer).unwrap()
     };
     let port = server.address.port();
-    assert!(ask("optimus.example", "").await.starts_with("HTTP/1.1 200"));
-    assert!(ask(&format!("localhost:{port}"), &format!("https://localhost:{port}")).await.starts_with("HTTP/1.1 200"));
+    assert!(send("optimus.example", "").await.starts_with("HTTP/1.1 200"));
+    assert!(send(&format!("localhost:{port}"), &format!("https://localhost:{port}")).await.starts_with("HTTP/1.1 200"));
     for (host, origin) in
         [("evil.example", ""), ("localhost", "https://evil.example"), ("localhost", "null"), ("localhost", "http://localhost")]
     {
-        let answer = ask(host, origin).await;
+        let answer = send(host, origin).await;
         assert!(answer.starts_with("HTTP/1.1 403") && answer.contains("OPT-1112"), "{host} {origin}: {answer}");
     }
-    assert!(ask("a b", "").await.starts_with("HTTP/1.1 400"));
+    assert!(send("a b", "").await.starts_with("HTTP/1.1 400"));
     server.stop().await;
 }
 
@@ -110,37 +110,37 @@ async fn browser_logs_in_with_a_code_and_logs_out() {
         TestResponse::read(request.send().await.unwrap()).await
     };
     log_in("wrong").await.assert_problem(401, "OPT-1102");
-    let answer = log_in(&code).await;
-    assert_eq!(answer.status, 201);
+    let response = log_in(&code).await;
+    assert_eq!(response.status, 201);
     log_in(&code).await.assert_problem(401, "OPT-1102");
-    let cookie = answer.header("set-cookie").to_owned();
+    let cookie = response.header("set-cookie").to_owned();
     let (pair, attributes) = cookie.split_once("; ").unwrap();
     assert!(pair.starts_with("__Host-optimus="));
     assert_eq!(attributes, "Path=/; Max-Age=43200; Secure; HttpOnly; SameSite=Strict");
 
-    let with = async |method: &str, path: &str, from: Option<&str>| {
+    let with_cookie = async |method: &str, path: &str, from: Option<&str>| {
         let mut request = server.anonymous(method, path).header("cookie", pair);
         if let Some(from) = from {
             request = request.header("origin", from);
         }
         TestResponse::read(request.send().await.unwrap()).await
     };
-    assert_eq!(with("GET", "/v1/status", None).await.status, 200);
+    assert_eq!(with_cookie("GET", "/v1/status", None).await.status, 200);
     // A change requires an Origin header that names this server.
     let change = "/v1/login-codes";
-    with("POST", change, None).await.assert_problem(403, "OPT-1103");
-    with("POST", change, Some("https://evil.example")).await.assert_problem(403, "OPT-1112");
-    assert_eq!(with("POST", change, Some(&origin)).await.status, 201);
+    with_cookie("POST", change, None).await.assert_problem(403, "OPT-1103");
+    with_cookie("POST", change, Some("https://evil.example")).await.assert_problem(403, "OPT-1112");
+    assert_eq!(with_cookie("POST", change, Some(&origin)).await.status, 201);
     // An Authorization header takes precedence over the cookie.
-    let beside = server.anonymous("GET", "/v1/status").header("cookie", pair).bearer_auth("guess");
-    TestResponse::read(beside.send().await.unwrap()).await.assert_problem(401, "OPT-1102");
+    let with_both = server.anonymous("GET", "/v1/status").header("cookie", pair).bearer_auth("guess");
+    TestResponse::read(with_both.send().await.unwrap()).await.assert_problem(401, "OPT-1102");
     let forged = server.anonymous("GET", "/v1/status").header("cookie", format!("{pair}A"));
     TestResponse::read(forged.send().await.unwrap()).await.assert_problem(401, "OPT-1102");
 
-    let out = with("DELETE", "/v1/sessions", Some(&origin)).await;
-    assert_eq!(out.status, 204);
-    assert!(out.header("set-cookie").starts_with("__Host-optimus=; Path=/; Max-Age=0"));
-    with("GET", "/v1/status", None).await.assert_problem(401, "OPT-1102");
+    let logout = with_cookie("DELETE", "/v1/sessions", Some(&origin)).await;
+    assert_eq!(logout.status, 204);
+    assert!(logout.header("set-cookie").starts_with("__Host-optimus=; Path=/; Max-Age=0"));
+    with_cookie("GET", "/v1/status", None).await.assert_problem(401, "OPT-1102");
     server.stop().await;
 }
 

@@ -48,9 +48,9 @@ async fn merge_patches_accept_replicas() {
     assert_eq!(send(&server, "PATCH", quota, json!({"replicas": null})).await.json()["limits"], json!({"cpu": 8.0}));
 
     let environment = "/v1/projects/shop/envs/prod";
-    for (method, most) in [("PUT", 8), ("PATCH", 9)] {
-        let changed = send(&server, method, environment, json!({"maximum": {"replicas": most}})).await.json();
-        assert_eq!(changed["rules"]["maximum"], json!({"copies": most}), "{changed}");
+    for (method, max) in [("PUT", 8), ("PATCH", 9)] {
+        let changed = send(&server, method, environment, json!({"maximum": {"replicas": max}})).await.json();
+        assert_eq!(changed["rules"]["maximum"], json!({"copies": max}), "{changed}");
     }
     server.stop().await;
 }

@@ -29,11 +29,11 @@ async fn an_artifact_is_uploaded_in_parts_and_then_deployed() {
     let part = put(&server, &format!("{path}?offset=0&size=11"), b"hello ").await.json();
     assert_eq!((&part["received"], &part["stored"]), (&json!(6), &json!(false)));
     put(&server, &format!("{path}?offset=8&size=11"), b"rld").await.assert_problem(409, "OPT-1109");
-    let whole = put(&server, &format!("{path}?offset=6&size=11"), b"world").await.json();
-    assert_eq!((&whole["received"], &whole["stored"], &whole["holders"]), (&json!(11), &json!(true), &json!([1])));
+    let complete = put(&server, &format!("{path}?offset=6&size=11"), b"world").await.json();
+    assert_eq!((&complete["received"], &complete["stored"], &complete["holders"]), (&json!(11), &json!(true), &json!([1])));
     assert_eq!(put(&server, &format!("{path}?offset=6&size=11"), b"world").await.json()["stored"], true, "a retry");
     assert_eq!(server.post("/v1/deploy", &project_with_artifact(&digest)).await.status, 200);
-    assert_eq!(server.get("/v1/artifacts").await.json()["items"], json!([whole]));
+    assert_eq!(server.get("/v1/artifacts").await.json()["items"], json!([complete]));
     server.stop().await;
 }
 
@@ -44,7 +44,7 @@ async fn invalid_uploads_are_rejected() {
     let digest = "ab".repeat(32);
     let path = format!("/v1/artifacts/{digest}");
     put(&server, &format!("{path}?offset=0&size=3"), b"bad").await.assert_problem(422, "OPT-1101");
-    assert_eq!(server.get(&path).await.json()["received"], 0, "nothing is kept of it");
+    assert_eq!(server.get(&path).await.json()["received"], 0, "a corrupt upload must be discarded");
     put(&server, &format!("{path}?offset=0&size=3"), b"more than three").await.assert_problem(400, "OPT-1101");
     put(&server, &format!("{path}?offset=0&size=99999999999999"), b"x").await.assert_problem(400, "OPT-1101");
     put(&server, "/v1/artifacts/..%2f..%2fadmin.token?offset=0&size=3", b"bad").await.assert_problem(400, "OPT-1101");

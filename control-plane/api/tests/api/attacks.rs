@@ -11,9 +11,9 @@ use crate::users::start_upgraded;
 async fn raw_exchange(server: &TestServer, bytes: &str) -> String {
     let mut stream = server.connect_raw().await;
     stream.write_all(bytes.as_bytes()).await.unwrap();
-    let mut answer = Vec::new();
-    let _ = tokio::time::timeout(std::time::Duration::from_secs(5), stream.read_to_end(&mut answer)).await;
-    String::from_utf8_lossy(&answer).into_owned()
+    let mut response = Vec::new();
+    let _ = tokio::time::timeout(std::time::Duration::from_secs(5), stream.read_to_end(&mut response)).await;
+    String::from_utf8_lossy(&response).into_owned()
 }
 
 #[tokio::test]
@@ -38,8 +38,8 @@ async fn request_smuggling_is_rejected() {
     ] {
         let response = raw_exchange(&server, &outer(&headers, body)).await;
         // Anything parsed as a second request has no credential, because it does not inherit that of the first.
-        let (answered, refused) = (response.matches("HTTP/1.1 ").count(), response.matches("HTTP/1.1 4").count());
-        assert!(answered >= 1 && answered == refused, "{headers}: {response}");
+        let (responses, rejections) = (response.matches("HTTP/1.1 ").count(), response.matches("HTTP/1.1 4").count());
+        assert!(responses >= 1 && responses == rejections, "{headers}: {response}");
     }
     server.stop().await;
 }
@@ -56,8 +56,8 @@ async fn override_headers_are_ignored() {
         ("x-forwarded-user", "root"),
         ("x-remote-user", "root"),
     ] {
-        let asked = server.anonymous("GET", "/v1/me").bearer_auth(&key).header(name, value);
-        assert_eq!(TestResponse::read(asked.send().await.unwrap()).await.json()["user"], "ana", "{name}");
+        let request = server.anonymous("GET", "/v1/me").bearer_auth(&key).header(name, value);
+        assert_eq!(TestResponse::read(request.send().await.unwrap()).await.json()["user"], "ana", "{name}");
     }
     // Only a configured trusted proxy can set the client address.
     let login = server.anonymous("POST", "/v1/tokens").header("x-forwarded-for", "203.0.113.9").header("forwarded", "for=203.0.113.9");

@@ -15,15 +15,15 @@ async fn a_retry_with_the_same_key_has_one_effect() {
     let first = send("deploy-1", &body).await;
     assert_eq!(first.status, 200);
     assert_eq!(first.header("idempotency-replayed"), "");
-    let again = send("deploy-1", &body).await;
-    assert_eq!(again.header("idempotency-replayed"), "true");
-    assert_eq!(again.json()["deployments"][0]["id"], first.json()["deployments"][0]["id"]);
-    assert_eq!(again.json()["index"], first.json()["index"]);
+    let retried = send("deploy-1", &body).await;
+    assert_eq!(retried.header("idempotency-replayed"), "true");
+    assert_eq!(retried.json()["deployments"][0]["id"], first.json()["deployments"][0]["id"]);
+    assert_eq!(retried.json()["index"], first.json()["index"]);
     assert_eq!(server.store.state().deployments.len(), 1);
 
     send("deploy-1", &project(&["web", "api"])).await.assert_problem(422, "OPT-1109");
-    let elsewhere = server.request("POST", &format!("{WEB}:stop")).header("idempotency-key", "deploy-1").send().await.unwrap();
-    TestResponse::read(elsewhere).await.assert_problem(422, "OPT-1109");
+    let other_route = server.request("POST", &format!("{WEB}:stop")).header("idempotency-key", "deploy-1").send().await.unwrap();
+    TestResponse::read(other_route).await.assert_problem(422, "OPT-1109");
 
     // The response links to the operation and lists the changed fields.
     let operation = server.get(first.header("location")).await.json();
@@ -54,8 +54,8 @@ async fn retried_root_key_rotation_creates_no_second_key() {
     let first = rotate("a").await;
     assert_eq!(first.status, 200, "{}", first.json());
     // A server may be unreachable by now, which must not affect the retry.
-    let again = rotate("a").await;
-    assert_eq!((again.status, again.header("idempotency-replayed")), (200, "true"), "{}", again.json());
+    let retried = rotate("a").await;
+    assert_eq!((retried.status, retried.header("idempotency-replayed")), (200, "true"), "{}", retried.json());
     rotate("b").await.assert_problem(409, "OPT-1109");
     server.stop().await;
 }
@@ -86,8 +86,8 @@ async fn workload_actions_take_effect() {
     assert_eq!(server.get(WEB).await.json()["copies_wanted"], 5);
     assert_eq!(server.post(&format!("{WEB}:scale"), &json!({"copies": 5})).await.json()["changed"], false);
     for action in [":restart", ":stop"] {
-        let answer = TestResponse::read(server.request("POST", &format!("{WEB}{action}")).send().await.unwrap()).await;
-        assert_eq!(answer.status, 200, "{action}: {}", answer.json());
+        let response = TestResponse::read(server.request("POST", &format!("{WEB}{action}")).send().await.unwrap()).await;
+        assert_eq!(response.status, 200, "{action}: {}", response.json());
     }
     let removed = TestResponse::read(server.request("DELETE", WEB).send().await.unwrap()).await;
     assert_eq!(removed.status, 200, "{}", removed.json());
@@ -114,15 +114,15 @@ async fn removing_backups_needs_confirmation_and_the_remove_permission() {
     server.add_user("sam", &[("saver", None, None)]).await;
     let sam = server.create_api_key("sam", json!({})).await;
     let body = json!({"backups": [id], "anyway": true});
-    let theirs = server.anonymous("POST", &path).bearer_auth(&sam).json(&body).send().await.unwrap();
-    TestResponse::read(theirs).await.assert_problem(403, "OPT-1103");
+    let denied = server.anonymous("POST", &path).bearer_auth(&sam).json(&body).send().await.unwrap();
+    TestResponse::read(denied).await.assert_problem(403, "OPT-1103");
 
     let remove = async || {
         TestResponse::read(server.request("POST", &path).header("idempotency-key", "rm-1").json(&body).send().await.unwrap()).await
     };
-    let (first, again) = (remove().await, remove().await);
+    let (first, retried) = (remove().await, remove().await);
     assert_eq!((first.status, &first.json()["changed"]), (200, &json!(true)), "{}", first.json());
-    assert_eq!((again.header("idempotency-replayed"), again.json()), ("true", first.json()));
+    assert_eq!((retried.header("idempotency-replayed"), retried.json()), ("true", first.json()));
     assert_eq!(server.get(&format!("{WEB}/backups")).await.json()["items"], json!([]));
     server.stop().await;
 }
@@ -132,12 +132,12 @@ async fn batch_behaves_like_separate_requests() {
     let server = crate::users::start_upgraded().await;
     server.deploy(&["web", "api"]).await;
     let change = |workload: &str, verb: &str, body: Value| json!({"method": "POST", "path": format!("/v1/projects/shop/envs/prod/workloads/{workload}{verb}"), "body": body});
-    let send = async |who: &str, key: &str, body: Value| {
-        let request = server.anonymous("POST", "/v1/batch").bearer_auth(who).header("idempotency-key", key).json(&body);
+    let send = async |token: &str, key: &str, body: Value| {
+        let request = server.anonymous("POST", "/v1/batch").bearer_auth(token).header("idempotency-key", key).json(&body);
         TestResponse::read(request.send().await.unwrap()).await
     };
-    let statuses = |answer: &TestResponse| -> Vec<u64> {
-        answer.json()["results"].as_array().unwrap().iter().map(|result| result["status"].as_u64().unwrap()).collect()
+    let statuses = |response: &TestResponse| -> Vec<u64> {
+        response.json()["results"].as_array().unwrap().iter().map(|result| result["status"].as_u64().unwrap()).collect()
     };
     let admin = server.token.expose().to_owned();
     let changes = json!({"changes": [
@@ -147,22 +147,22 @@ async fn batch_behaves_like_separate_requests() {
         {"method": "POST", "path": "/v1/batch", "body": {"changes": []}},
         {"method": "PUT", "path": "/v2/pools/gpu", "body": {"layout": "spread"}, "if_match": "*"},
     ]});
-    let answer = send(&admin, "b1", changes.clone()).await;
-    assert_eq!((answer.status, statuses(&answer)), (200, vec![200, 404, 200, 400, 412]), "{}", answer.json());
-    assert_eq!(answer.json()["results"][1]["body"]["code"], "OPT-1104");
+    let response = send(&admin, "b1", changes.clone()).await;
+    assert_eq!((response.status, statuses(&response)), (200, vec![200, 404, 200, 400, 412]), "{}", response.json());
+    assert_eq!(response.json()["results"][1]["body"]["code"], "OPT-1104");
     assert_eq!(server.get(WEB).await.json()["copies_wanted"], 4);
     let deployments = server.store.state().deployments.len();
     assert_eq!(statuses(&send(&admin, "b1", changes.clone()).await)[..3], [200, 404, 200]);
-    assert_eq!(server.store.state().deployments.len(), deployments, "a retry makes none of them twice");
-    let mut careful = changes;
-    careful["stop_at_error"] = json!(true);
-    assert_eq!(statuses(&send(&admin, "b2", careful).await), [200, 404]);
+    assert_eq!(server.store.state().deployments.len(), deployments, "a retry must not apply any change twice");
+    let mut stop_early = changes;
+    stop_early["stop_at_error"] = json!(true);
+    assert_eq!(statuses(&send(&admin, "b2", stop_early).await), [200, 404]);
 
     // A batch grants no extra permissions, and each change is audited.
     server.add_user("ana", &[("viewer", None, None)]).await;
     let ana = server.create_api_key("ana", json!({})).await;
-    let theirs = json!({"changes": [change("web", ":scale", json!({"copies": 1}))]});
-    assert_eq!(statuses(&send(&ana, "b3", theirs).await), [403]);
+    let viewer_batch = json!({"changes": [change("web", ":scale", json!({"copies": 1}))]});
+    assert_eq!(statuses(&send(&ana, "b3", viewer_batch).await), [403]);
     let rows = server.get("/v1/audit?after=0&page_size=1000").await.json()["items"].as_array().unwrap().clone();
     assert!(rows.iter().any(|row| row["verb"] == "scale_workload" && row["who"] == "admin token"), "{rows:?}");
     for bad in [json!({"changes": []}), json!({"changes": vec![change("web", ":restart", json!({})); 101]})] {

@@ -61,7 +61,7 @@ impl Cluster {
     async fn start() -> Self {
         let (network, shutdown) = (MemoryNetwork::new(), CancellationToken::new());
         let token = AdminToken::generate(&*env().entropy);
-        let mut fronts = Vec::new();
+        let mut api_servers = Vec::new();
         for id in 1..=3 {
             let (machine, consensus) = RaftConsensus::machine();
             let tuning = Tuning { ..Tuning::fast() };
@@ -96,11 +96,19 @@ impl Cluster {
             };
             let task = tokio::spawn(serve(config, deps, shutdown.clone()));
             let client = reqwest::Client::builder().tls_backend_preconfigured(client_tls).read_timeout(DEADLINE).build().unwrap();
-            fronts.push(ApiServer { address, client, token: token.expose().to_owned(), store, node, task, _artifacts_dir: artifacts_dir });
+            api_servers.push(ApiServer {
+                address,
+                client,
+                token: token.expose().to_owned(),
+                store,
+                node,
+                task,
+                _artifacts_dir: artifacts_dir,
+            });
         }
         let members = (1..=3).map(|id| (id, format!("s{id}:1"))).collect();
-        fronts[0].node.initialize(members).await.unwrap();
-        let cluster = Cluster { network, servers: fronts, shutdown };
+        api_servers[0].node.initialize(members).await.unwrap();
+        let cluster = Cluster { network, servers: api_servers, shutdown };
         cluster.leader().await;
         let store = &cluster.servers[0].store;
         let id = ClusterId(store.env.new_id());
@@ -115,12 +123,12 @@ impl Cluster {
 
     /// Waits until all three servers agree on a leader, and returns it.
     async fn leader(&self) -> u64 {
-        let began = Instant::now();
+        let started = Instant::now();
         loop {
             let leaders: Vec<_> = self.servers.iter().map(|f| f.store.status().leader).collect();
             match leaders[0] {
                 Some(leader) if leaders.iter().all(|l| *l == Some(leader)) => return leader,
-                _ => assert!(began.elapsed() < DEADLINE, "{leaders:?}"),
+                _ => assert!(started.elapsed() < DEADLINE, "{leaders:?}"),
             }
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
@@ -135,16 +143,16 @@ impl Cluster {
 
     async fn stop(self) {
         self.shutdown.cancel();
-        for front in self.servers {
-            tokio::time::timeout(DEADLINE, front.task).await.expect("the API did not stop").unwrap().unwrap();
-            front.node.shutdown().await;
+        for server in self.servers {
+            tokio::time::timeout(DEADLINE, server.task).await.expect("the API did not stop").unwrap().unwrap();
+            server.node.shutdown().await;
         }
     }
 }
 
-fn deployment_id(answer: &TestResponse) -> Value {
-    assert_eq!(answer.status, 200, "{}", answer.json());
-    answer.json()["deployments"][0]["id"].clone()
+fn deployment_id(response: &TestResponse) -> Value {
+    assert_eq!(response.status, 200, "{}", response.json());
+    response.json()["deployments"][0]["id"].clone()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -152,9 +160,9 @@ async fn retry_on_another_server_has_one_effect_and_the_same_response() {
     let cluster = Cluster::start().await;
     let (leader, [a, b]) = cluster.leader_and_followers().await;
     let first = cluster.server(a).deploy("k1", &["web"]).await;
-    let again = cluster.server(b).deploy("k1", &["web"]).await;
-    assert_eq!(deployment_id(&again), deployment_id(&first));
-    assert_eq!((first.header("idempotency-replayed"), again.header("idempotency-replayed")), ("", "true"));
+    let retry = cluster.server(b).deploy("k1", &["web"]).await;
+    assert_eq!(deployment_id(&retry), deployment_id(&first));
+    assert_eq!((first.header("idempotency-replayed"), retry.header("idempotency-replayed")), ("", "true"));
     cluster.server(leader).deploy("k1", &["other"]).await.assert_problem(422, "OPT-1109");
 
     // Send the same request to all three servers concurrently.
@@ -169,9 +177,9 @@ async fn retry_on_another_server_has_one_effect_and_the_same_response() {
 
     // The leader's reply to the first server is lost. Either that server retries, or its client retries on another.
     cluster.network.cut(leader, a);
-    let began = Instant::now();
+    let started = Instant::now();
     let lost = cluster.server(a).deploy("k3", &["late"]).await;
-    assert!(began.elapsed() < Duration::from_secs(16), "{:?}", began.elapsed());
+    assert!(started.elapsed() < Duration::from_secs(16), "{:?}", started.elapsed());
     if lost.status != 200 {
         lost.assert_problem(503, "OPT-1110");
         assert_ne!(lost.header("retry-after"), "");
@@ -201,11 +209,11 @@ async fn a_write_is_seen_on_every_server_and_by_index_without_a_leader() {
     let at_b = cluster.server(b).get(&format!("{WEB}?consistency=stale&min_index={index}")).await;
     assert_eq!(at_b.status, 200);
     assert!(at_b.header("optimus-index").parse::<u64>().unwrap() >= index);
-    let began = Instant::now();
+    let started = Instant::now();
     let ahead = cluster.server(b).get(&format!("{WEB}?min_index={}", index + 1_000_000)).await;
     ahead.assert_problem(503, "OPT-1115");
     assert_eq!(ahead.header("retry-after"), "1");
-    assert!(began.elapsed() < Duration::from_secs(7), "{:?}", began.elapsed());
+    assert!(started.elapsed() < Duration::from_secs(7), "{:?}", started.elapsed());
     cluster.stop().await;
 }
 
@@ -218,21 +226,21 @@ async fn isolated_server_serves_stale_reads_and_fails_others_promptly() {
         cluster.network.cut(id, lost);
         cluster.network.cut(lost, id);
     }
-    let began = Instant::now();
-    let front = cluster.server(lost);
-    let (read, write) = tokio::join!(front.get(WEB), front.deploy("k2", &["api"]));
-    assert!(began.elapsed() < Duration::from_secs(11), "{:?}", began.elapsed());
+    let started = Instant::now();
+    let isolated = cluster.server(lost);
+    let (read, write) = tokio::join!(isolated.get(WEB), isolated.deploy("k2", &["api"]));
+    assert!(started.elapsed() < Duration::from_secs(11), "{:?}", started.elapsed());
     for refused in [read, write] {
         refused.assert_problem(503, "OPT-1110");
         assert_ne!(refused.header("retry-after"), "");
     }
-    let began = Instant::now();
-    let stale = front.get(&format!("{WEB}?consistency=stale")).await;
+    let started = Instant::now();
+    let stale = isolated.get(&format!("{WEB}?consistency=stale")).await;
     assert_eq!(stale.status, 200);
-    assert!(began.elapsed() < Duration::from_secs(1));
+    assert!(started.elapsed() < Duration::from_secs(1));
     let age = optimus_common::Span::as_duration(stale.header("optimus-staleness").parse().unwrap());
     assert!(age >= Duration::from_secs(2), "{age:?}");
-    front.get(&format!("{WEB}?consistency=stale&max_staleness=1s")).await.assert_problem(503, "OPT-1115");
+    isolated.get(&format!("{WEB}?consistency=stale&max_staleness=1s")).await.assert_problem(503, "OPT-1115");
     assert_eq!(cluster.server(leader).get(&format!("{WEB}?consistency=stale&max_staleness=5s")).await.status, 200);
     cluster.stop().await;
 }
@@ -242,11 +250,11 @@ async fn leader_loss_delays_clients_by_one_election() {
     let cluster = Cluster::start().await;
     let (leader, [a, b]) = cluster.leader_and_followers().await;
     cluster.network.freeze(leader);
-    let began = Instant::now();
+    let started = Instant::now();
     let (x, y) = tokio::join!(cluster.server(a).deploy("k1", &["web"]), cluster.server(b).deploy("k2", &["api"]));
     deployment_id(&x);
     deployment_id(&y);
-    assert!(began.elapsed() < Duration::from_secs(8), "{:?}", began.elapsed());
+    assert!(started.elapsed() < Duration::from_secs(8), "{:?}", started.elapsed());
     // The frozen server resumes as a follower of the new leader.
     cluster.network.heal();
     assert_ne!(cluster.leader().await, leader);
@@ -270,19 +278,19 @@ async fn streams_and_long_polls_on_a_follower_need_no_leader() {
     let (polled, changed) = tokio::join!(cluster.server(a).get(&poll), change);
     assert_eq!((changed.status, polled.status), (200, 200));
     assert_eq!(polled.json()["copies_wanted"], 7);
-    let mut seen = String::new();
-    while !seen.contains("shop/prod/web") {
-        seen.push_str(&String::from_utf8_lossy(&events.chunk().await.unwrap().expect("the stream goes on")));
+    let mut received = String::new();
+    while !received.contains("shop/prod/web") {
+        received.push_str(&String::from_utf8_lossy(&events.chunk().await.unwrap().expect("the stream must stay open")));
     }
     // Even on an isolated server, long polls and event lists are served from local state.
     for id in [leader, b] {
         cluster.network.cut(id, a);
         cluster.network.cut(a, id);
     }
-    let began = Instant::now();
+    let started = Instant::now();
     let quiet = cluster.server(a).get(&format!("{WEB}?index={}&wait=1s&consistency=stale", polled.header("optimus-index"))).await;
     assert_eq!(quiet.status, 200);
-    assert!(began.elapsed() >= Duration::from_millis(900));
+    assert!(started.elapsed() >= Duration::from_millis(900));
     assert_eq!(cluster.server(a).get(&format!("/v1/events?since={index}&consistency=stale")).await.status, 200);
     drop(events);
     cluster.stop().await;

@@ -72,14 +72,14 @@ async fn operations_are_listed_and_cancelled_by_id() {
     assert_eq!((rest["items"].as_array().unwrap().len(), &rest["next_page_token"]), (1, &json!(null)));
     assert!(newer["id"].as_str() > older["id"].as_str(), "{newer} {older}");
     assert_eq!((&newer["kind"], &newer["state"], &newer["percent"]), (&json!("deployment"), &json!("working"), &json!(0)), "{newer}");
-    let whole = server.get(newer["path"].as_str().unwrap()).await.json();
-    assert_eq!(format!("deployment-{}", whole["id"].as_str().unwrap()), newer["id"].as_str().unwrap());
+    let deployment = server.get(newer["path"].as_str().unwrap()).await.json();
+    assert_eq!(format!("deployment-{}", deployment["id"].as_str().unwrap()), newer["id"].as_str().unwrap());
 
-    let one = format!("/v1/operations/{}", newer["id"].as_str().unwrap());
-    let cancelled = server.post(&format!("{one}:cancel"), &json!({})).await.json();
+    let operation_path = format!("/v1/operations/{}", newer["id"].as_str().unwrap());
+    let cancelled = server.post(&format!("{operation_path}:cancel"), &json!({})).await.json();
     assert_eq!((&cancelled["state"], &cancelled["id"]), (&json!("cancelled"), &newer["id"]), "{cancelled}");
-    assert_eq!(server.get(&one).await.json()["state"], "cancelled");
-    server.post(&format!("{one}:cancel"), &json!({})).await.assert_problem(409, "OPT-1109");
+    assert_eq!(server.get(&operation_path).await.json()["state"], "cancelled");
+    server.post(&format!("{operation_path}:cancel"), &json!({})).await.assert_problem(409, "OPT-1109");
     assert_eq!(server.get(&format!("/v1/operations/{}", older["id"].as_str().unwrap())).await.json()["state"], "working");
     server.get("/v1/operations/deployment-018f0000-0000-7000-8000-000000000000").await.assert_problem(404, "OPT-1104");
     server.stop().await;
@@ -113,8 +113,8 @@ async fn plan_changes_nothing_and_a_bound_deploy_follows_it_or_fails() {
     assert!(server.store.state().workloads.is_empty());
     let mut bound = project(&["web"]);
     bound["if_plan"] = plan["digest"].clone();
-    let answer = server.post("/v1/deploy", &bound).await;
-    assert_eq!(answer.status, 200, "{}", answer.json());
+    let response = server.post("/v1/deploy", &bound).await;
+    assert_eq!(response.status, 200, "{}", response.json());
     // The same deploy would now change nothing, which differs from the plan.
     server.post("/v1/deploy", &bound).await.assert_problem(409, "OPT-1109");
     let revision = server.get(WEB).await.json()["revision"].as_u64().unwrap();
@@ -131,17 +131,17 @@ async fn plan_changes_nothing_and_a_bound_deploy_follows_it_or_fails() {
 async fn the_text_of_a_project_file_is_read_planned_and_deployed() {
     let server = start_upgraded().await;
     let source = "name = \"web\"\nrun = \"sleep 1000\"\ncopies = 2\n";
-    let ask = |source: &str| json!({"source": source, "project": "shop", "environment": "prod"});
-    let read = server.post("/v1/project-files:read", &ask(source)).await.json();
+    let read_request = |source: &str| json!({"source": source, "project": "shop", "environment": "prod"});
+    let read = server.post("/v1/project-files:read", &read_request(source)).await.json();
     assert!(read["warnings"][0].as_str().unwrap().contains("has no source files"), "{read}");
     let plan = server.post("/v1/plan", &read["request"]).await.json();
     assert_eq!((&plan["workloads"][0]["action"], &plan["workloads"][0]["workload"]), (&json!("create"), &json!("web")), "{plan}");
     assert_eq!(server.post("/v1/deploy", &read["request"]).await.status, 200);
     assert_eq!(server.get(&format!("{WEB}/releases/1")).await.json()["source"], source);
-    let more = server.post("/v1/project-files:read", &ask(&source.replace('2', "3"))).await.json();
+    let more = server.post("/v1/project-files:read", &read_request(&source.replace('2', "3"))).await.json();
     assert_eq!((more.get("warnings"), &more["request"]["workloads"]["web"]["copies"]), (None, &json!(3)), "{more}");
     // Errors include the line number.
-    let problem = server.post("/v1/project-files:read", &ask("name = \"web\"\ncopis = 2\n")).await.assert_problem(422, "OPT-1001");
+    let problem = server.post("/v1/project-files:read", &read_request("name = \"web\"\ncopis = 2\n")).await.assert_problem(422, "OPT-1001");
     assert!(problem["detail"].as_str().unwrap().contains("optimus.toml:2"), "{problem}");
     server.stop().await;
 }

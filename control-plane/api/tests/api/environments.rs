@@ -44,13 +44,14 @@ async fn environment_is_created_by_a_deploy_or_by_setting_rules() {
     let server = upgraded().await;
     server.get(PROD).await.assert_problem(404, "OPT-1104");
     server.deploy(&["web"]).await;
-    let shown = server.get(PROD).await.json();
-    assert_eq!((shown["workloads"][0]["name"].as_str(), shown["rules"]["protected"].as_bool()), (Some("web"), Some(false)));
+    let environment = server.get(PROD).await.json();
+    assert_eq!((environment["workloads"][0]["name"].as_str(), environment["rules"]["protected"].as_bool()), (Some("web"), Some(false)));
     put(&server, PROD, json!({"protected": true, "if_revision": 0})).await.assert_problem(409, "OPT-1109");
     for bad in [json!({"windows": [{"cron": "* *", "duration": "1h"}]}), json!({"colour": "red"}), json!({"approve_within": "0s"})] {
         assert!(put(&server, PROD, bad).await.status >= 400);
     }
-    let rules = json!({"description": "for customers", "protected": true, "maximum": {"copies": 2}, "if_revision": shown["revision"]});
+    let rules =
+        json!({"description": "for customers", "protected": true, "maximum": {"copies": 2}, "if_revision": environment["revision"]});
     assert_eq!(put(&server, PROD, rules).await.status, 200);
     assert_eq!(put(&server, "/v1/projects/shop/envs/review", json!({})).await.status, 200);
     let listed = server.get("/v1/envs?project=shop&page_size=1").await.json();
@@ -117,7 +118,7 @@ async fn promotion_applies_the_target_environments_overlay() {
     assert_eq!(done.json()["deployments"][0]["promoted_from"], json!({"environment": "staging", "release": 1}));
     let spec = server.get(&format!("{PROD}/workloads/web")).await.json()["spec"].clone();
     assert_eq!((&spec["copies"], &spec["env"]["LEVEL"], &spec["dir"]), (&json!(3), &json!("warn"), &json!("/srv/shop")));
-    assert_eq!(spec["resources"]["cpu"], json!(0.5), "the file says nothing, so the environment does");
+    assert_eq!(spec["resources"]["cpu"], json!(0.5), "the environment's default applies when the file sets no cpu");
     assert_eq!(promote(json!({"from": "staging"}), "").await.json()["unchanged"][0]["workload"], "web");
 
     let diff = server.get("/v1/projects/shop/envs/staging/diff?to=prod").await.json();
@@ -149,12 +150,12 @@ async fn release_reports_drift_from_its_project_file() {
     // Manual changes leave the project file as it was.
     assert_eq!(server.post(&format!("{web}:scale"), &json!({"copies": 4, "cpu": 0.5})).await.status, 200);
     assert_eq!(drift(2).await.unwrap(), ["copies 1 4", "resources.cpu 0.25 0.5"]);
-    assert_eq!(drift(1).await, None, "it is not the one that is wanted");
+    assert_eq!(drift(1).await, None, "only the current release reports drift");
     let patched = server.request("PATCH", web).json(&json!({"spec": {"env": {"LEVEL": "warn"}}})).send().await.unwrap();
     assert_eq!(patched.status(), 200);
     assert_eq!(drift(3).await.unwrap(), ["copies 1 4", "env.LEVEL \"debug\" \"warn\"", "resources.cpu 0.25 0.5"]);
     assert_eq!(server.post("/v1/deploy", &staging_request("./app")).await.status, 200);
-    assert_eq!(drift(4).await, Some(vec![]), "the file takes it back");
+    assert_eq!(drift(4).await, Some(vec![]), "redeploying the file clears the drift");
     server.stop().await;
 }
 
@@ -191,7 +192,7 @@ async fn all_secrets_resolves_in_the_workloads_environment() {
     request["source"] = json!(request["source"].as_str().unwrap().replace("copies = 1", "copies = 1\nsecrets = \"all\""));
     assert_eq!(server.post("/v1/deploy", &request).await.status, 200);
     let staging = server.get("/v1/projects/shop/envs/staging/workloads/web").await.json();
-    assert_eq!(staging["spec"]["secrets"], json!(["KEY", "URL"]), "LEVEL is a variable of its own");
+    assert_eq!(staging["spec"]["secrets"], json!(["KEY", "URL"]), "LEVEL is excluded because the spec sets it as an environment variable");
     mark_succeeded(&server, "staging").await;
 
     // The release needs its staging secrets in prod too. Without them the promotion fails and names the missing one.

@@ -62,10 +62,10 @@ async fn every_kind_of_error_is_a_problem() {
     send("{}", "text/plain").await.assert_problem(415, "OPT-1106");
     send(&" ".repeat(BODY_MAX + 1), "application/json").await.assert_problem(413, "OPT-1107");
     send("{}", "application/json").await.assert_problem(400, "OPT-1101");
-    let mut odd = project(&["web"]);
-    odd["workloads"]["web"]["colour"] = json!("blue");
-    odd["workloads"]["web"]["resources"]["cpus"] = json!(2);
-    let problem = server.post("/v1/deploy", &odd).await.assert_problem(422, "OPT-1001");
+    let mut unknown_fields = project(&["web"]);
+    unknown_fields["workloads"]["web"]["colour"] = json!("blue");
+    unknown_fields["workloads"]["web"]["resources"]["cpus"] = json!(2);
+    let problem = server.post("/v1/deploy", &unknown_fields).await.assert_problem(422, "OPT-1001");
     let pointers: Vec<&str> = problem["errors"].as_array().unwrap().iter().map(|error| error["pointer"].as_str().unwrap()).collect();
     assert_eq!(pointers, ["/workloads/web/colour", "/workloads/web/resources/cpus"]);
     server.post("/v1/deploy", &project(&[])).await.assert_problem(422, "OPT-1001");
@@ -97,15 +97,15 @@ async fn store_failures_map_to_error_responses() {
     ];
     for (fault, status, code, retry) in faults {
         *server.memory.fault.lock().unwrap() = Some(fault);
-        for answer in [server.get("/v1/status").await, server.get("/v1/workloads").await, server.deploy(&["web"]).await] {
-            let problem = answer.assert_problem(status, code);
-            assert_eq!(answer.header("retry-after"), retry);
+        for response in [server.get("/v1/status").await, server.get("/v1/workloads").await, server.deploy(&["web"]).await] {
+            let problem = response.assert_problem(status, code);
+            assert_eq!(response.header("retry-after"), retry);
             assert_eq!(problem["retryable"], true);
         }
     }
     *server.memory.fault.lock().unwrap() = Some(ProposeError::TooLarge { size: Bytes(3 << 20), most: Bytes(1 << 20) });
     let problem = server.deploy(&["web"]).await.assert_problem(413, "OPT-1107");
-    assert_eq!(problem["retryable"], false, "as it is, it never fits");
+    assert_eq!(problem["retryable"], false, "an oversized request is not retryable");
     *server.memory.fault.lock().unwrap() = Some(ProposeError::NoLeader { retry_after: Span::secs(1) });
     let stale = server.get("/v1/status?consistency=stale").await;
     assert_eq!(stale.status, 200, "stale reads need no leader");
@@ -121,11 +121,11 @@ async fn handler_panic_returns_500_and_the_server_survives() {
     server.deploy(&["web"]).await;
     let alloc = server.place_replica("web", 0).await;
     server.agents.outputs.lock().unwrap().insert(alloc, FakeLogs::Panic);
-    let answer =
+    let response =
         TestResponse::read(server.request("GET", &format!("{WEB}/logs")).header("x-request-id", "look-here").send().await.unwrap()).await;
-    let problem = answer.assert_problem(500, "OPT-1111");
+    let problem = response.assert_problem(500, "OPT-1111");
     assert_eq!(problem["request_id"], "look-here");
-    assert!(!problem.to_string().contains("panics"), "the cause stays inside");
+    assert!(!problem.to_string().contains("panics"), "the panic message must not reach the client");
     assert_eq!(server.get("/v1/status").await.status, 200);
     server.stop().await;
 }

@@ -56,11 +56,11 @@ fn to_jwk((name, pair): &(String, EcdsaKeyPair)) -> Value {
     json!({"kty": "EC", "crv": "P-256", "use": "sig", "alg": "ES256", "kid": name, "x": b64(x), "y": b64(y)})
 }
 
-fn merged(mut of: Value, over: &Value) -> Value {
-    for (name, value) in over.as_object().into_iter().flatten() {
-        of[name] = value.clone();
+fn merged(mut base: Value, overrides: &Value) -> Value {
+    for (name, value) in overrides.as_object().into_iter().flatten() {
+        base[name] = value.clone();
     }
-    of
+    base
 }
 
 impl ProviderState {
@@ -105,7 +105,7 @@ impl FakeProvider {
         let acceptor = tokio_rustls::TlsAcceptor::from(Arc::new(tls));
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let issuer = format!("https://localhost:{}", listener.local_addr().unwrap().port());
-        let says = Arc::new(Mutex::new(ProviderState {
+        let provider_state = Arc::new(Mutex::new(ProviderState {
             keys: vec![("k1".into(), generate_key_pair())],
             unpublished_key: generate_key_pair(),
             claims: Value::Null,
@@ -113,19 +113,20 @@ impl FakeProvider {
             forged: false,
             token_requests: vec![],
         }));
-        let shared = (issuer.clone(), says.clone());
+        let shared = (issuer.clone(), provider_state.clone());
         let task = tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
-                let (acceptor, (issuer, says)) = (acceptor.clone(), shared.clone());
+                let (acceptor, (issuer, provider_state)) = (acceptor.clone(), shared.clone());
                 tokio::spawn(async move {
                     let Ok(stream) = acceptor.accept(stream).await else { return };
                     let service = hyper::service::service_fn(move |request: hyper::Request<Incoming>| {
-                        let (issuer, says) = (issuer.clone(), says.clone());
+                        let (issuer, provider_state) = (issuer.clone(), provider_state.clone());
                         async move {
                             let (parts, body) = request.into_parts();
                             let form = String::from_utf8(body.collect().await?.to_bytes().to_vec()).unwrap();
                             let authorization = parts.headers.get("authorization").map_or("", |value| value.to_str().unwrap()).to_owned();
-                            let (status, body) = handle_request(&issuer, &mut says.lock().unwrap(), parts.uri.path(), authorization, form);
+                            let (status, body) =
+                                handle_request(&issuer, &mut provider_state.lock().unwrap(), parts.uri.path(), authorization, form);
                             let body = Full::new(Bytes::from(body.to_string()));
                             Ok::<_, hyper::Error>(hyper::Response::builder().status(status).body(body).unwrap())
                         }
@@ -134,7 +135,7 @@ impl FakeProvider {
                 });
             }
         });
-        FakeProvider { issuer, ca_pem: cert.pem(), state: says, task }
+        FakeProvider { issuer, ca_pem: cert.pem(), state: provider_state, task }
     }
 
     /// Sets overrides for the next token. The defaults are valid except for the nonce, which only the test knows.

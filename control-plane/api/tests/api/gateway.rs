@@ -11,24 +11,24 @@ async fn lists_support_filter_order_and_field_selection() {
     let server = start().await;
     server.deploy(&["api", "web", "worker"]).await;
     server.post(&format!("{WEB}:scale"), &json!({"copies": 5})).await;
-    let ask = async |query: &str| server.get(&format!("/v1/workloads?{query}")).await;
-    let names = |answer: &TestResponse| -> Vec<String> {
-        answer.json()["items"].as_array().unwrap().iter().map(|item| item["workload"].as_str().unwrap().to_owned()).collect()
+    let list = async |query: &str| server.get(&format!("/v1/workloads?{query}")).await;
+    let names = |response: &TestResponse| -> Vec<String> {
+        response.json()["items"].as_array().unwrap().iter().map(|item| item["workload"].as_str().unwrap().to_owned()).collect()
     };
-    assert_eq!(names(&ask("filter=copies_wanted%20%3D%205%20OR%20workload%20%3D%20work*").await), ["web", "worker"]);
-    assert_eq!(names(&ask("order_by=copies_wanted%20desc,workload").await), ["web", "api", "worker"]);
-    let masked = ask("fields=workload,spec.resources.cpu&page_size=1").await.json();
+    assert_eq!(names(&list("filter=copies_wanted%20%3D%205%20OR%20workload%20%3D%20work*").await), ["web", "worker"]);
+    assert_eq!(names(&list("order_by=copies_wanted%20desc,workload").await), ["web", "api", "worker"]);
+    let masked = list("fields=workload,spec.resources.cpu&page_size=1").await.json();
     assert_eq!(masked["items"][0], json!({"workload": "api", "spec": {"resources": {"cpu": 0.1}}}));
 
     // Pagination also works with `order_by`, and a token is valid only for its order.
-    let first = ask("order_by=copies_wanted%20desc&page_size=2").await.json();
+    let first = list("order_by=copies_wanted%20desc&page_size=2").await.json();
     let token = first["next_page_token"].as_str().unwrap();
-    let last = ask(&format!("order_by=copies_wanted%20desc&page_size=2&page_token={token}")).await;
+    let last = list(&format!("order_by=copies_wanted%20desc&page_size=2&page_token={token}")).await;
     assert_eq!((names(&last), &last.json()["total_size_estimate"]), (vec!["worker".to_owned()], &json!(3)));
     for (query, total) in [("page_size=1", 3), ("filter=workload%20%3D%20w*", 2), ("fields=workload&page_size=1", 3), ("project=blog", 0)] {
-        assert_eq!(ask(query).await.json()["total_size_estimate"], total, "{query}");
+        assert_eq!(list(query).await.json()["total_size_estimate"], total, "{query}");
     }
-    ask(&format!("page_size=2&page_token={token}")).await.assert_problem(400, "OPT-1101");
+    list(&format!("page_size=2&page_token={token}")).await.assert_problem(400, "OPT-1101");
 
     // Sorting by cheap fields gives the same order as sorting fully rendered items. `restarts` forces rendering and is
     // equal for all.
@@ -36,8 +36,8 @@ async fn lists_support_filter_order_and_field_selection() {
     let common = ["project", "environment", "workload", "release", "phase", "created_at"];
     let of_workloads = ["copies_wanted", "copies_ready", "updated_at", "revision", "deployment.phase", "deployment.ended_at"];
     for field in common.into_iter().chain(of_workloads) {
-        let whole = ask(&format!("order_by={field}%20desc,restarts")).await.json();
-        assert_eq!(ask(&format!("order_by={field}%20desc")).await.json()["items"], whole["items"], "{field}");
+        let whole = list(&format!("order_by={field}%20desc,restarts")).await.json();
+        assert_eq!(list(&format!("order_by={field}%20desc")).await.json()["items"], whole["items"], "{field}");
     }
     // The same for deployments, where `weight` forces rendering and is always unset.
     server.post(&format!("{WEB}:pause"), &json!({})).await;
@@ -53,15 +53,15 @@ async fn lists_support_filter_order_and_field_selection() {
     }
 
     for bad in ["filter=phse%20%3D%20ready", "filter=phase", "order_by=color", "fields=nothing"] {
-        ask(bad).await.assert_problem(400, "OPT-1101");
+        list(bad).await.assert_problem(400, "OPT-1101");
     }
     server.get("/v1/nodes?filter=name%20%3D%20host-1&fields=name").await.json()["items"].as_array().unwrap().first().unwrap();
 
     // An unchanged page gets 304, even after unrelated changes.
-    let page = ask("fields=workload").await;
+    let page = list("fields=workload").await;
     server.post("/v1/join-tokens", &json!({})).await;
-    let again = server.request("GET", "/v1/workloads?fields=workload").header("if-none-match", page.header("etag"));
-    assert_eq!(TestResponse::read(again.send().await.unwrap()).await.status, 304);
+    let conditional = server.request("GET", "/v1/workloads?fields=workload").header("if-none-match", page.header("etag"));
+    assert_eq!(TestResponse::read(conditional.send().await.unwrap()).await.status, 304);
     server.stop().await;
 }
 
@@ -70,15 +70,15 @@ async fn stale_if_match_is_rejected() {
     let server = start().await;
     server.memory.edit(|state| state.cluster.as_mut().unwrap().version = LEVEL);
     server.deploy(&["web"]).await;
-    let seen = server.get(WEB).await.header("etag").to_owned();
+    let etag = server.get(WEB).await.header("etag").to_owned();
     let scale = async |copies: u32, tag: &str| {
         let request = server.request("POST", &format!("{WEB}:scale")).header("if-match", tag).json(&json!({"copies": copies}));
         TestResponse::read(request.send().await.unwrap()).await
     };
     // Placement and observed state do not invalidate the ETag for writes.
     server.place_replica("web", 0).await;
-    assert_eq!(scale(4, &seen).await.status, 200);
-    scale(5, &seen).await.assert_problem(412, "OPT-1131");
+    assert_eq!(scale(4, &etag).await.status, 200);
+    scale(5, &etag).await.assert_problem(412, "OPT-1131");
     assert_eq!(scale(6, "*").await.status, 200);
 
     let put = async |path: &str, header: Option<(&str, &str)>| {
@@ -96,8 +96,8 @@ async fn stale_if_match_is_rejected() {
     let tag = server.get("/v2/pools/gpu").await.header("etag").to_owned();
     assert_eq!(put("/v2/pools/gpu", Some(("if-match", &tag))).await.status, 200);
     // A precondition on a route without a revision is rejected, not ignored.
-    let nowhere = server.request("POST", "/v1/deploy").header("if-match", "*").json(&crate::support::project(&["web"]));
-    TestResponse::read(nowhere.send().await.unwrap()).await.assert_problem(400, "OPT-1101");
+    let no_revision = server.request("POST", "/v1/deploy").header("if-match", "*").json(&crate::support::project(&["web"]));
+    TestResponse::read(no_revision.send().await.unwrap()).await.assert_problem(400, "OPT-1101");
     server.stop().await;
 }
 
@@ -114,8 +114,8 @@ async fn v2_requires_a_precondition_to_replace_or_delete() {
         }
         TestResponse::read(request.send().await.unwrap()).await
     };
-    let nothing = ("", "");
-    for (path, made, other) in [
+    let no_precondition = ("", "");
+    for (path, initial, updated) in [
         ("/v2/users/ana", json!({"disabled": false}), json!({"disabled": true})),
         ("/v2/roles/clerk", json!({"permissions": ["view"]}), json!({"permissions": ["view", "logs"]})),
         ("/v2/identity-providers/staff", provider("Staff"), provider("Everybody")),
@@ -124,26 +124,30 @@ async fn v2_requires_a_precondition_to_replace_or_delete() {
     ] {
         // Users are created with POST, so this one already exists.
         let first = if path.contains("users") { ("if-match", "*") } else { ("if-none-match", "*") };
-        let created = send("PUT", path, first, &made).await;
+        let created = send("PUT", path, first, &initial).await;
         assert_eq!(created.status, 200, "{path}: {}", created.json_or_text());
-        let seen = server.get(path).await.header("etag").to_owned();
-        assert!(seen.contains('-'), "{path}: {seen} names no revision");
-        send("PUT", path, nothing, &other).await.assert_problem(428, "OPT-1132");
-        let changed = send("PUT", path, ("if-match", seen.as_str()), &other).await;
+        let etag = server.get(path).await.header("etag").to_owned();
+        assert!(etag.contains('-'), "{path}: ETag {etag} has no revision");
+        send("PUT", path, no_precondition, &updated).await.assert_problem(428, "OPT-1132");
+        let changed = send("PUT", path, ("if-match", etag.as_str()), &updated).await;
         assert_eq!(changed.status, 200, "{path}: {}", changed.json_or_text());
-        let now = server.get(path).await;
-        assert_eq!((now.header("etag"), now.json()), (changed.header("etag"), changed.json()), "{path}: a change shows what it made");
-        send("PUT", path, ("if-match", seen.as_str()), &made).await.assert_problem(412, "OPT-1131");
-        send("DELETE", path, nothing, &json!({})).await.assert_problem(428, "OPT-1132");
-        send("DELETE", path, ("if-match", seen.as_str()), &json!({})).await.assert_problem(412, "OPT-1131");
-        assert_eq!(send("DELETE", path, ("if-match", now.header("etag")), &json!({})).await.status, 200, "{path}");
+        let current = server.get(path).await;
+        assert_eq!(
+            (current.header("etag"), current.json()),
+            (changed.header("etag"), changed.json()),
+            "{path}: a PUT must return the same object and ETag as a later GET"
+        );
+        send("PUT", path, ("if-match", etag.as_str()), &initial).await.assert_problem(412, "OPT-1131");
+        send("DELETE", path, no_precondition, &json!({})).await.assert_problem(428, "OPT-1132");
+        send("DELETE", path, ("if-match", etag.as_str()), &json!({})).await.assert_problem(412, "OPT-1131");
+        assert_eq!(send("DELETE", path, ("if-match", current.header("etag")), &json!({})).await.status, 200, "{path}");
         server.get(path).await.assert_problem(404, "OPT-1104");
     }
     // A built-in role can be read but not changed.
     let viewer = server.get("/v2/roles/viewer").await;
     assert_eq!((viewer.status, &viewer.json()["built_in"]), (200, &json!(true)));
-    let taken = send("PUT", "/v2/roles/viewer", ("if-match", viewer.header("etag")), &json!({"permissions": ["view"]})).await;
-    taken.assert_problem(409, "OPT-1109");
+    let built_in = send("PUT", "/v2/roles/viewer", ("if-match", viewer.header("etag")), &json!({"permissions": ["view"]})).await;
+    built_in.assert_problem(409, "OPT-1109");
     server.stop().await;
 }
 
@@ -157,7 +161,7 @@ async fn replaceable_objects_support_patch() {
     };
     let provider = json!({"issuer": "https://id.example", "client_id": "optimus", "client_secret": "s", "label": "Staff"});
     let hook = json!({"url": "http://127.0.0.1:9/hook", "filter": "kind = node_down"});
-    for (path, whole, part, at, expected) in [
+    for (path, initial, merge_patch, at, expected) in [
         ("/v1/projects/shop/quota", json!({"copies": 5, "cpu": 8}), json!({"cpu": null, "copies": 6}), "/limits", json!({"copies": 6})),
         (
             "/v1/projects/shop/envs/prod",
@@ -186,17 +190,17 @@ async fn replaceable_objects_support_patch() {
             json!("https://id.example/2"),
         ),
     ] {
-        assert_eq!(server.put(path, &whole).await.status, 200, "{path}");
-        let seen = server.get(path).await.header("etag").to_owned();
-        assert!(seen.contains('-'), "{path}: {seen} names no revision");
-        let unknown = patch(path, ("if-match", seen.as_str()), &json!({"nonsense": 1})).await;
+        assert_eq!(server.put(path, &initial).await.status, 200, "{path}");
+        let etag = server.get(path).await.header("etag").to_owned();
+        assert!(etag.contains('-'), "{path}: ETag {etag} has no revision");
+        let unknown = patch(path, ("if-match", etag.as_str()), &json!({"nonsense": 1})).await;
         assert!([400, 422].contains(&unknown.status), "{path}: {}", unknown.json());
-        let changed = patch(path, ("if-match", seen.as_str()), &part).await;
+        let changed = patch(path, ("if-match", etag.as_str()), &merge_patch).await;
         assert_eq!((changed.status, changed.json().pointer(at)), (200, Some(&expected)), "{path}: {}", changed.json());
-        patch(path, ("if-match", seen.as_str()), &part).await.assert_problem(412, "OPT-1131");
-        patch(&path.replace("/v1/", "/v2/"), ("x-request-id", "r"), &part).await.assert_problem(428, "OPT-1132");
-        let whole = server.request("PATCH", path).json(&json!([1]));
-        TestResponse::read(whole.send().await.unwrap()).await.assert_problem(400, "OPT-1101");
+        patch(path, ("if-match", etag.as_str()), &merge_patch).await.assert_problem(412, "OPT-1131");
+        patch(&path.replace("/v1/", "/v2/"), ("x-request-id", "r"), &merge_patch).await.assert_problem(428, "OPT-1132");
+        let initial = server.request("PATCH", path).json(&json!([1]));
+        TestResponse::read(initial.send().await.unwrap()).await.assert_problem(400, "OPT-1101");
     }
     patch("/v1/pools/none", ("x-request-id", "r"), &json!({"layout": "spread"})).await.assert_problem(404, "OPT-1104");
     assert_eq!(server.request("PATCH", "/v1/nodes").send().await.unwrap().status(), 405);
@@ -205,8 +209,8 @@ async fn replaceable_objects_support_patch() {
     let once = json!({"protected": false});
     let first = patch("/v1/projects/shop/envs/prod", ("idempotency-key", "once"), &once).await;
     assert_eq!(patch("/v1/projects/shop/envs/prod", ("x-request-id", "r"), &json!({"maximum": null})).await.status, 200);
-    let again = patch("/v1/projects/shop/envs/prod", ("idempotency-key", "once"), &once).await;
-    assert_eq!((first.status, again.status, again.header("idempotency-replayed")), (200, 200, "true"), "{}", again.json());
+    let retried = patch("/v1/projects/shop/envs/prod", ("idempotency-key", "once"), &once).await;
+    assert_eq!((first.status, retried.status, retried.header("idempotency-replayed")), (200, 200, "true"), "{}", retried.json());
     server.stop().await;
 }
 
@@ -259,11 +263,11 @@ async fn rate_limit_is_reported_in_headers_and_enforced() {
     let server = start_with(Limits { user_rate: 3, ..Limits::default() }).await;
     let first = server.get("/v1/version").await;
     assert!(first.header("ratelimit").starts_with("\"address\";r="), "{:?}", first.headers);
-    let left: Vec<String> = [server.get("/v1/workloads").await, server.get("/v1/workloads").await, server.get("/v1/workloads").await]
+    let remaining: Vec<String> = [server.get("/v1/workloads").await, server.get("/v1/workloads").await, server.get("/v1/workloads").await]
         .iter()
-        .map(|answer| answer.header("ratelimit").split(';').nth(1).unwrap().to_owned())
+        .map(|response| response.header("ratelimit").split(';').nth(1).unwrap().to_owned())
         .collect();
-    assert_eq!(left, ["r=2", "r=1", "r=0"]);
+    assert_eq!(remaining, ["r=2", "r=1", "r=0"]);
     let refused = server.get("/v1/workloads").await;
     let problem = refused.assert_problem(429, "OPT-1130");
     assert_eq!((&problem["violated-policies"], &problem["instance"]), (&json!(["user"]), &json!("/v1/workloads")), "{problem}");
@@ -283,7 +287,7 @@ async fn analytics_report_recent_requests() {
     let trace = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01";
     let traced = TestResponse::read(server.request("GET", "/v1/workloads").header("traceparent", trace).send().await.unwrap()).await;
     assert!(traced.header("traceparent").starts_with("00-4bf92f3577b34da6a3ce929d0e0e4736-"));
-    assert_ne!(traced.header("traceparent"), trace, "a span of its own");
+    assert_ne!(traced.header("traceparent"), trace, "the server must create its own span");
     let refused = server.request("POST", &format!("{WEB}:stop")).header("traceparent", trace).send().await.unwrap();
     assert_eq!(TestResponse::read(refused).await.assert_problem(404, "OPT-1104")["trace_id"], "4bf92f3577b34da6a3ce929d0e0e4736");
     let told = server.get("/v1/analytics").await.json();
@@ -302,17 +306,25 @@ async fn large_responses_are_compressed() {
     server.deploy(&names.iter().map(String::as_str).collect::<Vec<_>>()).await;
     let plain = server.get("/v1/workloads").await;
     assert_eq!((plain.header("content-encoding"), plain.header("etag").starts_with('"')), ("", true));
-    let ask = |path: &str| server.request("GET", path).header("accept-encoding", "gzip");
-    let small = TestResponse::read(ask("/v1/workloads").send().await.unwrap()).await;
-    assert_eq!((small.status, small.header("content-encoding"), small.header("vary")), (200, "gzip", "accept-encoding"));
-    assert!(small.bytes.starts_with(&[0x1f, 0x8b]) && small.bytes.len() < plain.bytes.len() / 4, "{} bytes", small.bytes.len());
+    let gzip_request = |path: &str| server.request("GET", path).header("accept-encoding", "gzip");
+    let compressed = TestResponse::read(gzip_request("/v1/workloads").send().await.unwrap()).await;
+    assert_eq!((compressed.status, compressed.header("content-encoding"), compressed.header("vary")), (200, "gzip", "accept-encoding"));
+    assert!(
+        compressed.bytes.starts_with(&[0x1f, 0x8b]) && compressed.bytes.len() < plain.bytes.len() / 4,
+        "{} bytes",
+        compressed.bytes.len()
+    );
     // The weak ETag identifies the same page and works with `If-None-Match`.
-    assert_eq!(small.header("etag"), format!("W/{}", plain.header("etag")));
-    let known = ask("/v1/workloads").header("if-none-match", small.header("etag"));
-    assert_eq!(TestResponse::read(known.send().await.unwrap()).await.status, 304);
-    assert_eq!(TestResponse::read(ask("/v1/version").send().await.unwrap()).await.header("content-encoding"), "", "not worth it");
+    assert_eq!(compressed.header("etag"), format!("W/{}", plain.header("etag")));
+    let conditional = gzip_request("/v1/workloads").header("if-none-match", compressed.header("etag"));
+    assert_eq!(TestResponse::read(conditional.send().await.unwrap()).await.status, 304);
+    assert_eq!(
+        TestResponse::read(gzip_request("/v1/version").send().await.unwrap()).await.header("content-encoding"),
+        "",
+        "small responses must not be compressed"
+    );
     // A 201 response may contain a credential, so it is not compressed.
-    let made = server.request("POST", "/v1/login-codes").header("accept-encoding", "gzip").json(&json!({}));
-    assert_eq!(TestResponse::read(made.send().await.unwrap()).await.header("content-encoding"), "");
+    let created = server.request("POST", "/v1/login-codes").header("accept-encoding", "gzip").json(&json!({}));
+    assert_eq!(TestResponse::read(created.send().await.unwrap()).await.header("content-encoding"), "");
     server.stop().await;
 }

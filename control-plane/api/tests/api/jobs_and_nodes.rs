@@ -31,8 +31,8 @@ async fn with_job(schedule: Option<&str>) -> TestServer {
         job["runs"]["params"] = json!([]);
     }
     let body = json!({"project": "shop", "environment": "prod", "workloads": {"report": job}});
-    let answer = server.post("/v1/deploy", &body).await;
-    assert_eq!(answer.status, 200, "{}", answer.json());
+    let response = server.post("/v1/deploy", &body).await;
+    assert_eq!(response.status, 200, "{}", response.json());
     server
 }
 
@@ -61,8 +61,8 @@ async fn retried_run_starts_once_and_a_full_queue_returns_429() {
         TestResponse::read(server.request("POST", &format!("{JOB}:run")).header("idempotency-key", key).json(&body).send().await.unwrap())
             .await
     };
-    let (first, again) = (send("a").await, send("a").await);
-    assert_eq!((first.json()["run"]["id"].clone(), again.header("idempotency-replayed")), (again.json()["run"]["id"].clone(), "true"));
+    let (first, retried) = (send("a").await, send("a").await);
+    assert_eq!((first.json()["run"]["id"].clone(), retried.header("idempotency-replayed")), (retried.json()["run"]["id"].clone(), "true"));
     assert_eq!(send("b").await.json()["run"]["number"], 2);
     let refused = send("c").await;
     refused.assert_problem(429, "OPT-1113");
@@ -129,8 +129,8 @@ async fn a_node_is_labelled_pooled_cordoned_and_drained() {
     assert_eq!(server.get("/v1/nodes/host-1").await.json()["cordoned"], false);
     let drained = server.post("/v1/nodes/host-1:drain", &json!({"deadline": "10m"})).await.json();
     assert_eq!((drained["cordoned"].as_bool(), drained["drain"]["left"][0]["copy"].as_str()), (Some(true), Some("shop/prod/web-0")));
-    let kept = server.post("/v1/nodes/host-1:cancel-drain", &json!({})).await.json();
-    assert_eq!((kept["cordoned"].as_bool(), kept.get("drain")), (Some(false), None));
+    let cancelled = server.post("/v1/nodes/host-1:cancel-drain", &json!({})).await.json();
+    assert_eq!((cancelled["cordoned"].as_bool(), cancelled.get("drain")), (Some(false), None));
     server.post("/v1/nodes/host-9:drain", &json!({})).await.assert_problem(404, "OPT-1104");
     server.stop().await;
 }
@@ -166,7 +166,7 @@ async fn join_tokens_are_listed_and_revoked() {
     let (id, expires_at) = (TokenId(server.store.env.new_id()), server.store.env.clock.now() + Span::secs(600));
     server.store.propose(Command::CreateToken { id, secret_hash: vec![7], expires_at, uses: 3, role: Role::Server }).await.unwrap();
     let listed = server.get("/v1/join-tokens").await;
-    assert_eq!(listed.json()["items"].as_array().unwrap().len(), 1, "the one that is used up lets nobody in: {}", listed.json());
+    assert_eq!(listed.json()["items"].as_array().unwrap().len(), 1, "a used-up token must not be listed: {}", listed.json());
     let token = &listed.json()["items"][0];
     assert_eq!((&token["id"], &token["role"], &token["uses_left"]), (&json!(id), &json!("server"), &json!(3)));
     let path = format!("/v1/join-tokens/{id}");

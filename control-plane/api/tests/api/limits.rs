@@ -27,16 +27,18 @@ async fn slow_requests_time_out() {
         server.token.expose()
     );
     slow.write_all(head.as_bytes()).await.unwrap();
-    let mut answer = Vec::new();
-    let _ = tokio::time::timeout(DEADLINE, slow.read_to_end(&mut answer)).await.expect("the server waited for a body");
-    assert!(String::from_utf8_lossy(&answer).contains("OPT-1108"));
+    let mut response = Vec::new();
+    let _ = tokio::time::timeout(DEADLINE, slow.read_to_end(&mut response)).await.expect("the server must time out a missing body");
+    assert!(String::from_utf8_lossy(&response).contains("OPT-1108"));
     // The headers never end.
     let mut slow = server.connect_raw().await;
     slow.write_all(b"GET /v1/version HTTP/1.1\r\nhost: lo").await.unwrap();
-    let _ = tokio::time::timeout(DEADLINE, slow.read_to_end(&mut Vec::new())).await.expect("the server waited for a head");
+    let _ = tokio::time::timeout(DEADLINE, slow.read_to_end(&mut Vec::new())).await.expect("the server must time out incomplete headers");
     // The TLS handshake never begins.
     let mut silent = tokio::net::TcpStream::connect(server.address).await.unwrap();
-    let _ = tokio::time::timeout(DEADLINE, silent.read_to_end(&mut Vec::new())).await.expect("the server waited for a handshake");
+    let _ = tokio::time::timeout(DEADLINE, silent.read_to_end(&mut Vec::new()))
+        .await
+        .expect("the server must time out a missing TLS handshake");
     server.stop().await;
 }
 
@@ -60,9 +62,9 @@ async fn overloaded_server_returns_503_and_recovers() {
 
     server.memory.hangs.store(true, std::sync::atomic::Ordering::Relaxed);
     let hanging = tokio::spawn(server.request("GET", "/v1/status").send());
-    let began = Instant::now();
+    let started = Instant::now();
     while TestResponse::read(server.anonymous("GET", "/healthz").send().await.unwrap()).await.status != 503 {
-        assert!(began.elapsed() < DEADLINE, "the bound was never reached");
+        assert!(started.elapsed() < DEADLINE, "the in-flight limit was never reached");
     }
     TestResponse::read(hanging.await.unwrap().unwrap()).await.assert_problem(504, "OPT-1108");
     assert_eq!(TestResponse::read(server.anonymous("GET", "/healthz").send().await.unwrap()).await.status, 200);
@@ -81,7 +83,11 @@ async fn one_user_cannot_hold_all_permits() {
     // Wait for both polls, or the next request of the same user could take one of their permits.
     until_waiting(&server, 2).await;
     server.get(&wait("1ms")).await.assert_problem(429, "OPT-1113");
-    assert_eq!(server.request_as(&ana, "GET", &wait("1ms")).await.status, 200, "the other half is there for others");
+    assert_eq!(
+        server.request_as(&ana, "GET", &wait("1ms")).await.status,
+        200,
+        "the other half of the permits must stay available to other users"
+    );
     server.post(&format!("{WEB}:scale"), &json!({"copies": 4})).await;
     for poll in waiting {
         assert_eq!(poll.await.unwrap().unwrap().status(), 200);
@@ -121,18 +127,18 @@ pub async fn seed_backup(server: &TestServer) -> &'static str {
 async fn backup_download_holds_a_permit_and_aborts_on_revocation() {
     let server = start_with(Limits { waiters: 1, ..Limits::default() }).await.upgraded().await;
     server.deploy(&["web"]).await;
-    let asked = json!({"backup": seed_backup(&server).await, "path": "/data"});
+    let download = json!({"backup": seed_backup(&server).await, "path": "/data"});
     server.add_user("ana", &[("operator", None, None)]).await;
     let ana = server.create_api_key("ana", json!({})).await;
     let path = format!("{WEB}:download-backup");
-    let mut file = server.anonymous("POST", &path).bearer_auth(&ana).json(&asked).send().await.unwrap();
+    let mut file = server.anonymous("POST", &path).bearer_auth(&ana).json(&download).send().await.unwrap();
     assert_eq!(file.status(), 200);
     assert_eq!(file.chunk().await.unwrap().as_deref(), Some(b"the beginning".as_slice()));
-    server.post(&path, &asked).await.assert_problem(503, "OPT-1113");
+    server.post(&path, &download).await.assert_problem(503, "OPT-1113");
 
     assert_eq!(server.put("/v1/users/ana", &json!({"disabled": true})).await.status, 200);
-    let rest = tokio::time::timeout(DEADLINE, file.chunk()).await.expect("it goes on");
-    assert!(rest.is_err(), "an end without an error would look whole");
+    let rest = tokio::time::timeout(DEADLINE, file.chunk()).await.expect("the download must end after revocation");
+    assert!(rest.is_err(), "an aborted download must end with an error, or it would look complete");
     server.stop().await;
 }
 
@@ -141,9 +147,9 @@ async fn connections_above_the_limit_wait() {
     let server = start_with(Limits { connections: 2, ..Limits::default() }).await;
     let (first, _second) = (server.connect_raw().await, server.connect_raw().await);
     let third = tokio::time::timeout(Duration::from_millis(300), server.connect_raw()).await;
-    assert!(third.is_err(), "a third connection was served");
+    assert!(third.is_err(), "a connection above the limit must wait");
     drop(first);
-    let mut third = tokio::time::timeout(DEADLINE, server.connect_raw()).await.expect("no place came free");
+    let mut third = tokio::time::timeout(DEADLINE, server.connect_raw()).await.expect("closing a connection must free its permit");
     third.write_all(b"GET /healthz HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n").await.unwrap();
     let mut answer = String::new();
     let _ = third.read_to_string(&mut answer).await;
@@ -160,8 +166,8 @@ impl Garbage {
         self.0 = self.0.wrapping_mul(6364136223846793005).wrapping_add(1442695040888963407);
         self.0 >> 33
     }
-    fn bytes(&mut self, most: u64) -> Vec<u8> {
-        let count = self.next() % most;
+    fn bytes(&mut self, max_len: u64) -> Vec<u8> {
+        let count = self.next() % max_len;
         (0..count).map(|_| self.next() as u8).collect()
     }
 }
@@ -177,18 +183,18 @@ async fn malformed_input_does_not_crash_the_server() {
         let _ = stream.write_all(&garbage.bytes(2000)).await;
     }
     // Inside TLS: random bytes, and valid requests with mutated bytes.
-    let good = format!(
+    let valid = format!(
         "POST /v1/deploy?dry_run=true HTTP/1.1\r\nhost: localhost\r\nauthorization: Bearer {}\r\ncontent-type: application/json\r\nidempotency-key: k\r\nconnection: close\r\ncontent-length: {{}}\r\n\r\n",
         server.token.expose()
     );
     let body = project(&["web"]).to_string();
-    let good = format!("{}{body}", good.replace("{}", &body.len().to_string())).into_bytes();
+    let valid = format!("{}{body}", valid.replace("{}", &body.len().to_string())).into_bytes();
     let (mut answered, mut problems) = (0, 0);
     for round in 0..300 {
         let bytes = if round % 5 == 0 {
             garbage.bytes(4000)
         } else {
-            let mut bytes = good.clone();
+            let mut bytes = valid.clone();
             for _ in 0..1 + garbage.next() % 6 {
                 let at = garbage.next() as usize % bytes.len();
                 match garbage.next() % 3 {
@@ -201,23 +207,23 @@ async fn malformed_input_does_not_crash_the_server() {
         };
         let mut stream = server.connect_raw().await;
         let _ = stream.write_all(&bytes).await;
-        let mut answer = Vec::new();
-        let mut piece = [0u8; 4096];
+        let mut response = Vec::new();
+        let mut buffer = [0u8; 4096];
         // The server waits for the rest of a truncated request, so use a short read timeout.
-        while let Ok(Ok(count)) = tokio::time::timeout(Duration::from_millis(300), stream.read(&mut piece)).await {
+        while let Ok(Ok(count)) = tokio::time::timeout(Duration::from_millis(300), stream.read(&mut buffer)).await {
             if count == 0 {
                 break;
             }
-            answer.extend_from_slice(&piece[..count]);
-            if is_complete_response(&answer) {
+            response.extend_from_slice(&buffer[..count]);
+            if is_complete_response(&response) {
                 break;
             }
         }
-        let Some(head) = answer.windows(4).position(|window| window == b"\r\n\r\n") else { continue };
+        let Some(head) = response.windows(4).position(|window| window == b"\r\n\r\n") else { continue };
         answered += 1;
-        let head = String::from_utf8_lossy(&answer[..head]).to_lowercase();
+        let head = String::from_utf8_lossy(&response[..head]).to_lowercase();
         let status: u16 = head.get(9..12).and_then(|status| status.parse().ok()).unwrap_or_else(|| panic!("round {round}: {head}"));
-        assert_ne!(status, 500, "round {round}: {}", String::from_utf8_lossy(&answer));
+        assert_ne!(status, 500, "round {round}: {}", String::from_utf8_lossy(&response));
         // The HTTP library itself responds to input that is not HTTP, without a body.
         let by_library = head.contains("content-length: 0") && [400, 414, 431].contains(&status);
         if status >= 400 && !by_library {
@@ -225,15 +231,15 @@ async fn malformed_input_does_not_crash_the_server() {
             problems += 1;
         }
     }
-    assert!(answered > 100 && problems > 50, "answered {answered}, of it problems {problems}");
+    assert!(answered > 100 && problems > 50, "too few responses: {answered} in total, {problems} problem documents");
     assert_eq!(server.get(WEB).await.status, 200);
     let figures = String::from_utf8(server.get("/metrics").await.bytes).unwrap();
     assert!(!figures.contains(r#"status="500""#), "{figures}");
     server.stop().await;
 }
 
-fn is_complete_response(answer: &[u8]) -> bool {
-    let text = String::from_utf8_lossy(answer).to_lowercase();
+fn is_complete_response(response: &[u8]) -> bool {
+    let text = String::from_utf8_lossy(response).to_lowercase();
     let Some((head, body)) = text.split_once("\r\n\r\n") else { return false };
     let length = head.lines().find_map(|line| line.strip_prefix("content-length: ")).and_then(|n| n.parse::<usize>().ok());
     length.is_some_and(|length| body.len() >= length)

@@ -17,10 +17,10 @@ fn settings(provider: &FakeProvider) -> Value {
 
 /// Starts a login. Returns the cookie and the query parameters of the redirect URL.
 async fn begin(server: &TestServer) -> (String, BTreeMap<String, String>) {
-    let answer = TestResponse::read(server.anonymous("POST", &format!("{PATH}:begin")).send().await.unwrap()).await;
-    assert_eq!(answer.status, 200, "{}", answer.json());
-    let cookie = answer.header("set-cookie").split(';').next().unwrap().to_owned();
-    let url = reqwest::Url::parse(answer.json()["url"].as_str().unwrap()).unwrap();
+    let response = TestResponse::read(server.anonymous("POST", &format!("{PATH}:begin")).send().await.unwrap()).await;
+    assert_eq!(response.status, 200, "{}", response.json());
+    let cookie = response.header("set-cookie").split(';').next().unwrap().to_owned();
+    let url = reqwest::Url::parse(response.json()["url"].as_str().unwrap()).unwrap();
     (cookie, url.query_pairs().map(|(name, value)| (name.into_owned(), value.into_owned())).collect())
 }
 
@@ -35,15 +35,15 @@ async fn provider_login_grants_the_roles_of_the_users_groups() {
     assert_eq!(server.put(PATH, &settings(&provider)).await.status, 200);
     assert_eq!(server.post("/v1/bindings", &json!({"group": "ops", "role": "operator", "project": "shop"})).await.status, 200);
     let offered = TestResponse::read(server.anonymous("GET", "/v1/login-options").send().await.unwrap()).await.json();
-    assert_eq!(offered, json!({"providers": [{"name": "staff", "label": "staff"}]}), "and nothing else of it");
+    assert_eq!(offered, json!({"providers": [{"name": "staff", "label": "staff"}]}), "login options must expose only the name and label");
 
     let (cookie, sent) = begin(&server).await;
     let page = format!("https://localhost:{}/login", server.address.port());
     assert_eq!((&*sent["redirect_uri"], &*sent["code_challenge_method"], &*sent["scope"]), (&*page, "S256", "openid email profile"));
     provider.set_next_token(json!({"nonce": sent["nonce"], "groups": ["ops", "dev"]}), json!({}), false);
-    let answer = finish_login(&server, &cookie, &sent["state"]).await;
-    assert_eq!(answer.status, 201, "{}", answer.json());
-    let session = answer.headers.get_all("set-cookie").iter().map(|value| value.to_str().unwrap()).collect::<Vec<_>>();
+    let response = finish_login(&server, &cookie, &sent["state"]).await;
+    assert_eq!(response.status, 201, "{}", response.json());
+    let session = response.headers.get_all("set-cookie").iter().map(|value| value.to_str().unwrap()).collect::<Vec<_>>();
     assert!(
         session[1].starts_with("__Host-optimus-login=; ") && session.iter().all(|cookie| cookie.ends_with("HttpOnly; SameSite=Strict"))
     );
@@ -64,8 +64,8 @@ async fn provider_login_grants_the_roles_of_the_users_groups() {
         let mut claims = claims;
         claims["nonce"] = json!(sent["nonce"]);
         provider.set_next_token(claims, json!({}), false);
-        let answer = finish_login(&server, &cookie, &sent["state"]).await;
-        assert_eq!(answer.status, if name.is_some() { 201 } else { 409 }, "{}", answer.json());
+        let response = finish_login(&server, &cookie, &sent["state"]).await;
+        assert_eq!(response.status, if name.is_some() { 201 } else { 409 }, "{}", response.json());
     }
     assert_eq!(server.get("/v1/users").await.json()["items"].as_array().unwrap().len(), 1);
     server.stop().await;
@@ -82,7 +82,7 @@ async fn login_requires_its_own_browser_and_a_valid_id_token() {
     for (cookie, state) in [("", state.as_str()), (&other, state), (&cookie, "x"), (&cookie.replace("staff", "stuff"), state)] {
         finish_login(&server, cookie, state).await.assert_problem(401, "OPT-1102");
     }
-    assert!(provider.token_requests().is_empty(), "the code was given to the provider");
+    assert!(provider.token_requests().is_empty(), "the code must not be sent to the provider");
     let nonce = json!(sent["nonce"]);
     for (claims, header, forged) in [
         (json!({}), json!({}), false),
@@ -96,8 +96,8 @@ async fn login_requires_its_own_browser_and_a_valid_id_token() {
         (json!({"nonce": nonce}), json!({}), true),
     ] {
         provider.set_next_token(claims.clone(), header.clone(), forged);
-        let answer = finish_login(&server, &cookie, state).await;
-        assert_eq!(answer.status, 401, "{claims} {header} {forged}: {}", answer.json());
+        let response = finish_login(&server, &cookie, state).await;
+        assert_eq!(response.status, 401, "{claims} {header} {forged}: {}", response.json());
     }
     provider.set_next_token(json!({"nonce": nonce, "preferred_username": "no name"}), json!({}), false);
     finish_login(&server, &cookie, state).await.assert_problem(403, "OPT-1103");
@@ -113,12 +113,12 @@ async fn client_secret_is_never_returned_or_sent_to_another_issuer() {
     let has_secret = async |change: Value| {
         let mut settings = settings(&provider);
         settings.as_object_mut().unwrap().extend(change.as_object().unwrap().clone());
-        let answer = server.put(PATH, &settings).await;
-        assert!(answer.status == 200 && !answer.json_or_text().contains("s:1"), "{}", answer.json());
-        answer.json()["client_secret"] == true
+        let response = server.put(PATH, &settings).await;
+        assert!(response.status == 200 && !response.json_or_text().contains("s:1"), "{}", response.json());
+        response.json()["client_secret"] == true
     };
     assert!(has_secret(json!({})).await);
-    assert!(has_secret(json!({"client_secret": null, "label": "Staff"})).await, "it stays");
+    assert!(has_secret(json!({"client_secret": null, "label": "Staff"})).await, "an update without a secret must keep the existing one");
     assert!(!has_secret(json!({"client_secret": null, "issuer": "https://evil.example"})).await);
     for (field, value) in [
         ("issuer", json!("http://id.example")),
@@ -134,11 +134,11 @@ async fn client_secret_is_never_returned_or_sent_to_another_issuer() {
     }
     // An unreachable provider gives a prompt error.
     assert_eq!(server.put(PATH, &json!({"issuer": "https://localhost:1", "client_id": "x"})).await.status, 200);
-    let away = TestResponse::read(server.anonymous("POST", &format!("{PATH}:begin")).send().await.unwrap()).await;
-    away.assert_problem(503, "OPT-1140");
+    let unreachable = TestResponse::read(server.anonymous("POST", &format!("{PATH}:begin")).send().await.unwrap()).await;
+    unreachable.assert_problem(503, "OPT-1140");
     assert_eq!(TestResponse::read(server.request("DELETE", PATH).send().await.unwrap()).await.status, 200);
-    let gone = TestResponse::read(server.anonymous("POST", &format!("{PATH}:begin")).send().await.unwrap()).await;
-    gone.assert_problem(404, "OPT-1104");
+    let removed = TestResponse::read(server.anonymous("POST", &format!("{PATH}:begin")).send().await.unwrap()).await;
+    removed.assert_problem(404, "OPT-1104");
     server.stop().await;
 }
 
@@ -179,13 +179,13 @@ async fn pipeline_logs_in_with_an_identity_token() {
     program["require"] = json!({"repository": "our-team/shop", "ref": "refs/heads/main"});
     assert_eq!(server.put(PATH, &program).await.status, 200);
     let log_in = async |claims: Value| server.request_tokens(json!({"provider": "staff", "identity_token": provider.token(claims)})).await;
-    let ours = json!({"repository": "our-team/shop", "ref": "refs/heads/main"});
-    let with = |name: &str, value: Value| {
-        let mut claims = ours.clone();
+    let valid_claims = json!({"repository": "our-team/shop", "ref": "refs/heads/main"});
+    let with_claim = |name: &str, value: Value| {
+        let mut claims = valid_claims.clone();
         claims[name] = value;
         claims
     };
-    let tokens = log_in(ours.clone()).await;
+    let tokens = log_in(valid_claims.clone()).await;
     assert_eq!((tokens.status, &tokens.json()["user"]), (201, &json!("ci")), "{}", tokens.json());
     let access = tokens.json()["access_token"].as_str().unwrap().to_owned();
     assert_eq!(server.request_as(&access, "GET", "/v1/me").await.json()["user"], "ci");
@@ -198,15 +198,15 @@ async fn pipeline_logs_in_with_an_identity_token() {
     assert_eq!(session(&server).expires_at, opened.expires_at);
 
     for (claims, status) in [
-        (with("repository", json!("evil/shop")), 403),
-        (with("ref", json!("refs/heads/main2")), 403),
-        (with("ref", json!(null)), 403),
-        (with("aud", json!("another")), 401),
-        (with("exp", json!(1)), 401),
-        (with("iss", json!("https://evil.example")), 401),
+        (with_claim("repository", json!("evil/shop")), 403),
+        (with_claim("ref", json!("refs/heads/main2")), 403),
+        (with_claim("ref", json!(null)), 403),
+        (with_claim("aud", json!("another")), 401),
+        (with_claim("exp", json!(1)), 401),
+        (with_claim("iss", json!("https://evil.example")), 401),
     ] {
-        let answer = log_in(claims.clone()).await;
-        assert_eq!(answer.status, status, "{claims}: {}", answer.json());
+        let response = log_in(claims.clone()).await;
+        assert_eq!(response.status, status, "{claims}: {}", response.json());
     }
     // Users cannot log in with a provider for programs, nor programs with one for users.
     assert_eq!(
@@ -215,7 +215,7 @@ async fn pipeline_logs_in_with_an_identity_token() {
     );
     TestResponse::read(server.anonymous("POST", &format!("{PATH}:begin")).send().await.unwrap()).await.assert_problem(404, "OPT-1104");
     assert_eq!(server.put(PATH, &settings(&provider)).await.status, 200);
-    log_in(ours).await.assert_problem(403, "OPT-1103");
+    log_in(valid_claims).await.assert_problem(403, "OPT-1103");
     server.stop().await;
 }
 
@@ -226,7 +226,7 @@ async fn device_login_needs_approval_and_works_once() {
     let secret = "0123456789abcdef0123456789abcdef";
     let code: String = Sha256::digest(secret)[..16].iter().map(|byte| format!("{byte:02x}")).collect();
     let log_in = async || server.request_tokens(json!({"device_secret": secret})).await;
-    let admit = async |credential: &str, code: &str| {
+    let approve = async |credential: &str, code: &str| {
         TestResponse::read(
             server.anonymous("POST", "/v1/device-logins").bearer_auth(credential).json(&json!({"code": code})).send().await.unwrap(),
         )
@@ -235,13 +235,13 @@ async fn device_login_needs_approval_and_works_once() {
     log_in().await.assert_problem(404, "OPT-1104");
     let (access, _) = server.log_in("ana").await;
     let key = server.create_api_key("ana", json!({})).await;
-    admit(&key, &code).await.assert_problem(403, "OPT-1103");
-    admit(server.token.expose(), &code).await.assert_problem(403, "OPT-1103");
-    admit(&access, "3F2A").await.assert_problem(400, "OPT-1101");
+    approve(&key, &code).await.assert_problem(403, "OPT-1103");
+    approve(server.token.expose(), &code).await.assert_problem(403, "OPT-1103");
+    approve(&access, "3F2A").await.assert_problem(400, "OPT-1101");
     // An approval applies only to the program whose secret has this hash.
-    assert_eq!(admit(&access, secret).await.status, 200);
+    assert_eq!(approve(&access, secret).await.status, 200);
     log_in().await.assert_problem(404, "OPT-1104");
-    assert_eq!(admit(&access, &code).await.json()["user"], "ana");
+    assert_eq!(approve(&access, &code).await.json()["user"], "ana");
     let tokens = log_in().await;
     assert_eq!((tokens.status, &tokens.json()["user"]), (201, &json!("ana")));
     assert_eq!(server.request_as(tokens.json()["access_token"].as_str().unwrap(), "GET", "/v1/me").await.json()["user"], "ana");

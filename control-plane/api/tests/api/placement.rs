@@ -27,14 +27,14 @@ async fn quota_is_set_shown_with_usage_and_removed() {
     assert_eq!(put(&server, "/v1/projects/shop/quota", json!({"copies": 50})).await.status, 200);
     server.deploy(&["web"]).await;
     server.place_replica("web", 0).await;
-    let shown = server.get(path).await.json();
-    assert_eq!(shown["limits"], json!({"cpu": 8.0, "memory": 1 << 30, "copies": 2}));
+    let quota = server.get(path).await.json();
+    assert_eq!(quota["limits"], json!({"cpu": 8.0, "memory": 1 << 30, "copies": 2}));
     let spec = server.get("/v1/projects/shop/envs/prod/workloads/web").await.json()["spec"]["resources"].clone();
-    assert_eq!((shown["used"]["copies"].as_u64(), &shown["used"]["cpu"]), (Some(1), &spec["cpu"]));
+    assert_eq!((quota["used"]["copies"].as_u64(), &quota["used"]["cpu"]), (Some(1), &spec["cpu"]));
     let listed = server.get("/v1/quotas?page_size=1").await.json();
     assert_eq!((listed["items"][0]["project"].as_str(), listed["items"][0].get("environment")), (Some("shop"), None), "{listed}");
     let next = server.get(&format!("/v1/quotas?page_size=1&page_token={}", listed["next_page_token"].as_str().unwrap())).await.json();
-    assert_eq!((&next["items"][0], next.get("next_page_token")), (&shown, None));
+    assert_eq!((&next["items"][0], next.get("next_page_token")), (&quota, None));
     assert_eq!(server.get("/v1/quotas?environment=dev").await.json()["items"], json!([]));
     assert_eq!(delete(&server, &format!("{path}?dry_run=true")).await.json()["changed"], false);
     assert_eq!(delete(&server, path).await.json()["changed"], true);
@@ -75,7 +75,11 @@ async fn pools_are_listed_with_their_nodes_and_set() {
     assert_eq!(gpu["cpu"], node["cpu"]);
     assert_eq!(delete(&server, "/v1/pools/gpu").await.json()["changed"], true);
     let gpu = server.get("/v1/pools/gpu").await.json();
-    assert_eq!((gpu["layout"].as_str(), gpu["set"].as_bool()), (Some("spread"), Some(false)), "its node is still in it");
+    assert_eq!(
+        (gpu["layout"].as_str(), gpu["set"].as_bool()),
+        (Some("spread"), Some(false)),
+        "a pool that still has a node must remain, with default settings"
+    );
     delete(&server, "/v1/pools/gpu").await.assert_problem(404, "OPT-1104");
     server.stop().await;
 }
@@ -91,9 +95,9 @@ async fn a_volume_shows_its_holders_and_is_not_removed_while_it_is_used() {
     shop["workloads"]["web"]["placement"] = json!({"volumes": ["data"]});
     assert_eq!(server.post("/v1/deploy", &shop).await.status, 200);
     let id = server.place_replica("web", 0).await;
-    let shown = server.get(path).await.json();
-    assert_eq!((&shown["holders"], &shown["workloads"][0]["workload"]), (&json!(["shop/prod/web-0"]), &json!("web")));
-    assert_eq!(server.get("/v1/volumes?project=shop").await.json()["items"], json!([shown]));
+    let volume = server.get(path).await.json();
+    assert_eq!((&volume["holders"], &volume["workloads"][0]["workload"]), (&json!(["shop/prod/web-0"]), &json!("web")));
+    assert_eq!(server.get("/v1/volumes?project=shop").await.json()["items"], json!([volume]));
     assert_eq!(server.get(&format!("/v1/projects/shop/envs/prod/workloads/web/allocations/{id}")).await.json()["volumes"], json!(["data"]));
     assert_eq!(server.get("/v1/nodes/host-1").await.json()["volumes"], json!(["shop/prod/data"]));
     let refused = delete(&server, path).await.assert_problem(409, "OPT-1109");
@@ -119,7 +123,7 @@ async fn deploy_is_rejected_while_its_volume_is_missing() {
     let refused = server.post("/v1/deploy", &shop).await.assert_problem(409, "OPT-2518");
     assert_eq!(refused["detail"], "volume data not found in shop/prod");
     assert!(refused["hint"].as_str().unwrap().contains(command), "{refused}");
-    assert!(server.store.state().workloads.is_empty(), "nothing was begun");
+    assert!(server.store.state().workloads.is_empty(), "a rejected deploy must not create a workload");
     server.stop().await;
 }
 

@@ -11,19 +11,19 @@ async fn pages_hold_every_workload_once() {
     let names: Vec<String> = (0..120).map(|n| format!("w{n:03}")).collect();
     assert_eq!(server.deploy(&names.iter().map(String::as_str).collect::<Vec<_>>()).await.status, 200);
     for size in [1usize, 7, 50, 120, 5000] {
-        let (mut seen, mut token, mut pages) = (Vec::new(), String::new(), 0);
+        let (mut listed, mut token, mut pages) = (Vec::new(), String::new(), 0);
         loop {
             let page = server.get(&format!("/v1/workloads?page_size={size}&page_token={token}")).await.json();
             let items = page["items"].as_array().unwrap();
             assert!(items.len() <= size);
-            seen.extend(items.iter().map(|item| item["workload"].as_str().unwrap().to_owned()));
+            listed.extend(items.iter().map(|item| item["workload"].as_str().unwrap().to_owned()));
             pages += 1;
             match page["next_page_token"].as_str() {
                 Some(next) => token = next.to_owned(),
                 None => break,
             }
         }
-        assert_eq!(seen, names, "pages of {size}");
+        assert_eq!(listed, names, "pages of {size}");
         assert_eq!(pages, names.len().div_ceil(size));
     }
     // A workload added between pages shifts nothing, and a token is valid only with its filter.
@@ -113,8 +113,8 @@ async fn unchanged_objects_are_not_sent_again() {
     let first = server.get(WEB).await;
     let tag = first.header("etag").to_owned();
     assert!(tag.starts_with('"'));
-    let again = TestResponse::read(server.request("GET", WEB).header("if-none-match", &tag).send().await.unwrap()).await;
-    assert_eq!((again.status, again.bytes.len(), again.header("etag")), (304, 0, tag.as_str()));
+    let not_modified = TestResponse::read(server.request("GET", WEB).header("if-none-match", &tag).send().await.unwrap()).await;
+    assert_eq!((not_modified.status, not_modified.bytes.len(), not_modified.header("etag")), (304, 0, tag.as_str()));
     server.post(&format!("{WEB}:scale"), &json!({"copies": 7})).await;
     let changed = TestResponse::read(server.request("GET", WEB).header("if-none-match", &tag).send().await.unwrap()).await;
     assert_eq!(changed.status, 200);
@@ -161,7 +161,7 @@ async fn http1_and_http2_are_supported() {
     tls.alpn_protocols = vec![b"h2".to_vec()];
     let h2 = reqwest::Client::builder().tls_backend_preconfigured(tls).http2_prior_knowledge().build().unwrap();
     let response = h2.get(server.url("/v1/version")).send().await.unwrap();
-    assert_eq!(response.version(), reqwest::Version::HTTP_2, "the first spoke {version}");
+    assert_eq!(response.version(), reqwest::Version::HTTP_2, "the default client used {version}");
     assert_eq!(response.status(), 200);
     server.stop().await;
 }

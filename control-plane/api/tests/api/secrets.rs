@@ -12,17 +12,17 @@ async fn put(server: &TestServer, path: &str, body: Value) -> TestResponse {
 }
 
 async fn set(server: &TestServer, value: &str) -> Value {
-    let answer = put(server, SECRET, json!({ "value": value })).await;
-    assert_eq!(answer.status, 200, "{}", answer.json());
-    assert!(!String::from_utf8_lossy(&answer.bytes).contains(value), "the answer holds the value");
-    answer.json()
+    let response = put(server, SECRET, json!({ "value": value })).await;
+    assert_eq!(response.status, 200, "{}", response.json());
+    assert!(!String::from_utf8_lossy(&response.bytes).contains(value), "the response must not contain the value");
+    response.json()
 }
 
 async fn deploy_reader(server: &TestServer) {
     let mut body = project(&["web"]);
     body["workloads"]["web"]["secrets"] = json!(["DATABASE_URL"]);
-    let answer = TestResponse::read(server.request("POST", "/v1/deploy").json(&body).send().await.unwrap()).await;
-    assert_eq!(answer.status, 200, "{}", answer.json());
+    let response = TestResponse::read(server.request("POST", "/v1/deploy").json(&body).send().await.unwrap()).await;
+    assert_eq!(response.status, 200, "{}", response.json());
 }
 
 #[tokio::test]
@@ -32,22 +32,22 @@ async fn a_secret_is_set_shown_without_its_value_and_removed() {
     let first = set(&server, "hunter2").await;
     assert_eq!((&first["changed"], &first["secret"]["version"]), (&json!(true), &json!(1)));
     let same = set(&server, "hunter2").await;
-    assert_eq!((&same["changed"], &same["secret"]["version"]), (&json!(false), &json!(1)), "the same value makes no version");
+    assert_eq!((&same["changed"], &same["secret"]["version"]), (&json!(false), &json!(1)), "the same value must not create a version");
     let other = set(&server, "hunter3").await;
     assert_eq!(other["secret"]["versions"].as_array().map(Vec::len), Some(2));
 
     deploy_reader(&server).await;
-    let shown = server.get(SECRET).await.json();
-    assert_eq!(shown["readers"], json!([{ "workload": "web", "version": 2 }]));
+    let secret = server.get(SECRET).await.json();
+    assert_eq!(secret["readers"], json!([{ "workload": "web", "version": 2 }]));
     let listed = server.get("/v1/secrets?project=shop&environment=prod").await.json();
-    assert_eq!(listed["items"], json!([shown]));
+    assert_eq!(listed["items"], json!([secret]));
     assert_eq!(server.get("/v1/secrets?environment=dev").await.json()["items"], json!([]));
     let refused = TestResponse::read(server.request("DELETE", SECRET).send().await.unwrap()).await;
     refused.assert_problem(409, "OPT-1109");
 
     let state = server.store.state();
     let bytes = state.to_bytes();
-    assert!(!bytes.windows(6).any(|w| w == b"hunter"), "the replicated state holds a value");
+    assert!(!bytes.windows(6).any(|w| w == b"hunter"), "the replicated state must not contain a plaintext value");
 
     put(&server, "/v1/projects/shop/envs/prod/secrets/UNUSED", json!({ "value": "x" })).await;
     let removed = TestResponse::read(server.request("DELETE", "/v1/projects/shop/envs/prod/secrets/UNUSED").send().await.unwrap()).await;
@@ -69,7 +69,7 @@ async fn deploy_with_missing_secrets_is_rejected_and_names_them() {
         assert_eq!(refused["detail"], "secrets DATABASE_URL, KEY not found in shop/prod", "{path}");
         assert!(refused["hint"].as_str().unwrap().contains("optimus secret set DATABASE_URL --project shop --env prod"), "{refused}");
     }
-    assert!(server.store.state().workloads.is_empty(), "nothing was begun");
+    assert!(server.store.state().workloads.is_empty(), "a rejected deploy must not create a workload");
 
     set(&server, "hunter2").await;
     deploy_reader(&server).await;
@@ -93,10 +93,10 @@ async fn error_responses_do_not_reveal_the_value() {
         json!({ "valeu": "hunter7" }),
         json!({}),
     ] {
-        let answer = put(&server, SECRET, body.clone()).await;
-        let text = String::from_utf8_lossy(&answer.bytes).into_owned();
+        let response = put(&server, SECRET, body.clone()).await;
+        let text = String::from_utf8_lossy(&response.bytes).into_owned();
         assert!(!text.contains("hunter7") && !text.contains("7777"), "{text}");
-        answer.assert_problem(400, "OPT-1101");
+        response.assert_problem(400, "OPT-1101");
     }
     for name in ["1A", "A-B", "PORT", "OPTIMUS_X", &"A".repeat(129)] {
         put(&server, &format!("/v1/projects/shop/envs/prod/secrets/{name}"), json!({ "value": "x" })).await.assert_problem(400, "OPT-1101");
@@ -108,12 +108,12 @@ async fn restart_flag_restarts_workloads_with_an_older_version() {
     let server = upgraded().await;
     set(&server, "one").await;
     deploy_reader(&server).await;
-    let behind = set(&server, "two").await;
-    assert_eq!(behind["restarted"], json!([]));
-    assert_eq!(behind["secret"]["readers"][0]["version"], json!(1));
-    let again = put(&server, SECRET, json!({ "value": "two", "restart": true })).await.json();
-    assert_eq!((&again["changed"], &again["restarted"]), (&json!(false), &json!(["web"])));
+    let not_restarted = set(&server, "two").await;
+    assert_eq!(not_restarted["restarted"], json!([]));
+    assert_eq!(not_restarted["secret"]["readers"][0]["version"], json!(1));
+    let restarted = put(&server, SECRET, json!({ "value": "two", "restart": true })).await.json();
+    assert_eq!((&restarted["changed"], &restarted["restarted"]), (&json!(false), &json!(["web"])));
     assert_eq!(server.get(SECRET).await.json()["readers"][0]["version"], json!(2));
     let idle = put(&server, SECRET, json!({ "value": "two", "restart": true })).await.json();
-    assert_eq!(idle["restarted"], json!([]), "it has the newest already");
+    assert_eq!(idle["restarted"], json!([]), "a workload with the newest version must not restart");
 }

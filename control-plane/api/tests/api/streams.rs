@@ -15,11 +15,11 @@ async fn every_list_supports_long_polling() {
     let index = server.get("/v1/nodes").await.json()["index"].as_u64().unwrap();
     // Unrelated changes do not wake the poll, whether they happen before or after the request.
     server.deploy(&["web"]).await;
-    let began = Instant::now();
+    let started = Instant::now();
     let waiting = tokio::spawn(server.request("GET", &format!("/v1/nodes?index={index}&wait=300ms")).send());
     server.deploy(&["api"]).await;
     let same = TestResponse::read(waiting.await.unwrap().unwrap()).await;
-    assert!(began.elapsed() >= Duration::from_millis(300) && same.status == 200, "{}", same.json());
+    assert!(started.elapsed() >= Duration::from_millis(300) && same.status == 200, "{}", same.json());
 
     let first = server.get("/v1/pools").await;
     let index = first.json()["index"].as_u64().unwrap();
@@ -27,9 +27,9 @@ async fn every_list_supports_long_polling() {
     let tagged = tokio::spawn(server.request("GET", "/v1/pools?wait=30s").header("if-none-match", first.header("etag")).send());
     until_waiting(&server, 2).await;
     assert_eq!(server.put("/v1/pools/default", &json!({"layout": "bin-pack"})).await.status, 200);
-    for answer in [waiting, tagged] {
-        let answer = TestResponse::read(answer.await.unwrap().unwrap()).await;
-        assert_eq!(answer.json()["items"][0]["layout"], "bin-pack", "{}", answer.json());
+    for response in [waiting, tagged] {
+        let response = TestResponse::read(response.await.unwrap().unwrap()).await;
+        assert_eq!(response.json()["items"][0]["layout"], "bin-pack", "{}", response.json());
     }
     // A poll with an outdated index returns immediately.
     assert_eq!(server.get(&format!("/v1/pools?index={index}&wait=30s")).await.json()["items"][0]["layout"], "bin-pack");
@@ -55,9 +55,9 @@ async fn long_poll_times_out_despite_constant_unrelated_changes() {
     let index = server.get("/v1/nodes").await.json()["index"].as_u64().unwrap();
     let busy = keep_busy(&server);
     let path = format!("/v1/nodes?index={index}&wait=500ms");
-    let answer = tokio::time::timeout(DEADLINE / 3, server.get(&path)).await;
+    let response = tokio::time::timeout(DEADLINE / 3, server.get(&path)).await;
     busy.abort();
-    assert_eq!(answer.expect("it goes on for ever").status, 200);
+    assert_eq!(response.expect("the long poll must time out").status, 200);
     server.stop().await;
 }
 
@@ -72,9 +72,9 @@ async fn long_poll_ends_on_revocation_despite_constant_unrelated_changes() {
     let waiting = tokio::spawn(server.anonymous("GET", &path).bearer_auth(&ana).send());
     until_waiting(&server, 1).await;
     assert_eq!(server.put("/v1/users/ana", &json!({"disabled": true})).await.status, 200);
-    let answer = tokio::time::timeout(DEADLINE / 3, waiting).await;
+    let response = tokio::time::timeout(DEADLINE / 3, waiting).await;
     busy.abort();
-    TestResponse::read(answer.expect("she still waits").unwrap().unwrap()).await.assert_problem(401, "OPT-1102");
+    TestResponse::read(response.expect("the long poll must end after revocation").unwrap().unwrap()).await.assert_problem(401, "OPT-1102");
     server.stop().await;
 }
 
@@ -87,30 +87,30 @@ async fn a_long_poll_wakes_on_a_change_and_not_before() {
     let index = server.store.state().index;
 
     // Only another workload changes, so the poll returns at its timeout.
-    let began = Instant::now();
+    let started = Instant::now();
     let path = format!("/v1/deployments/{id}?index={index}&wait=700ms");
     let (quiet, _) = tokio::join!(server.get(&path), server.place_replica("api", 0));
     assert_eq!(quiet.status, 200);
-    assert!(began.elapsed() >= Duration::from_millis(700), "woke for another workload's copy");
+    assert!(started.elapsed() >= Duration::from_millis(700), "the poll must not wake for another workload's replica");
 
     // One of its replicas is placed, so the poll returns immediately.
     let index = server.store.state().index;
     let waiting = tokio::spawn(server.request("GET", &format!("/v1/deployments/{id}?index={index}&wait=30s")).send());
     let waiting_list = tokio::spawn(server.request("GET", &format!("/v1/workloads?index={index}&wait=30s")).send());
     until_waiting(&server, 2).await;
-    let began = Instant::now();
+    let started = Instant::now();
     server.place_replica("web", 0).await;
     let woken = TestResponse::read(waiting.await.unwrap().unwrap()).await;
     assert_eq!(woken.status, 200);
-    assert!(began.elapsed() < Duration::from_secs(5), "took {:?}", began.elapsed());
+    assert!(started.elapsed() < Duration::from_secs(5), "took {:?}", started.elapsed());
     assert!(woken.header("optimus-index").parse::<u64>().unwrap() > index);
     server.post(&format!("{WEB}:scale"), &json!({"copies": 9})).await;
     assert_eq!(waiting_list.await.unwrap().unwrap().status(), 200);
 
     // A change from before the request is returned immediately.
-    let began = Instant::now();
+    let started = Instant::now();
     assert_eq!(server.get(&format!("{WEB}?index={index}&wait=30s")).await.status, 200);
-    assert!(began.elapsed() < Duration::from_secs(5));
+    assert!(started.elapsed() < Duration::from_secs(5));
 
     // Long polling by ETag.
     let tag = server.get(WEB).await.header("etag").to_owned();
@@ -143,17 +143,17 @@ async fn events_come_as_pages_and_as_a_stream() {
     let lines: Vec<Value> = streamed.bytes.split(|b| *b == b'\n').filter_map(|line| serde_json::from_slice(line).ok()).collect();
     let of_web: Vec<Value> = events.iter().filter(|event| event["subject"].as_str().unwrap().contains("web")).cloned().collect();
     assert_eq!(lines, of_web);
-    let mut seen = Vec::new();
+    let mut paged = Vec::new();
     let mut token = String::new();
     loop {
         let page = server.get(&format!("/v1/events?since=0&page_size=1&page_token={token}")).await.json();
-        seen.extend(page["items"].as_array().unwrap().clone());
+        paged.extend(page["items"].as_array().unwrap().clone());
         match page["next_page_token"].as_str() {
             Some(next) => token = next.into(),
             None => break,
         }
     }
-    assert_eq!(&seen, events);
+    assert_eq!(&paged, events);
 
     let since = server.store.state().index;
     let mut stream = server
@@ -183,7 +183,7 @@ async fn events_come_as_pages_and_as_a_stream() {
         state.index = 1000 + EVENTS_KEPT as u64;
     });
     server.get("/v1/events?since=5").await.assert_problem(410, "OPT-1114");
-    assert_eq!(server.get("/v1/events?since=999").await.status, 200, "the first event kept is the next one");
+    assert_eq!(server.get("/v1/events?since=999").await.status, 200, "there is no gap if the next event is the oldest retained one");
     server.stop().await;
 }
 
@@ -197,8 +197,8 @@ async fn next_line(stream: &mut reqwest::Response, rest: &mut Vec<u8>) -> Value 
             }
             continue;
         }
-        let piece = tokio::time::timeout(DEADLINE, stream.chunk()).await.expect("no line came").unwrap();
-        rest.extend_from_slice(&piece.expect("the stream ended"));
+        let bytes = tokio::time::timeout(DEADLINE, stream.chunk()).await.expect("timed out waiting for a line").unwrap();
+        rest.extend_from_slice(&bytes.expect("the stream ended"));
     }
 }
 
@@ -206,30 +206,37 @@ async fn next_line(stream: &mut reqwest::Response, rest: &mut Vec<u8>) -> Value 
 async fn logs_of_all_replicas_merge_in_time_order() {
     let server = start().await;
     server.deploy(&["web"]).await;
-    let (a, b, gone) = (server.place_replica("web", 0).await, server.place_replica("web", 1).await, server.place_replica("web", 2).await);
+    let (a, b, unreachable) =
+        (server.place_replica("web", 0).await, server.place_replica("web", 1).await, server.place_replica("web", 2).await);
     {
         let mut outputs = server.agents.outputs.lock().unwrap();
         outputs.insert(a, FakeLogs::Lines(vec![(1000, "a1"), (3000, "a2")]));
         outputs.insert(b, FakeLogs::Lines(vec![(2000, "b1"), (4000, "b2")]));
     }
-    let lines = |answer: &TestResponse| -> Vec<Value> {
-        String::from_utf8_lossy(&answer.bytes).lines().map(|l| serde_json::from_str(l).unwrap()).collect()
+    let lines = |response: &TestResponse| -> Vec<Value> {
+        String::from_utf8_lossy(&response.bytes).lines().map(|l| serde_json::from_str(l).unwrap()).collect()
     };
-    let answer = server.get(&format!("{WEB}/logs?tail=10&since=1970-01-01T00:00:00Z")).await;
-    assert_eq!(answer.header("content-type"), "application/x-ndjson");
-    let all = lines(&answer);
-    assert_eq!(all[0]["stream"], "optimus", "the copy whose node is away is said to be missing: {all:?}");
+    let response = server.get(&format!("{WEB}/logs?tail=10&since=1970-01-01T00:00:00Z")).await;
+    assert_eq!(response.header("content-type"), "application/x-ndjson");
+    let all = lines(&response);
+    assert_eq!(all[0]["stream"], "optimus", "a replica on an unreachable node must get a notice: {all:?}");
     assert_eq!(all[0]["copy"], "web-2");
     assert_eq!(all[1..].iter().map(|line| line["text"].as_str().unwrap()).collect::<Vec<_>>(), ["a1", "b1", "a2", "b2"]);
     assert_eq!(all[1]["copy"], "web-0");
     assert!(
-        server.agents.log_requests.lock().unwrap().iter().all(|asked| asked.tail == Some(10) && asked.since.is_some() && !asked.follow)
+        server
+            .agents
+            .log_requests
+            .lock()
+            .unwrap()
+            .iter()
+            .all(|request| request.tail == Some(10) && request.since.is_some() && !request.follow)
     );
     let one = server.get(&format!("{WEB}/logs?copy=web-1")).await;
     assert_eq!(lines(&one).len(), 2);
 
     server.get(&format!("{WEB}/logs?copy=web-2")).await.assert_problem(503, "OPT-2004");
-    server.agents.outputs.lock().unwrap().insert(gone, FakeLogs::Refuse(AgentCallError::TimedOut));
+    server.agents.outputs.lock().unwrap().insert(unreachable, FakeLogs::Refuse(AgentCallError::TimedOut));
     server.get(&format!("{WEB}/logs?copy=2")).await.assert_problem(504, "OPT-1108");
     server.get(&format!("{WEB}/logs?copy=web-9")).await.assert_problem(404, "OPT-1104");
     server.get(&format!("{WEB}/logs?since=yesterday")).await.assert_problem(400, "OPT-1101");
@@ -275,12 +282,12 @@ async fn idle_streams_send_heartbeats() {
     let server = start().await;
     server.deploy(&["web"]).await;
     let since = server.store.state().index;
-    let first_piece = async |path: String| {
+    let first_chunk = async |path: String| {
         let mut stream = server.request("GET", &path).send().await.unwrap();
-        tokio::time::timeout(DEADLINE, stream.chunk()).await.expect("no heartbeat came").unwrap()
+        tokio::time::timeout(DEADLINE, stream.chunk()).await.expect("timed out waiting for a heartbeat").unwrap()
     };
     let (events, logs) =
-        tokio::join!(first_piece(format!("/v1/events?since={since}&follow=true")), first_piece(format!("{WEB}/logs?follow=true")));
+        tokio::join!(first_chunk(format!("/v1/events?since={since}&follow=true")), first_chunk(format!("{WEB}/logs?follow=true")));
     assert_eq!(events.as_deref(), Some(b"\n".as_slice()));
     assert_eq!(logs.as_deref(), Some(b"\n".as_slice()));
     server.stop().await;

@@ -103,11 +103,11 @@ impl MemoryConsensus {
     fn apply(&self, proposal: Proposal) -> ApplyResult {
         let mut state = self.state.lock().unwrap();
         let index = state.index + 1;
-        let answer = state.apply(index, proposal);
+        let result = state.apply(index, proposal);
         self.steps.lock().unwrap().push(state.clone());
         drop(state);
         self.applied.send_replace(index);
-        answer
+        result
     }
     /// Returns the number of requests waiting for a state change, not counting the stream hub, which always waits.
     pub fn listeners(&self) -> usize {
@@ -188,7 +188,7 @@ pub fn chunk(lines: &[(u64, &str)]) -> LogChunk {
 }
 
 impl AgentCalls for FakeAgents {
-    fn backup(&self, _node: NodeId, _order: BackupRequest) -> BackupCall<'_> {
+    fn backup(&self, _node: NodeId, _request: BackupRequest) -> BackupCall<'_> {
         let (sender, receiver) = mpsc::channel(16);
         sender.try_send(BackupEvent::Piece(b"the beginning".to_vec())).unwrap();
         self.archives.lock().unwrap().push(sender);
@@ -432,7 +432,7 @@ impl TestServer {
         let placement = Placement { alloc, key: key(workload), index, release: 1, node: NODE, ports: vec![("http".into(), port)] };
         let place = vec![placement];
         self.store.propose(Command::Plan(Plan { place, ..Plan::default() })).await.unwrap();
-        assert!(self.store.state().allocs.contains_key(&alloc), "the plan was not taken");
+        assert!(self.store.state().allocs.contains_key(&alloc), "the placement was not applied");
         alloc
     }
     /// Raises the cluster version, as happens once all servers run this build.
@@ -508,9 +508,9 @@ pub fn project(names: &[&str]) -> Value {
 
 /// Waits until `count` long polls are waiting for changes.
 pub async fn until_waiting(server: &TestServer, count: usize) {
-    let began = std::time::Instant::now();
+    let started = std::time::Instant::now();
     while server.memory.listeners() < count {
-        assert!(began.elapsed() < DEADLINE, "nobody waits");
+        assert!(started.elapsed() < DEADLINE, "timed out waiting for the long polls to start");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }
@@ -570,7 +570,7 @@ impl TokenBox for ReversingCipher {
     fn next_secret(&self, presented: &[u8]) -> [u8; 32] {
         *blake3::hash(presented).as_bytes()
     }
-    fn derive(&self, what: &str, of: &[u8]) -> [u8; 32] {
-        *blake3::hash(&[what.as_bytes(), of].concat()).as_bytes()
+    fn derive(&self, purpose: &str, input: &[u8]) -> [u8; 32] {
+        *blake3::hash(&[purpose.as_bytes(), input].concat()).as_bytes()
     }
 }

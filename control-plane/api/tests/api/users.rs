@@ -43,9 +43,9 @@ impl TestServer {
     pub async fn create_api_key(&self, user: &str, limits: Value) -> String {
         let mut body = json!({"label": "test", "user": user});
         body.as_object_mut().unwrap().extend(limits.as_object().unwrap().clone());
-        let made = self.post("/v1/keys", &body).await;
-        assert_eq!(made.status, 201, "{}", made.json());
-        made.json()["key"].as_str().unwrap().to_owned()
+        let created = self.post("/v1/keys", &body).await;
+        assert_eq!(created.status, 201, "{}", created.json());
+        created.json()["key"].as_str().unwrap().to_owned()
     }
 
     pub async fn request_as(&self, credential: &str, method: &str, path: &str) -> TestResponse {
@@ -57,9 +57,9 @@ impl TestServer {
     }
 
     pub async fn log_in(&self, user: &str) -> (String, String) {
-        let answer = self.request_tokens(json!({"user": user, "password": PASSWORD})).await;
-        assert_eq!(answer.status, 201, "{}", answer.json());
-        let text = |field: &str| answer.json()[field].as_str().unwrap().to_owned();
+        let response = self.request_tokens(json!({"user": user, "password": PASSWORD})).await;
+        assert_eq!(response.status, 201, "{}", response.json());
+        let text = |field: &str| response.json()[field].as_str().unwrap().to_owned();
         (text("access_token"), text("refresh_token"))
     }
 }
@@ -71,45 +71,45 @@ fn fill_template(path: &str, project: &str) -> String {
 }
 
 /// Returns whether the request failed authentication or authorization, as opposed to validation.
-fn is_denied(answer: &TestResponse) -> bool {
-    let hidden = || answer.status == 404 && String::from_utf8_lossy(&answer.bytes).contains("you do not have access to it");
-    answer.status == 401 || answer.status == 403 || hidden()
+fn is_denied(response: &TestResponse) -> bool {
+    let hidden = || response.status == 404 && String::from_utf8_lossy(&response.bytes).contains("you do not have access to it");
+    response.status == 401 || response.status == 403 || hidden()
 }
 
 #[tokio::test]
 async fn every_route_is_allowed_exactly_for_the_roles_that_grant_it() {
     let server = start_upgraded().await;
-    let places = [("everywhere", None), ("shop", Some("shop"))];
-    for rank in BuiltinRole::ALL {
-        for (word, at) in places {
-            let name = format!("{}-{word}", rank.as_str());
-            server.add_user(&name, &[(rank.as_str(), at, None)]).await;
+    let scopes = [("everywhere", None), ("shop", Some("shop"))];
+    for role in BuiltinRole::ALL {
+        for (scope_name, bound_project) in scopes {
+            let name = format!("{}-{scope_name}", role.as_str());
+            server.add_user(&name, &[(role.as_str(), bound_project, None)]).await;
             let key = server.create_api_key(&name, json!({})).await;
             for route in table().iter().filter(|route| route.permission != Permission::Public) {
-                let Route { method, path, permission, scope_source: place, .. } = route;
+                let Route { method, path, permission, scope_source: source, .. } = route;
                 // Only the admin token may create login links, regardless of role.
                 if *path == "/v1/login-codes" {
                     assert_eq!(server.request_as(&key, "POST", path).await.status, 403);
                     continue;
                 }
-                let has = *permission == Permission::Own || permission.rank().is_some_and(|least| least <= rank);
+                let has_permission = *permission == Permission::Own || permission.rank().is_some_and(|min_role| min_role <= role);
                 for project in ["shop", "blog", "shop-2"] {
                     let inside = path.contains("{project}");
-                    let reaches = match (at, place) {
+                    let in_scope = match (bound_project, source) {
                         (None, _) | (_, ScopeSource::PerRow) => true,
-                        (Some(at), ScopeSource::Path) => inside && at == project,
+                        (Some(bound_project), ScopeSource::Path) => inside && bound_project == project,
                     };
-                    let answer = server.request_as(&key, method.as_str(), &fill_template(path, project)).await;
-                    let allowed = has && (reaches || *permission == Permission::Own);
+                    let response = server.request_as(&key, method.as_str(), &fill_template(path, project)).await;
+                    let allowed = has_permission && (in_scope || *permission == Permission::Own);
                     assert_eq!(
-                        !is_denied(&answer),
+                        !is_denied(&response),
                         allowed,
                         "{name}: {method} {path} in {project}: {} {}",
-                        answer.status,
-                        answer.json_or_text()
+                        response.status,
+                        response.json_or_text()
                     );
-                    if !allowed && inside && at.is_some_and(|at| at != project) {
-                        assert_eq!(answer.status, 404, "{name} may not know whether there is a {project}: {method} {path}");
+                    if !allowed && inside && bound_project.is_some_and(|bound_project| bound_project != project) {
+                        assert_eq!(response.status, 404, "{name} must not learn whether {project} exists: {method} {path}");
                     }
                     if !inside {
                         break;
@@ -132,7 +132,7 @@ async fn lists_show_only_visible_rows() {
     server.add_user("eve", &[("admin", Some("blog"), None)]).await;
     server.add_user("ana", &[("viewer", Some("shop"), Some("prod"))]).await;
     let (eve, ana) = (server.create_api_key("eve", json!({})).await, server.create_api_key("ana", json!({})).await);
-    let mut seen = 0;
+    let mut visible_lists = 0;
     for route in table()
         .iter()
         .filter(|route| route.scope_source == ScopeSource::PerRow && route.method == http::Method::GET && route.path != "/v1/openapi.json")
@@ -141,16 +141,20 @@ async fn lists_show_only_visible_rows() {
         if route.path.contains('{') || route.path == "/v1/stream" {
             continue;
         }
-        let theirs = server.request_as(&eve, "GET", route.path).await;
-        let text = String::from_utf8_lossy(&theirs.bytes).to_lowercase();
-        assert!(theirs.status == 200 && !text.contains("secretive") && !text.contains("shop"), "{}: {text}", route.path);
-        let hers = server.request_as(&ana, "GET", route.path).await;
-        seen += usize::from(String::from_utf8_lossy(&hers.bytes).to_lowercase().contains("shop"));
+        let as_eve = server.request_as(&eve, "GET", route.path).await;
+        let text = String::from_utf8_lossy(&as_eve.bytes).to_lowercase();
+        assert!(as_eve.status == 200 && !text.contains("secretive") && !text.contains("shop"), "{}: {text}", route.path);
+        let as_ana = server.request_as(&ana, "GET", route.path).await;
+        visible_lists += usize::from(String::from_utf8_lossy(&as_ana.bytes).to_lowercase().contains("shop"));
     }
-    assert!(seen >= 7, "ana sees only {seen} lists with something of shop");
+    assert!(visible_lists >= 7, "only {visible_lists} lists show ana rows of shop");
     assert_eq!(server.request_as(&eve, "GET", "/v1/status").await.json()["workloads"], 0);
     for (who, missing) in [(&eve, json!(null)), (&ana, json!(["host-1"]))] {
-        assert_eq!(server.request_as(who, "GET", "/v1/usage").await.json()["missing"], missing, "hosts are not everybody's to know");
+        assert_eq!(
+            server.request_as(who, "GET", "/v1/usage").await.json()["missing"],
+            missing,
+            "only nodes that run the user's replicas may be listed"
+        );
     }
     for (who, copies) in [(&eve, 0), (&ana, 3)] {
         assert_eq!(server.request_as(who, "GET", "/v2/fleet/summary").await.json()["copies_wanted"], copies);
@@ -163,18 +167,18 @@ async fn lists_show_only_visible_rows() {
     assert_eq!(server.request_as(&ana, "GET", &format!("/v1/deployments/{id}")).await.status, 200);
     // A scope named in the body is checked like one in the path.
     for path in ["/v1/deploy", "/v1/plan"] {
-        let answer =
+        let response =
             TestResponse::read(server.anonymous("POST", path).bearer_auth(&eve).json(&project(&["web"])).send().await.unwrap()).await;
-        answer.assert_problem(404, "OPT-1104");
-        let answer =
+        response.assert_problem(404, "OPT-1104");
+        let response =
             TestResponse::read(server.anonymous("POST", path).bearer_auth(&ana).json(&project(&["web"])).send().await.unwrap()).await;
-        answer.assert_problem(403, "OPT-1103");
+        response.assert_problem(403, "OPT-1103");
     }
     // The other environment of a promotion or diff is checked too.
     server.add_user("dan", &[("developer", Some("shop"), Some("dev"))]).await;
     let dan = server.create_api_key("dan", json!({})).await;
-    let taking = server.anonymous("POST", "/v1/projects/shop/envs/dev:promote").bearer_auth(&dan).json(&json!({"from": "prod"}));
-    assert!(is_denied(&TestResponse::read(taking.send().await.unwrap()).await));
+    let promotion = server.anonymous("POST", "/v1/projects/shop/envs/dev:promote").bearer_auth(&dan).json(&json!({"from": "prod"}));
+    assert!(is_denied(&TestResponse::read(promotion.send().await.unwrap()).await));
     assert!(is_denied(&server.request_as(&dan, "GET", "/v1/projects/shop/envs/dev/diff?to=prod").await));
     server.stop().await;
 }
@@ -185,12 +189,16 @@ async fn refresh_token_reuse_ends_the_session_but_a_lost_response_does_not() {
     server.add_user("ana", &[("viewer", None, None)]).await;
     let (access, first) = server.log_in("ana").await;
     assert_eq!(server.request_as(&access, "GET", "/v1/status").await.status, 200);
-    assert_eq!(server.request_as(&first, "GET", "/v1/status").await.status, 401, "a refresh token is no access token");
-    let next = |answer: &TestResponse| answer.json()["refresh_token"].as_str().unwrap().to_owned();
-    let answer = server.request_tokens(json!({"refresh_token": first})).await;
-    let second = next(&answer);
+    assert_eq!(server.request_as(&first, "GET", "/v1/status").await.status, 401, "a refresh token must not work as an access token");
+    let next = |response: &TestResponse| response.json()["refresh_token"].as_str().unwrap().to_owned();
+    let response = server.request_tokens(json!({"refresh_token": first})).await;
+    let second = next(&response);
     assert_ne!(first, second);
-    assert_eq!(next(&server.request_tokens(json!({"refresh_token": first})).await), second, "the same again: the answer was lost");
+    assert_eq!(
+        next(&server.request_tokens(json!({"refresh_token": first})).await),
+        second,
+        "a retry after a lost response must return the same token"
+    );
     let third = next(&server.request_tokens(json!({"refresh_token": second})).await);
     // Presenting the first token now means that it was stolen, either by this client or by the one that used it first.
     server.request_tokens(json!({"refresh_token": first})).await.assert_problem(401, "OPT-1102");
@@ -205,26 +213,26 @@ async fn revoked_credentials_are_rejected_immediately() {
     server.add_user("ana", &[("viewer", None, None)]).await;
     let (access, refresh) = server.log_in("ana").await;
     let key = server.create_api_key("ana", json!({"permissions": ["view"]})).await;
-    let ask = async |credential: &str| server.request_as(credential, "GET", "/v1/workloads").await.status;
-    assert_eq!((ask(&access).await, ask(&key).await), (200, 200));
+    let status_as = async |credential: &str| server.request_as(credential, "GET", "/v1/workloads").await.status;
+    assert_eq!((status_as(&access).await, status_as(&key).await), (200, 200));
     let listed = server.request_as(&access, "GET", "/v1/sessions").await.json();
     assert_eq!((listed["items"].as_array().unwrap().len(), &listed["items"][0]["current"]), (1, &json!(true)));
     let session = listed["items"][0]["id"].as_str().unwrap();
     assert_eq!(server.request_as(&access, "GET", &format!("/v1/sessions/{session}")).await.json(), listed["items"][0]);
     assert_eq!(server.request_as(&access, "DELETE", &format!("/v1/sessions/{session}")).await.status, 200);
-    assert_eq!((ask(&access).await, ask(&key).await), (401, 200));
+    assert_eq!((status_as(&access).await, status_as(&key).await), (401, 200));
     server.request_tokens(json!({"refresh_token": refresh})).await.assert_problem(401, "OPT-1102");
     let id = server.get("/v1/keys").await.json()["items"][0]["id"].as_str().unwrap().to_owned();
     assert_eq!(server.get(&format!("/v1/keys/{id}")).await.json()["user"], "ana");
     assert_eq!(TestResponse::read(server.request("DELETE", &format!("/v1/keys/{id}")).send().await.unwrap()).await.status, 200);
-    assert_eq!(ask(&key).await, 401);
+    assert_eq!(status_as(&key).await, 401);
     // The same for a removed role binding, a password change and a disabled user.
     let (access, _) = server.log_in("ana").await;
     let binding = server.get("/v1/bindings").await.json()["items"][0]["id"].as_str().unwrap().to_owned();
     assert_eq!(TestResponse::read(server.request("DELETE", &format!("/v1/bindings/{binding}")).send().await.unwrap()).await.status, 200);
-    assert_eq!(ask(&access).await, 403);
+    assert_eq!(status_as(&access).await, 403);
     assert_eq!(server.put("/v1/users/ana", &json!({"password": "another long password"})).await.status, 200);
-    assert_eq!(ask(&access).await, 401);
+    assert_eq!(status_as(&access).await, 401);
     assert_eq!(server.put("/v1/users/ana", &json!({"disabled": true})).await.status, 200);
     server.request_tokens(json!({"user": "ana", "password": "another long password"})).await.assert_problem(401, "OPT-1102");
     server.stop().await;
@@ -240,7 +248,7 @@ async fn without_a_leader_only_the_servers_own_host_is_served() {
     let refused = server.request_as(&key, "GET", stale).await;
     refused.assert_problem(503, "OPT-1110");
     assert!(!refused.header("retry-after").is_empty());
-    assert_eq!(server.get(stale).await.status, 200, "the admin token, by loopback");
+    assert_eq!(server.get(stale).await.status, 200, "the admin token must work over loopback");
     // Root needs no credential, and any credential that it sends is ignored.
     let root = async |method: &str, path: &str| {
         let request = server.root.request(method.parse().unwrap(), format!("http://localhost{path}")).bearer_auth(&key);
@@ -314,9 +322,9 @@ async fn password_guessing_is_throttled_and_unknown_users_take_equally_long() {
     let server = start_upgraded().await;
     server.add_user("ana", &[]).await;
     let took = async |user: &str| {
-        let began = Instant::now();
+        let started = Instant::now();
         server.request_tokens(json!({"user": user, "password": "wrong wrong wrong"})).await.assert_problem(401, "OPT-1102");
-        began.elapsed()
+        started.elapsed()
     };
     // Alternate and take the minimum of each, since the machine may be busy at times. Take more samples if needed, but
     // stay below the throttling limit.
@@ -329,16 +337,16 @@ async fn password_guessing_is_throttled_and_unknown_users_take_equally_long() {
         known = known.min(took("ana").await);
         unknown = unknown.min(took("nobody").await);
     }
-    assert!(alike(known, unknown), "{known:?} for a user, {unknown:?} for nobody");
+    assert!(alike(known, unknown), "{known:?} for an existing user, {unknown:?} for an unknown one");
     let mut throttled = None;
     for _ in 0..20 {
-        let answer = server.request_tokens(json!({"user": "ana", "password": "wrong wrong wrong"})).await;
-        if answer.status == 429 {
-            throttled = Some(answer);
+        let response = server.request_tokens(json!({"user": "ana", "password": "wrong wrong wrong"})).await;
+        if response.status == 429 {
+            throttled = Some(response);
             break;
         }
     }
-    assert!(throttled.expect("guessing was never slowed down").header("retry-after").parse::<u64>().unwrap() >= 1);
+    assert!(throttled.expect("password guessing must be throttled").header("retry-after").parse::<u64>().unwrap() >= 1);
     // Other users, and ana's existing sessions, are not affected.
     server.add_user("ben", &[]).await;
     server.log_in("ben").await;
@@ -357,25 +365,29 @@ async fn users_cannot_grant_more_than_they_have() {
     server.add_user("lee", &[("admin", Some("shop"), None)]).await;
     server.add_user("new", &[]).await;
     let (kim, lee) = (server.create_api_key("kim", json!({})).await, server.create_api_key("lee", json!({})).await);
-    let ask = async |who: &str, method: &str, path: &str, body: Value| {
+    let status_as = async |who: &str, method: &str, path: &str, body: Value| {
         TestResponse::read(server.anonymous(method, path).bearer_auth(who).json(&body).send().await.unwrap()).await.status
     };
     let bind = |role: &str, project: Option<&str>| json!({"user": "new", "role": role, "project": project});
-    assert_eq!(ask(&kim, "POST", "/v1/bindings", bind("admin", None)).await, 403);
-    assert_eq!(ask(&kim, "POST", "/v1/bindings", bind("keeper", None)).await, 200);
-    assert_eq!(ask(&kim, "PUT", "/v1/roles/keeper", json!({"permissions": ["access", "view", "admin"]})).await, 403);
-    assert_eq!(ask(&kim, "PUT", "/v1/users/root", json!({"password": PASSWORD})).await, 403, "as root he could do everything");
-    assert_eq!(ask(&kim, "DELETE", "/v1/users/root", json!({})).await, 403);
+    assert_eq!(status_as(&kim, "POST", "/v1/bindings", bind("admin", None)).await, 403);
+    assert_eq!(status_as(&kim, "POST", "/v1/bindings", bind("keeper", None)).await, 200);
+    assert_eq!(status_as(&kim, "PUT", "/v1/roles/keeper", json!({"permissions": ["access", "view", "admin"]})).await, 403);
+    assert_eq!(
+        status_as(&kim, "PUT", "/v1/users/root", json!({"password": PASSWORD})).await,
+        403,
+        "setting an admin's password would escalate privileges"
+    );
+    assert_eq!(status_as(&kim, "DELETE", "/v1/users/root", json!({})).await, 403);
     // A project's admin can bind roles in that project only.
-    assert_eq!(ask(&lee, "POST", "/v1/bindings", bind("developer", Some("shop"))).await, 200);
-    assert_eq!(ask(&lee, "POST", "/v1/bindings", bind("developer", Some("blog"))).await, 404);
-    assert_eq!(ask(&lee, "POST", "/v1/bindings", bind("developer", None)).await, 403);
+    assert_eq!(status_as(&lee, "POST", "/v1/bindings", bind("developer", Some("shop"))).await, 200);
+    assert_eq!(status_as(&lee, "POST", "/v1/bindings", bind("developer", Some("blog"))).await, 404);
+    assert_eq!(status_as(&lee, "POST", "/v1/bindings", bind("developer", None)).await, 403);
     assert_eq!(server.request_as(&lee, "GET", "/v1/bindings").await.json()["items"].as_array().unwrap().len(), 2);
     // A joining server receives the root key, so its token requires admin.
     server.add_user("ops", &[("operator", None, None)]).await;
     let ops = server.create_api_key("ops", json!({})).await;
-    assert_eq!(ask(&ops, "POST", "/v1/join-tokens", json!({"role": "agent"})).await, 201);
-    assert_eq!(ask(&ops, "POST", "/v1/join-tokens", json!({"role": "server"})).await, 403);
+    assert_eq!(status_as(&ops, "POST", "/v1/join-tokens", json!({"role": "agent"})).await, 201);
+    assert_eq!(status_as(&ops, "POST", "/v1/join-tokens", json!({"role": "server"})).await, 403);
     // The access check explains a denial.
     let why = server.get("/v1/access:check?user=lee&permission=deploy&project=blog").await.json();
     assert_eq!((why["allowed"].clone(), why["reason"].as_str().unwrap()), (json!(false), "lee has `deploy` in shop, but not in blog"));
@@ -388,23 +400,23 @@ async fn a_browser_logs_in_with_name_and_password() {
     server.add_user("ana", &[("admin", None, None)]).await;
     let origin = format!("https://localhost:{}", server.address.port());
     let request = server.anonymous("POST", "/v1/sessions").header("origin", &origin).json(&json!({"user": "ana", "password": PASSWORD}));
-    let answer = TestResponse::read(request.send().await.unwrap()).await;
-    assert_eq!(answer.status, 201);
-    let cookie = answer.header("set-cookie").split_once("; ").unwrap().0.to_owned();
-    let with = async |method: &str, path: &str, origin: Option<&str>| {
+    let response = TestResponse::read(request.send().await.unwrap()).await;
+    assert_eq!(response.status, 201);
+    let cookie = response.header("set-cookie").split_once("; ").unwrap().0.to_owned();
+    let with_cookie = async |method: &str, path: &str, origin: Option<&str>| {
         let mut request = server.anonymous(method, path).header("cookie", &cookie);
         if let Some(origin) = origin {
             request = request.header("origin", origin);
         }
         TestResponse::read(request.send().await.unwrap()).await
     };
-    assert_eq!(with("GET", "/v1/me", None).await.json()["user"], "ana");
-    with("DELETE", "/v1/users/ana", None).await.assert_problem(403, "OPT-1103");
-    with("DELETE", "/v1/users/ana", Some("https://evil.example")).await.assert_problem(403, "OPT-1112");
+    assert_eq!(with_cookie("GET", "/v1/me", None).await.json()["user"], "ana");
+    with_cookie("DELETE", "/v1/users/ana", None).await.assert_problem(403, "OPT-1103");
+    with_cookie("DELETE", "/v1/users/ana", Some("https://evil.example")).await.assert_problem(403, "OPT-1112");
     let value = cookie.split_once('=').unwrap().1;
-    assert_eq!(server.request_as(value, "GET", "/v1/me").await.status, 401, "a cookie is no bearer token");
-    assert_eq!(with("DELETE", "/v1/sessions", Some(&origin)).await.status, 204);
-    with("GET", "/v1/me", None).await.assert_problem(401, "OPT-1102");
+    assert_eq!(server.request_as(value, "GET", "/v1/me").await.status, 401, "a cookie must not work as a bearer token");
+    assert_eq!(with_cookie("DELETE", "/v1/sessions", Some(&origin)).await.status, 204);
+    with_cookie("GET", "/v1/me", None).await.assert_problem(401, "OPT-1102");
     server.stop().await;
 }
 
@@ -420,13 +432,13 @@ async fn every_change_and_every_denial_is_in_the_audit_log() {
         TestResponse::read(request.json(&json!({"copies": 5})).send().await.unwrap()).await.status
     };
     assert_eq!((scale(&dev).await, scale(&ana).await, scale(&ana).await), (200, 403, 403));
-    let began = Instant::now();
+    let started = Instant::now();
     let rows = loop {
         let rows = server.get("/v1/audit?after=0&page_size=1000").await.json()["items"].as_array().unwrap().clone();
         if rows.iter().any(|row| row["result"].as_str().unwrap().starts_with("denied")) {
             break rows;
         }
-        assert!(began.elapsed() < DEADLINE, "the denial is nowhere: {rows:?}");
+        assert!(started.elapsed() < DEADLINE, "the denial is missing from the audit log: {rows:?}");
         tokio::time::sleep(Duration::from_millis(50)).await;
     };
     let find = |who: &str, verb: &str| rows.iter().find(|row| row["who"] == who && row["verb"] == verb).cloned().unwrap_or_default();
@@ -448,22 +460,22 @@ async fn every_change_and_every_denial_is_in_the_audit_log() {
         chain.verify_next(&serde_json::from_value(row.clone()).unwrap()).unwrap();
     }
     for (at, field, value) in [(2, "who", json!("user eve")), (3, "result", json!("unchanged"))] {
-        let mut other = rows.clone();
-        other[at][field] = value;
+        let mut tampered = rows.clone();
+        tampered[at][field] = value;
         let mut chain = optimus_api::v1::audit::AuditChainVerifier::default();
         assert!(
-            other.iter().any(|row| chain.verify_next(&serde_json::from_value(row.clone()).unwrap()).is_err()),
-            "a changed {field} was not found"
+            tampered.iter().any(|row| chain.verify_next(&serde_json::from_value(row.clone()).unwrap()).is_err()),
+            "a modified {field} must be detected"
         );
     }
     let text = serde_json::to_string(&rows).unwrap();
     assert!(!text.contains(PASSWORD) && !text.contains("opt_key_"));
     // The signed head shows whether another copy of the log is identical.
-    let end = server.get("/v1/audit/head").await.json();
+    let signed_head = server.get("/v1/audit/head").await.json();
     let keys = TestResponse::read(server.anonymous("GET", "/.well-known/jwks.json").send().await.unwrap()).await.json();
-    let head = optimus_control_plane::identity::jwt::verify_head(end["signed"].as_str().unwrap(), &keys).unwrap();
+    let head = optimus_control_plane::identity::jwt::verify_head(signed_head["signed"].as_str().unwrap(), &keys).unwrap();
     let newest = server.get(&format!("/v1/audit?after={}", head.number - 1)).await.json()["items"][0].clone();
-    assert_eq!((&end["number"], &newest["hash"]), (&json!(head.number), &json!(head.hash)));
+    assert_eq!((&signed_head["number"], &newest["hash"]), (&json!(head.number), &json!(head.hash)));
     server.stop().await;
 }
 
@@ -482,10 +494,10 @@ async fn no_privilege_escalation_or_audit_bypass() {
     assert_eq!(as_eve("POST", "/v1/keys", json!({"label": "x", "user": "boss"})).await, 403);
     assert_eq!(as_eve("PUT", "/v1/users/boss", json!({"password": PASSWORD, "disabled": false})).await, 403);
 
-    let keeper = server.create_api_key("boss", json!({"permissions": ["secrets"]})).await;
+    let secrets_key = server.create_api_key("boss", json!({"permissions": ["secrets"]})).await;
     assert_eq!(server.put("/v1/users/boss", &json!({"disabled": false})).await.status, 200);
     let set = async |restart: bool| {
-        let request = server.anonymous("PUT", "/v1/projects/shop/envs/prod/secrets/TOKEN").bearer_auth(&keeper);
+        let request = server.anonymous("PUT", "/v1/projects/shop/envs/prod/secrets/TOKEN").bearer_auth(&secrets_key);
         TestResponse::read(request.json(&json!({"value": "x", "restart": restart})).send().await.unwrap()).await.status
     };
     assert_eq!((set(true).await, set(false).await), (403, 200));
@@ -496,9 +508,9 @@ async fn no_privilege_escalation_or_audit_bypass() {
         let rows = server.get("/v1/audit?after=0&page_size=1000").await.json()["items"].as_array().unwrap().clone();
         rows.iter().filter(|row| row["verb"] == "create_key").count()
     };
-    let began = Instant::now();
+    let started = Instant::now();
     while audit().await < 2 {
-        assert!(began.elapsed() < DEADLINE, "a key was made and nobody is told");
+        assert!(started.elapsed() < DEADLINE, "the key creation is missing from the audit log");
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
 

@@ -28,19 +28,19 @@ impl WebhookReceiver {
         let _ = rustls::crypto::ring::default_provider().install_default();
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://127.0.0.1:{}/services/T0/hush", listener.local_addr().unwrap().port());
-        let (heard, answers) = (Arc::new(Mutex::new(Vec::new())), Arc::new(Mutex::new(200)));
-        let shared = (heard.clone(), answers.clone());
+        let (requests, status_code) = (Arc::new(Mutex::new(Vec::new())), Arc::new(Mutex::new(200)));
+        let shared = (requests.clone(), status_code.clone());
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
                 let shared = shared.clone();
                 let service = hyper::service::service_fn(move |request: hyper::Request<Incoming>| {
-                    let (heard, answers) = shared.clone();
+                    let (requests, status_code) = shared.clone();
                     async move {
                         let (parts, body) = request.into_parts();
                         let body = serde_json::from_slice(&body.collect().await?.to_bytes()).unwrap();
-                        let status = *answers.lock().unwrap();
+                        let status = *status_code.lock().unwrap();
                         if status == 200 {
-                            heard.lock().unwrap().push((parts.uri.path().to_owned(), parts.headers, body));
+                            requests.lock().unwrap().push((parts.uri.path().to_owned(), parts.headers, body));
                         }
                         Ok::<_, hyper::Error>(hyper::Response::builder().status(status).body(Empty::<Bytes>::new()).unwrap())
                     }
@@ -48,7 +48,7 @@ impl WebhookReceiver {
                 tokio::spawn(hyper::server::conn::http1::Builder::new().serve_connection(TokioIo::new(stream), service));
             }
         });
-        WebhookReceiver { url, received: heard, response_status: answers }
+        WebhookReceiver { url, received: requests, response_status: status_code }
     }
 
     fn events(&self) -> Vec<Value> {
@@ -57,10 +57,10 @@ impl WebhookReceiver {
     }
 }
 
-async fn wait_until(server: &TestServer, what: &str, holds: impl AsyncFn() -> bool) {
-    let began = Instant::now();
-    while !holds().await {
-        assert!(began.elapsed() < DEADLINE, "{what}: {}", server.get("/v1/webhooks").await.json());
+async fn wait_until(server: &TestServer, message: &str, condition: impl AsyncFn() -> bool) {
+    let started = Instant::now();
+    while !condition().await {
+        assert!(started.elapsed() < DEADLINE, "{message}: {}", server.get("/v1/webhooks").await.json());
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
 }
@@ -75,7 +75,7 @@ async fn webhook_receives_matching_events_and_missed_ones_are_retried() {
     let set = server.put("/v1/webhooks/bot", &body).await;
     assert_eq!(set.status, 200, "{}", set.json());
     assert!(set.json()["host"].as_str().unwrap().starts_with("127.0.0.1:"));
-    assert!(!set.json_or_text().contains("hush"), "whoever knows the address can write there");
+    assert!(!set.json_or_text().contains("hush"), "the URL is a secret and must not be returned");
 
     assert_eq!(server.deploy(&["web"]).await.status, 200);
     wait_until(&server, "nothing was told", async || !listener.events().is_empty()).await;
@@ -102,7 +102,7 @@ async fn webhook_receives_matching_events_and_missed_ones_are_retried() {
     wait_until(&server, "it still fails", async || delivery_status().await.get("failing_since").is_none()).await;
     let positions: Vec<(u64, u64)> =
         listener.events().iter().map(|event| (event["index"].as_u64().unwrap(), event["n"].as_u64().unwrap())).collect();
-    assert!(positions.is_sorted_by(|a, b| a < b), "each once, in order: {positions:?}");
+    assert!(positions.is_sorted_by(|a, b| a < b), "events must be delivered once each, in order: {positions:?}");
     server.stop().await;
 }
 
@@ -119,7 +119,7 @@ async fn webhook_test_is_delivered_and_invalid_webhooks_are_rejected() {
         test().await.json(),
         json!({"taken": false, "delivered": false, "why": "the endpoint returned 404 Not Found", "reason": "the endpoint returned 404 Not Found"})
     );
-    for (body, why) in [
+    for (body, expected) in [
         // The same rule rejects metadata addresses, as its unit test shows. This URL could only reach the test's listener.
         (json!({"url": listener.url.replace("127.0.0.1", "0.0.0.0")}), "is blocked by the egress policy"),
         (json!({"url": "ftp://example.com"}), "must start with https:// or http://"),
@@ -127,7 +127,7 @@ async fn webhook_test_is_delivered_and_invalid_webhooks_are_rejected() {
         (json!({"url": listener.url, "filter": "kind ="}), "`filter`"),
     ] {
         let problem = server.put("/v1/webhooks/chat", &body).await.assert_problem(400, "OPT-1101");
-        assert!(problem["detail"].as_str().unwrap().contains(why), "{problem}");
+        assert!(problem["detail"].as_str().unwrap().contains(expected), "{problem}");
     }
     assert_eq!(TestResponse::read(server.request("DELETE", "/v1/webhooks/chat").send().await.unwrap()).await.status, 200);
     test().await.assert_problem(404, "OPT-1104");

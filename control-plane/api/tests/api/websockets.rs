@@ -27,7 +27,7 @@ impl Socket {
         }
         match client_async(request, server.connect_raw().await).await {
             Ok((socket, _)) => Ok(Socket(socket)),
-            Err(Error::Http(answer)) => Err(answer.status().as_u16()),
+            Err(Error::Http(response)) => Err(response.status().as_u16()),
             Err(error) => panic!("{error}"),
         }
     }
@@ -47,7 +47,12 @@ impl Socket {
 
     async fn next(&mut self) -> StreamServerMessage {
         loop {
-            match tokio::time::timeout(DEADLINE, self.0.next()).await.expect("nothing came").expect("the stream ended").unwrap() {
+            match tokio::time::timeout(DEADLINE, self.0.next())
+                .await
+                .expect("timed out waiting for a message")
+                .expect("the stream ended")
+                .unwrap()
+            {
                 Message::Text(text) => return serde_json::from_str(&text).unwrap_or_else(|error| panic!("{error}: {text}")),
                 Message::Ping(_) | Message::Pong(_) => {}
                 other => panic!("{other:?}"),
@@ -156,12 +161,12 @@ async fn named_subscriber_receives_events_it_missed() {
     socket.send_json(json!({"type": "ping", "t": 1})).await;
     assert!(matches!(socket.next().await, StreamServerMessage::Pong { .. }));
     drop(socket);
-    let known = async {
+    let persisted = async {
         while server.store.state().subscribers.get("admin/ci-42").is_none_or(|row| row.seq < seq) {
             tokio::time::sleep(Duration::from_millis(5)).await
         }
     };
-    tokio::time::timeout(DEADLINE, known).await.expect("the acknowledgement was not stored");
+    tokio::time::timeout(DEADLINE, persisted).await.expect("the acknowledgement was not stored");
 
     server.deploy(&["api"]).await;
     let mut socket = Socket::connect(&server, named).await;
@@ -209,12 +214,12 @@ async fn streams_are_limited_per_user() {
     let headers = [("authorization", bearer.as_str()), ("sec-websocket-protocol", PROTOCOL)];
     assert_eq!(Socket::open(&server, "", &headers).await.map(drop), Err(429));
     drop(first);
-    let again = async {
+    let permit_released = async {
         while Socket::open(&server, "", &headers).await.is_err() {
             tokio::time::sleep(Duration::from_millis(5)).await
         }
     };
-    tokio::time::timeout(DEADLINE, again).await.expect("its place was not given back");
+    tokio::time::timeout(DEADLINE, permit_released).await.expect("closing a stream must release its permit");
     server.stop().await;
 }
 
@@ -246,12 +251,12 @@ async fn stalled_subscriber_gets_coalesced_updates() {
 async fn disconnecting_from_a_log_stream_releases_its_permit() {
     let server = start_with(Limits { waiters: 1, ..Limits::default() }).await;
     server.deploy(&["web"]).await;
-    let copy = server.place_replica("web", 0).await;
-    server.agents.outputs.lock().unwrap().insert(copy, FakeLogs::Lines(vec![(1000, "one")]));
+    let replica = server.place_replica("web", 0).await;
+    server.agents.outputs.lock().unwrap().insert(replica, FakeLogs::Lines(vec![(1000, "one")]));
     let mut socket = Socket::connect(&server, hello()).await;
     assert_eq!(socket.subscribe("logs/shop/prod/web", json!("snapshot")).await.0, Mode::Live);
     assert_eq!(socket.next_keys().await.0, ["line"]);
-    assert_eq!(server.get(&format!("{WEB}/logs")).await.status, 503, "the only place is taken");
+    assert_eq!(server.get(&format!("{WEB}/logs")).await.status, 503, "the log stream must hold the only permit");
 
     // Write logs until every buffer between the replica and the stalled client is full.
     let sender = server.agents.open.lock().unwrap()[0].1.clone();
@@ -262,12 +267,12 @@ async fn disconnecting_from_a_log_stream_releases_its_permit() {
         at += 1;
     }
     drop(socket);
-    let again = async {
+    let permit_released = async {
         while server.get(&format!("{WEB}/logs")).await.status != 200 {
             tokio::time::sleep(Duration::from_millis(5)).await
         }
     };
-    tokio::time::timeout(DEADLINE, again).await.expect("its place was not given back");
+    tokio::time::timeout(DEADLINE, permit_released).await.expect("disconnecting must release the permit");
     server.stop().await;
 }
 
@@ -278,7 +283,7 @@ async fn max_hz_limits_the_update_rate() {
     let mut socket = Socket::connect(&server, hello()).await;
     socket.send_json(json!({"type": "sub", "channel": "services", "since": "now", "max_hz": 4})).await;
     assert!(matches!(socket.next().await, StreamServerMessage::Subscribed { mode: Mode::Live, .. }));
-    let began = std::time::Instant::now();
+    let started = std::time::Instant::now();
     for copies in 4..30 {
         assert_eq!(server.post(&format!("{WEB}:scale"), &json!({"copies": copies})).await.status, 200);
     }
@@ -290,7 +295,7 @@ async fn max_hz_limits_the_update_rate() {
             break;
         }
     }
-    assert!(frames <= 2 + began.elapsed().as_millis() / 250, "{frames} frames in {:?}", began.elapsed());
+    assert!(frames <= 2 + started.elapsed().as_millis() / 250, "{frames} frames in {:?}", started.elapsed());
     socket.send_json(json!({"type": "sub", "channel": "nodes", "max_hz": 0})).await;
     assert!(matches!(socket.next().await, StreamServerMessage::Err { .. }));
     server.stop().await;
@@ -305,7 +310,7 @@ async fn expired_events_are_reported_as_a_gap() {
         for n in 0..EVENTS_KEPT as u32 {
             state.events.insert((100, n), row.clone());
         }
-        state.events = state.events.range((100, 0)..).map(|(place, row)| (*place, row.clone())).collect();
+        state.events = state.events.range((100, 0)..).map(|(position, row)| (*position, row.clone())).collect();
         state.index = 100;
     });
     let mut socket = Socket::connect(&server, hello()).await;

@@ -9,19 +9,19 @@ impl Applier<'_> {
     pub(super) fn change_artifact(&mut self, change: ArtifactChange) -> ApplyResult {
         match change {
             ArtifactChange::Held { digest, size, server, made_of } => {
-                let known = self.state.artifacts.get(&digest).map(|row| Artifact::clone(row));
-                if known.is_none() && self.state.artifacts.len() >= ARTIFACTS_MAX {
+                let existing = self.state.artifacts.get(&digest).map(|row| Artifact::clone(row));
+                if existing.is_none() && self.state.artifacts.len() >= ARTIFACTS_MAX {
                     return too_many("artifacts", ARTIFACTS_MAX as u64);
                 }
                 let fresh = Artifact { size, holders: Default::default(), created_at: self.at, used_at: self.at, made_of: None };
-                let mut row = known.clone().unwrap_or(fresh);
+                let mut row = existing.clone().unwrap_or(fresh);
                 row.holders.insert(server);
                 // A repeated upload means that the artifact is about to be used.
-                if known.as_ref().is_some_and(|row| row.holders.contains(&server)) {
+                if existing.as_ref().is_some_and(|row| row.holders.contains(&server)) {
                     row.used_at = row.used_at.max(self.at);
                 }
                 row.made_of = made_of.or(row.made_of);
-                if known.as_ref() == Some(&row) {
+                if existing.as_ref() == Some(&row) {
                     return self.unchanged();
                 }
                 self.state.artifacts.insert(digest, Arc::new(row));
@@ -33,12 +33,12 @@ impl Applier<'_> {
                 Arc::make_mut(row).holders.remove(&server);
             }
             ArtifactChange::Drop { digests } => {
-                let spare = collectable_artifacts(self.state, self.at);
-                let gone: Vec<Digest> = digests.into_iter().filter(|digest| spare.contains(digest)).collect();
-                if gone.is_empty() {
+                let collectable = collectable_artifacts(self.state, self.at);
+                let dropped: Vec<Digest> = digests.into_iter().filter(|digest| collectable.contains(digest)).collect();
+                if dropped.is_empty() {
                     return self.unchanged();
                 }
-                for digest in gone {
+                for digest in dropped {
                     self.state.artifacts.remove(&digest);
                 }
             }
@@ -49,8 +49,8 @@ impl Applier<'_> {
     /// Returns an error if an item refers to an artifact that is not stored. Once deployed, the release keeps its
     /// artifact from being collected.
     pub(super) fn artifact_missing(&self, items: &[DeployItem]) -> Option<CommandError> {
-        let named = items.iter().filter_map(|item| item.spec.artifact);
-        named
+        let referenced = items.iter().filter_map(|item| item.spec.artifact);
+        referenced
             .filter(|digest| !self.state.artifacts.get(digest).is_some_and(|row| self.state.is_stored(row)))
             .map(CommandError::ArtifactNotStored)
             .next()

@@ -16,19 +16,19 @@ impl Applier<'_> {
         let named = audit_subject(&command);
         let target = audit_target(&command);
         let before = target.as_ref().map(|target| target.snapshot(self.state));
-        let answer = self.dispatch(command);
-        if is_injected("refusals-untold") && matches!(answer, ApplyResult::Refused(_)) {
-            return answer;
+        let applied = self.dispatch(command);
+        if is_injected("refusals-untold") && matches!(applied, ApplyResult::Refused(_)) {
+            return applied;
         }
         let after = target.as_ref().map(|target| target.snapshot(self.state));
-        let result = match &answer {
+        let result = match &applied {
             ApplyResult::Done { .. } | ApplyResult::Deployed { .. } => AuditResult::Done,
             ApplyResult::Unchanged { .. } => AuditResult::Unchanged,
             ApplyResult::Refused(refusal) => AuditResult::Refused(refusal.clone()),
         };
         let change = before.zip(after).filter(|(before, after)| before != after);
         self.audit(vec![AuditEntry { at: self.at, actor, named, result, change, times: 1 }]);
-        answer
+        applied
     }
 
     /// Returns whether the actor is a user, as opposed to the holder of the admin token.
@@ -158,8 +158,8 @@ impl AuditTarget {
             }
             AuditTarget::User(name) => {
                 let disabled = access.users.get(name)?.disabled;
-                let theirs = access.bindings.keys().filter(|b| b.subject == Subject::User(name.clone())).take(ROLES_MAX);
-                AuditSnapshot::User { disabled, roles: theirs.map(|b| (b.role.clone(), b.scope.clone())).collect() }
+                let user_bindings = access.bindings.keys().filter(|b| b.subject == Subject::User(name.clone())).take(ROLES_MAX);
+                AuditSnapshot::User { disabled, roles: user_bindings.map(|b| (b.role.clone(), b.scope.clone())).collect() }
             }
             AuditTarget::Binding(binding) => {
                 access.bindings.get(binding)?;

@@ -25,10 +25,10 @@ const KEY_MAX: usize = 4096;
 
 /// Records the latest verification of a destination, keeping at most [`REPOSITORIES_MAX`] destinations.
 fn record_verification(all: &mut Vec<VerificationRecord>, new: VerificationRecord) {
-    all.retain(|known| known.copies_in != new.copies_in);
+    all.retain(|existing| existing.copies_in != new.copies_in);
     all.push(new);
-    let over = all.len().saturating_sub(REPOSITORIES_MAX);
-    all.drain(..over);
+    let excess = all.len().saturating_sub(REPOSITORIES_MAX);
+    all.drain(..excess);
 }
 
 impl Applier<'_> {
@@ -46,7 +46,7 @@ impl Applier<'_> {
             None if self.state.backups.len() >= BACKUPS_MAX => return too_many("workloads with backups", BACKUPS_MAX as u64),
             None => BackupRow { born: self.index, ..BackupRow::default() },
         };
-        let has_let_go = !row.let_go.is_empty();
+        let had_deleted_backups = !row.let_go.is_empty();
         let done = match step {
             BackupStep::Arm { release, decided, next } => {
                 row.armed_release = release;
@@ -95,26 +95,26 @@ impl Applier<'_> {
             BackupStep::Cancel { number, start } => self.cancel_backup_run(&key, &mut row, number, start),
             BackupStep::Log { unsaved } if unsaved.is_some() == row.unsaved.is_some() => None,
             BackupStep::Log { unsaved } => {
-                let cut = |unsaved: &UnarchivedChanges| UnarchivedChanges {
+                let truncated = |unsaved: &UnarchivedChanges| UnarchivedChanges {
                     why: unsaved.why.chars().take(BACKUP_MESSAGE_MAX).collect(),
                     ..*unsaved
                 };
-                let what = EventDetail::BackupUnsaved(unsaved.as_ref().map(cut));
+                let detail = EventDetail::BackupUnsaved(unsaved.as_ref().map(truncated));
                 row.unsaved = unsaved;
-                self.event(EventKind::Backup, &key.to_string(), what, None);
+                self.event(EventKind::Backup, &key.to_string(), detail, None);
                 Some(())
             }
             BackupStep::Late { late } if late == row.late => None,
             BackupStep::Late { late } => {
                 row.late = late;
                 let target = policy(self.state, &key).and_then(|(_, policy)| policy.rpo).unwrap_or_default();
-                let what = if late { EventDetail::BackupLate(target) } else { EventDetail::BackupInTime };
-                self.event(EventKind::Backup, &key.to_string(), what, None);
+                let detail = if late { EventDetail::BackupLate(target) } else { EventDetail::BackupInTime };
+                self.event(EventKind::Backup, &key.to_string(), detail, None);
                 Some(())
             }
             BackupStep::LetGo { snapshots } => {
-                let named: BTreeSet<String> = snapshots.into_iter().collect();
-                match self.delete_backups(&key, &mut row, &named) {
+                let original_ids: BTreeSet<String> = snapshots.into_iter().collect();
+                match self.delete_backups(&key, &mut row, &original_ids) {
                     Ok(done) => done,
                     Err(refusal) => return ApplyResult::Refused(refusal),
                 }
@@ -125,7 +125,7 @@ impl Applier<'_> {
         }
         let stops = row.live().any(|run| run.phase == BackupPhase::Stopping);
         self.state.backups.insert(key.clone(), Arc::new(row));
-        if has_let_go && self.state.workload(&key).is_none() {
+        if had_deleted_backups && self.state.workload(&key).is_none() {
             self.forget_backups(&key);
         }
         if stops {
@@ -151,17 +151,17 @@ impl Applier<'_> {
         if let Some(run) = before.live().find(needs_them) {
             return Err(CommandError::BackupUnderWay { key: key.clone(), run: run.number });
         }
-        let (gone, stay): (Vec<_>, Vec<_>) = row.points.drain(..).partition(|point| named.contains(point.original()));
-        row.points = stay;
-        let Some(newest) = gone.iter().map(|point| point.at).max() else { return Ok(None) };
-        if row.let_go.len() + gone.len() > POINTS_MAX {
+        let (deleted, remaining): (Vec<_>, Vec<_>) = row.points.drain(..).partition(|point| named.contains(point.original()));
+        row.points = remaining;
+        let Some(newest) = deleted.iter().map(|point| point.at).max() else { return Ok(None) };
+        if row.let_go.len() + deleted.len() > POINTS_MAX {
             return Err(CommandError::TooMany { what: "backups that are being removed".into(), limit: POINTS_MAX as u64 });
         }
-        if row.proof.as_ref().is_some_and(|proof| gone.iter().any(|point| point.snapshot == proof.snapshot)) {
+        if row.proof.as_ref().is_some_and(|proof| deleted.iter().any(|point| point.snapshot == proof.snapshot)) {
             row.proof = None;
         }
-        let backups = gone.iter().map(|point| point.original()).collect::<BTreeSet<_>>().len() as u32; // Bounded by `POINTS_MAX`.
-        row.let_go.extend(gone.into_iter().map(|point| DeletedBackup { point, removed_at: None }));
+        let backups = deleted.iter().map(|point| point.original()).collect::<BTreeSet<_>>().len() as u32; // Bounded by `POINTS_MAX`.
+        row.let_go.extend(deleted.into_iter().map(|point| DeletedBackup { point, removed_at: None }));
         self.event(EventKind::Backup, &key.to_string(), EventDetail::BackupsLetGo { backups, newest }, None);
         Ok(Some(()))
     }
@@ -221,11 +221,12 @@ impl Applier<'_> {
         start: Option<optimus_common::DeploymentId>,
     ) -> Option<()> {
         let run = row.run(number)?;
-        let (task, was, since, called_off) = (run.task.clone(), run.phase, run.since, run.called_off);
-        if outcome.is_ok() && (run.undo.is_some() || (was == BackupPhase::Starting && start.is_some())) {
+        let (task, previous_phase, since, cancelled) = (run.task.clone(), run.phase, run.since, run.called_off);
+        if outcome.is_ok() && (run.undo.is_some() || (previous_phase == BackupPhase::Starting && start.is_some())) {
             return None; // A repeated report from a sender that missed the acknowledgement.
         }
-        if let (Ok(outcome), Some(deployment), BackupPhase::Working, BackupTask::Restore { .. }) = (&outcome, start, was, &task) {
+        if let (Ok(outcome), Some(deployment), BackupPhase::Working, BackupTask::Restore { .. }) = (&outcome, start, previous_phase, &task)
+        {
             // The workload must now start successfully on the restored data.
             self.change_run(row, number, |run, at| {
                 (run.phase, run.since, run.said) = (BackupPhase::Starting, at, outcome.said.chars().take(BACKUP_MESSAGE_MAX).collect());
@@ -236,57 +237,57 @@ impl Applier<'_> {
         }
         let (phase, outcome) = match outcome {
             Ok(outcome) => (BackupPhase::Succeeded, outcome),
-            Err(said) => {
-                let phase = if called_off { BackupPhase::Cancelled } else { BackupPhase::Failed };
-                (phase, BackupOutcome { said, ..BackupOutcome::default() })
+            Err(message) => {
+                let phase = if cancelled { BackupPhase::Cancelled } else { BackupPhase::Failed };
+                (phase, BackupOutcome { said: message, ..BackupOutcome::default() })
             }
         };
-        let BackupOutcome { said, point, copies, repository, proof } = outcome;
-        let said: String = said.chars().take(BACKUP_MESSAGE_MAX).collect();
+        let BackupOutcome { said: message, point, copies, repository, proof: drill } = outcome;
+        let message: String = message.chars().take(BACKUP_MESSAGE_MAX).collect();
         self.change_run(row, number, |run, at| {
-            (run.phase, run.since, run.ended_at, run.said) = (phase, at, Some(at), said.clone());
+            (run.phase, run.since, run.ended_at, run.said) = (phase, at, Some(at), message.clone());
         })?;
-        if let Some(mut point) = point.filter(|point| row.points.iter().all(|known| known.snapshot != point.snapshot)) {
+        if let Some(mut point) = point.filter(|point| row.points.iter().all(|existing| existing.snapshot != point.snapshot)) {
             point.known_at = self.at;
             row.points.push(Arc::new(point));
         }
         for copy in copies {
-            if row.points.iter().all(|known| known.snapshot != copy.snapshot) {
+            if row.points.iter().all(|existing| existing.snapshot != copy.snapshot) {
                 // Insert the copy just before its original, so that the original is the newest point with that time.
                 let at = row.points.partition_point(|point| point.known_at < copy.known_at);
                 row.points.insert(at, Arc::new(copy));
             }
         }
-        let over = row.points.len().saturating_sub(POINTS_MAX);
-        row.points.drain(..over);
-        if let Some(mut seen) = repository {
-            seen.at = self.at;
-            row.repositories.retain(|known| known.to != seen.to || known.node != seen.node);
-            row.repositories.push(Arc::new(seen));
-            let over = row.repositories.len().saturating_sub(REPOSITORIES_MAX);
-            row.repositories.drain(..over);
+        let excess = row.points.len().saturating_sub(POINTS_MAX);
+        row.points.drain(..excess);
+        if let Some(mut usage) = repository {
+            usage.at = self.at;
+            row.repositories.retain(|existing| existing.to != usage.to || existing.node != usage.node);
+            row.repositories.push(Arc::new(usage));
+            let excess = row.repositories.len().saturating_sub(REPOSITORIES_MAX);
+            row.repositories.drain(..excess);
         }
-        let mut slow = None;
+        let mut rto_exceeded = None;
         match &task {
             BackupTask::Forget { snapshots, .. } if phase == BackupPhase::Succeeded => {
                 row.points.retain(|point| !snapshots.contains(&point.snapshot));
                 // The second removal also frees the data.
-                row.let_go.retain(|gone| gone.removed_at.is_none() || !snapshots.contains(&gone.point.snapshot));
-                for gone in row.let_go.iter_mut().filter(|gone| snapshots.contains(&gone.point.snapshot)) {
-                    gone.removed_at = Some(self.at);
+                row.let_go.retain(|deleted| deleted.removed_at.is_none() || !snapshots.contains(&deleted.point.snapshot));
+                for deleted in row.let_go.iter_mut().filter(|deleted| snapshots.contains(&deleted.point.snapshot)) {
+                    deleted.removed_at = Some(self.at);
                 }
             }
             // The data was rewound, whether or not the workload starts on it.
             BackupTask::Restore { snapshot, in_place: true, until, .. }
-                if phase == BackupPhase::Succeeded || was == BackupPhase::Starting =>
+                if phase == BackupPhase::Succeeded || previous_phase == BackupPhase::Starting =>
             {
                 let point = row.points.iter().find(|point| point.snapshot == *snapshot);
                 let to = point.map(|point| until.filter(|_| point.continuous).unwrap_or(point.at));
                 // The workload may have written data since the start phase began.
-                let at = if was == BackupPhase::Starting { since } else { self.at };
+                let at = if previous_phase == BackupPhase::Starting { since } else { self.at };
                 row.rewinds.extend(to.map(|to| Rewind { to, at }));
-                let over = row.rewinds.len().saturating_sub(REWINDS_MAX);
-                row.rewinds.drain(..over);
+                let excess = row.rewinds.len().saturating_sub(REWINDS_MAX);
+                row.rewinds.drain(..excess);
             }
             BackupTask::Restore { snapshot, paths, into, .. } if phase == BackupPhase::Succeeded => {
                 let node = row.run(number).and_then(|run| run.node);
@@ -302,35 +303,35 @@ impl Applier<'_> {
                 let point = row.points.iter().find(|point| point.snapshot == *snapshot);
                 let copies_in = point.and_then(|point| point.copy_destination()).map(str::to_owned);
                 record_verification(&mut row.drilled, VerificationRecord { copies_in, at: self.at, part: 0 });
-                if let Some(mut proof) = proof {
-                    proof.at = self.at;
+                if let Some(mut drill) = drill {
+                    drill.at = self.at;
                     let target = policy(self.state, key).and_then(|(_, policy)| policy.rto);
-                    slow = target.filter(|target| proof.took > *target).map(|target| (proof.took, target));
+                    rto_exceeded = target.filter(|target| drill.took > *target).map(|target| (drill.took, target));
                     // A backup cannot be newer than its drill, regardless of its node's clock.
-                    let of = |proof: &DrillRecord| proof.of.min(zero_if_future(proof.at, self.at));
-                    if row.proof.as_ref().is_none_or(|before| of(before) <= of(&proof)) {
-                        row.proof = Some(proof);
+                    let of = |drill: &DrillRecord| drill.of.min(zero_if_future(drill.at, self.at));
+                    if row.proof.as_ref().is_none_or(|before| of(before) <= of(&drill)) {
+                        row.proof = Some(drill);
                     }
                 }
             }
             _ => {}
         }
         let ended = row.runs.iter().filter(|run| run.phase.is_final()).count();
-        let mut over = ended.saturating_sub(BACKUP_RUNS_KEPT);
+        let mut excess = ended.saturating_sub(BACKUP_RUNS_KEPT);
         row.runs.retain(|run| {
-            let drop = over > 0 && run.phase.is_final();
-            over -= usize::from(drop);
+            let drop = excess > 0 && run.phase.is_final();
+            excess -= usize::from(drop);
             !drop
         });
         if let Some(deployment) = start {
             self.restart(key.clone(), deployment, true); // Rejected if the workload has been removed.
         }
-        let what = match phase {
-            BackupPhase::Cancelled => EventDetail::BackupCalledOff { said },
-            _ => EventDetail::BackupEnded { task: task.kind(), failed: phase == BackupPhase::Failed, said },
+        let detail = match phase {
+            BackupPhase::Cancelled => EventDetail::BackupCalledOff { said: message },
+            _ => EventDetail::BackupEnded { task: task.kind(), failed: phase == BackupPhase::Failed, said: message },
         };
-        self.event(EventKind::Backup, &key.to_string(), what, None);
-        if let Some((took, target)) = slow {
+        self.event(EventKind::Backup, &key.to_string(), detail, None);
+        if let Some((took, target)) = rto_exceeded {
             self.event(EventKind::Backup, &key.to_string(), EventDetail::RestoreSlow { took, target }, None);
         }
         Some(())
@@ -340,19 +341,19 @@ impl Applier<'_> {
     fn register_restored_volumes(
         &mut self,
         key: &WorkloadKey,
-        of: &RecoveryPoint,
+        point: &RecoveryPoint,
         paths: &[String],
         into: Option<&Name>,
         node: NodeId,
         number: u64,
     ) {
-        let wanted = |(name, _): &(String, Name)| {
+        let is_selected = |(name, _): &(String, Name)| {
             let is_in = |path: &String| path.trim_start_matches('/').split('/').next().is_none_or(|top| top.is_empty() || top == name);
             paths.is_empty() || paths.iter().any(is_in)
         };
-        let volumes = of.volumes.iter().map(|name| (name.to_string(), name.clone()));
-        let directories = of.directories.iter().map(|path| (directory::to_entry_name(path), directory::to_volume_name(path)));
-        for (_, name) in volumes.chain(directories).filter(wanted) {
+        let volumes = point.volumes.iter().map(|name| (name.to_string(), name.clone()));
+        let directories = point.directories.iter().map(|path| (directory::to_entry_name(path), directory::to_volume_name(path)));
+        for (_, name) in volumes.chain(directories).filter(is_selected) {
             let Ok(name) = Name::new(format!("{name}-restored-{number}")) else { continue }; // The name is too long.
             let (project, environment) = (key.project.clone(), into.unwrap_or(&key.environment).clone());
             self.set_volume(Volume { key: VolumeKey { project, environment, name }, node }); // Rejected if there are too many volumes.
@@ -371,18 +372,18 @@ impl Applier<'_> {
         if sealed.len() > KEY_MAX {
             return too_many("bytes of a key", KEY_MAX as u64);
         }
-        let at = environment.clone().unwrap_or_else(SecretScope::cluster);
-        if let Err(refused) = self.ensure_data_key(&at, vault) {
+        let scope = environment.clone().unwrap_or_else(SecretScope::cluster);
+        if let Err(refused) = self.ensure_data_key(&scope, vault) {
             return refused;
         }
         let mut key = BackupKey { sealed, created_at: self.at, former: vec![] };
         match environment {
             Some(environment) => {
-                if let Some(before) = self.state.backup_keys.get(&environment) {
+                if let Some(previous) = self.state.backup_keys.get(&environment) {
                     if !replace {
                         return self.unchanged();
                     }
-                    key.former = std::iter::once(&before.sealed).chain(&before.former).take(FORMER_KEYS_MAX).cloned().collect();
+                    key.former = std::iter::once(&previous.sealed).chain(&previous.former).take(FORMER_KEYS_MAX).cloned().collect();
                     self.event(EventKind::Backup, &environment.to_string(), EventDetail::BackupPassword, None);
                 }
                 self.state.backup_keys.insert(environment, Arc::new(key));

@@ -33,9 +33,9 @@ impl Applier<'_> {
     }
 
     pub(super) fn too_many_builds(&self, items: &[DeployItem]) -> Option<ApplyResult> {
-        let wanted = items.iter().filter(|item| is_unbuilt(&item.spec)).count();
+        let needed = items.iter().filter(|item| is_unbuilt(&item.spec)).count();
         let live = || self.state.builds.values().filter(|build| !build.phase.is_final()).count();
-        (wanted > 0 && live() + wanted > BUILDS_LIVE_MAX).then(|| too_many("builds that wait", BUILDS_LIVE_MAX as u64))
+        (needed > 0 && live() + needed > BUILDS_LIVE_MAX).then(|| too_many("builds that wait", BUILDS_LIVE_MAX as u64))
     }
 
     /// Subscribes the workload to an identical unfinished build, or creates a new build with this ID.
@@ -43,10 +43,10 @@ impl Applier<'_> {
         let (source, plan) = (spec.artifact.filter(|_| is_unbuilt(spec))?, spec.build.as_ref()?);
         let digest = plan_digest(&key.project, source_dir(spec), plan);
         let same = |build: &Build| !build.phase.is_final() && build.source == source && build.digest == digest;
-        let known = self.state.builds.values().find(|build| same(build)).map(|build| build.id);
-        if let Some(build) = known.and_then(|id| self.state.builds.get_mut(&id)) {
+        let existing = self.state.builds.values().find(|build| same(build)).map(|build| build.id);
+        if let Some(build) = existing.and_then(|id| self.state.builds.get_mut(&id)) {
             Arc::make_mut(build).wanted_by.insert(key.clone());
-            return known;
+            return existing;
         }
         let build = Build {
             id,
@@ -69,9 +69,9 @@ impl Applier<'_> {
             wanted_by: [key.clone()].into(),
         };
         self.state.builds.insert(id, Arc::new(build));
-        let over = self.state.builds.values().filter(|build| build.phase.is_final()).map(|build| build.id);
+        let finished = self.state.builds.values().filter(|build| build.phase.is_final()).map(|build| build.id);
         let surplus = self.state.builds.len().saturating_sub(BUILDS_KEPT);
-        for oldest in over.take(surplus).collect::<Vec<_>>() {
+        for oldest in finished.take(surplus).collect::<Vec<_>>() {
             self.state.builds.remove(&oldest);
         }
         Some(id)
@@ -80,7 +80,7 @@ impl Applier<'_> {
     pub(super) fn build_step(&mut self, id: BuildId, step: BuildStep) -> ApplyResult {
         let Some(row) = self.state.builds.get(&id).filter(|row| !row.phase.is_final()) else { return self.unchanged() };
         let mut build = Build::clone(row);
-        let is_at = |build: &Build, node: NodeId| build.phase == BuildPhase::Working && build.node == Some(node);
+        let is_running_on = |build: &Build, node: NodeId| build.phase == BuildPhase::Working && build.node == Some(node);
         let mut phase = build.phase;
         match step {
             BuildStep::Wait { reason } if phase == BuildPhase::Waiting => build.reason = Some(reason),
@@ -90,13 +90,13 @@ impl Applier<'_> {
                 build.started_at = build.started_at.or(Some(self.at));
                 (build.step, build.reason) = (0, None);
             }
-            BuildStep::Reach { node, step } if is_at(&build, node) && step > build.step => build.step = step,
-            BuildStep::Lose { node, why } if is_at(&build, node) => {
+            BuildStep::Reach { node, step } if is_running_on(&build, node) && step > build.step => build.step = step,
+            BuildStep::Lose { node, why } if is_running_on(&build, node) => {
                 phase = BuildPhase::Waiting;
                 build.lost.push(node);
                 (build.step, build.reason) = (0, Some(Reason::Missing { what: why }));
             }
-            BuildStep::Succeed { node, artifact, image } if is_at(&build, node) => {
+            BuildStep::Succeed { node, artifact, image } if is_running_on(&build, node) => {
                 let Some(row) = self.state.artifacts.get(&artifact) else {
                     return ApplyResult::Refused(CommandError::ArtifactNotStored(artifact));
                 };
@@ -130,9 +130,9 @@ impl Applier<'_> {
             BuildPhase::Failed => Some((EventDetail::BuildFailed, build.reason.clone())),
             BuildPhase::Cancelled => Some((EventDetail::BuildCancelled, build.reason.clone())),
         };
-        if let Some((what, reason)) = notification {
+        if let Some((detail, reason)) = notification {
             for key in build.wanted_by.iter().take(EVENT_WORKLOADS_MAX) {
-                self.event(EventKind::Build, &key.to_string(), what.clone(), reason.clone());
+                self.event(EventKind::Build, &key.to_string(), detail.clone(), reason.clone());
             }
         }
         self.state.builds.insert(id, Arc::new(build));

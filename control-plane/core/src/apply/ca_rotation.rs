@@ -63,8 +63,8 @@ impl Applier<'_> {
         if cluster.authorities.rotation.is_some() || cluster.authorities.steps != steps {
             return ApplyResult::Refused(CommandError::RotationUnderWay);
         }
-        if let Some(without) = self.state.servers.keys().find(|id| !holders.contains(id)) {
-            return ApplyResult::Refused(CommandError::RootKeyNotHeld(*without));
+        if let Some(missing_server) = self.state.servers.keys().find(|id| !holders.contains(id)) {
+            return ApplyResult::Refused(CommandError::RootKeyNotHeld(*missing_server));
         }
         // An environment got its first secret in the meantime. Its data key would be lost with the old root key.
         let rewrapped: BTreeMap<&SecretScope, &Vec<u8>> = vaults.iter().map(|(key, id, _)| (key, id)).collect();
@@ -108,11 +108,11 @@ impl Applier<'_> {
         self.done()
     }
 
-    fn drop_announced(&mut self, number: u32, why: &str) {
+    fn drop_announced(&mut self, number: u32, reason: &str) {
         let Some(authorities) = self.state.cluster.as_mut().map(|c| &mut c.authorities) else { return };
         authorities.rotation = None;
         authorities.steps += 1;
-        let message = format!("the rotation to CA {number} was aborted {why}; CA {} is still signing", authorities.signing);
+        let message = format!("the rotation to CA {number} was aborted {reason}; CA {} is still signing", authorities.signing);
         self.event(EventKind::CaRotation, "cluster", &message, None);
     }
 
@@ -147,8 +147,8 @@ impl Applier<'_> {
         let lagging = match ca_rotation::evaluate_rotation(self.state) {
             RotationDecision::Advance(lagging) => lagging,
             RotationDecision::Abort(lagging) => {
-                let why = format!("after {}: {}", ANNOUNCE_TIMEOUT, ca_rotation::explain_abort(self.state, &lagging));
-                self.drop_announced(number, &why);
+                let reason = format!("after {}: {}", ANNOUNCE_TIMEOUT, ca_rotation::explain_abort(self.state, &lagging));
+                self.drop_announced(number, &reason);
                 return self.done();
             }
             RotationDecision::Idle | RotationDecision::Wait(_) => return self.unchanged(),
@@ -157,7 +157,7 @@ impl Applier<'_> {
         let Some(cluster) = &mut self.state.cluster else { return self.unchanged() };
         let CaRotationState { signing, steps, cross, rotation: active, .. } = &mut cluster.authorities;
         let Some(rotation) = active else { return self.unchanged() };
-        let before = rotation.from;
+        let old_ca = rotation.from;
         *steps += 1;
         let mut message = match from {
             RotationPhase::Announce => {
@@ -170,11 +170,11 @@ impl Applier<'_> {
                 rotation.phase_at = at;
                 rotation.waited = Span(0);
                 rotation.force = false;
-                format!("CA {number} is now signing; CA {before} is still trusted")
+                format!("CA {number} is now signing; CA {old_ca} is still trusted")
             }
             RotationPhase::Sign => {
                 *active = None;
-                format!("CA {before} is no longer trusted")
+                format!("CA {old_ca} is no longer trusted")
             }
         };
         if !lagging_nodes.is_empty() {

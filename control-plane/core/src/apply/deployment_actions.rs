@@ -11,7 +11,7 @@ impl Applier<'_> {
     pub(super) fn deployment_action(
         &mut self,
         key: WorkloadKey,
-        act: DeploymentAction,
+        action: DeploymentAction,
         why: Option<String>,
         id: DeploymentId,
     ) -> ApplyResult {
@@ -19,15 +19,15 @@ impl Applier<'_> {
             Ok(workload) => workload,
             Err(refusal) => return ApplyResult::Refused(refusal),
         };
-        match (&act, self.state.held_deployment(&workload).cloned()) {
+        match (&action, self.state.held_deployment(&workload).cloned()) {
             // Users cannot approve their own deployments. The admin token can, because there may be nobody else.
             (DeploymentAction::Approve { .. }, Some(held)) if held.asked_by == self.actor && self.actor_is_user() => {
                 return ApplyResult::Refused(CommandError::CannotSteer { key, why: DeploymentActionError::OwnApproval });
             }
             (DeploymentAction::Approve { by }, Some(held)) => {
                 let approval = Approval { by: by.clone(), at: self.at, why };
-                let what = EventDetail::DeploymentApproved { by: by.clone(), release: held.release };
-                self.event(EventKind::DeploymentApproved, &key.to_string(), what, None);
+                let detail = EventDetail::DeploymentApproved { by: by.clone(), release: held.release };
+                self.event(EventKind::DeploymentApproved, &key.to_string(), detail, None);
                 match self.state.awaited_build(&held) {
                     Some(_) => self.wait_for_build(&held, Some(approval)),
                     None => self.admit_held(&held, workload, Some(approval)),
@@ -43,49 +43,49 @@ impl Applier<'_> {
             _ => {}
         }
         let newest = workload.deployment.and_then(|id| self.state.deployments.get(&id)).cloned();
-        let cannot = |why: DeploymentActionError| ApplyResult::Refused(CommandError::CannotSteer { key: key.clone(), why });
-        let Some(newest) = newest else { return cannot(DeploymentActionError::NeverDeployed) };
+        let reject = |why: DeploymentActionError| ApplyResult::Refused(CommandError::CannotSteer { key: key.clone(), why });
+        let Some(newest) = newest else { return reject(DeploymentActionError::NeverDeployed) };
         let forward = newest.phase.is_forward();
-        match act {
-            DeploymentAction::Approve { .. } => return cannot(DeploymentActionError::NoneHeld),
+        match action {
+            DeploymentAction::Approve { .. } => return reject(DeploymentActionError::NoneHeld),
             DeploymentAction::Promote => match self.check_promotable(&newest) {
                 Ok(()) => {
                     self.deployment_step(DeploymentStep::Promote { id: newest.id });
                 }
                 Err(_) if newest.promoted => return self.unchanged(),
-                Err(why) => return cannot(why),
+                Err(why) => return reject(why),
             },
-            DeploymentAction::Pause if !forward => return cannot(DeploymentActionError::NotForward),
+            DeploymentAction::Pause if !forward => return reject(DeploymentActionError::NotForward),
             DeploymentAction::Pause if newest.paused.is_some() => return self.unchanged(),
             DeploymentAction::Pause => {
                 let pause = Pause { since: self.at, why };
                 self.set_pause(newest.id, Some(pause));
             }
-            DeploymentAction::Resume if !forward => return cannot(DeploymentActionError::NotForward),
+            DeploymentAction::Resume if !forward => return reject(DeploymentActionError::NotForward),
             DeploymentAction::Resume if newest.paused.is_none() => return self.unchanged(),
             DeploymentAction::Resume => self.set_pause(newest.id, None),
             DeploymentAction::Abort if newest.phase == DeploymentPhase::RollingBack => return self.unchanged(),
-            DeploymentAction::Abort if !forward => return cannot(DeploymentActionError::NoneUnderWay),
+            DeploymentAction::Abort if !forward => return reject(DeploymentActionError::NoneUnderWay),
             DeploymentAction::Abort => self.abort_deployment(&newest, workload, Reason::CalledOff { why }, true),
             DeploymentAction::Retry => {
                 use DeploymentPhase::*;
                 if !matches!(newest.phase, Failed | RolledBack | Cancelled) {
-                    return cannot(DeploymentActionError::NotFailed);
+                    return reject(DeploymentActionError::NotFailed);
                 }
                 return self.redeploy_release(workload, id, newest.release, "retry", true);
             }
             DeploymentAction::RollBack { to } => {
-                let to_before = to.is_none() || to == newest.from_release;
-                if newest.phase == DeploymentPhase::RollingBack && to_before {
+                let to_previous = to.is_none() || to == newest.from_release;
+                if newest.phase == DeploymentPhase::RollingBack && to_previous {
                     return self.unchanged();
                 }
-                if forward && newest.from_release.is_some() && to_before {
+                if forward && newest.from_release.is_some() && to_previous {
                     self.abort_deployment(&newest, workload, Reason::CalledOff { why }, false);
                 } else {
                     let held = newest.phase == DeploymentPhase::Failed && workload.release == newest.release;
                     let before = if held { newest.from_release } else { None };
                     let Some(to) = to.or(before).or_else(|| self.previous_good_release(&workload)) else {
-                        return cannot(DeploymentActionError::NoOtherRelease);
+                        return reject(DeploymentActionError::NoOtherRelease);
                     };
                     return self.redeploy_release(workload, id, to, "rollback", false);
                 }
@@ -99,15 +99,15 @@ impl Applier<'_> {
         let Some(row) = self.state.deployments.get_mut(&id) else { return };
         let row = Arc::make_mut(row);
         // On resume, the deadline restarts and the remaining bake time is preserved.
-        if let (Some(before), None) = (&row.paused, &pause) {
-            let stood = at.since(before.since);
+        if let (Some(previous), None) = (&row.paused, &pause) {
+            let paused_for = at.since(previous.since);
             row.progress_at = at;
-            row.since = row.since.map(|since| (since + stood).min(at));
+            row.since = row.since.map(|since| (since + paused_for).min(at));
         }
         row.paused = pause.clone();
         let (subject, release) = (row.key.to_string(), row.release);
-        let what = if pause.is_some() { EventDetail::DeploymentPaused(release) } else { EventDetail::DeploymentResumed(release) };
-        self.event(EventKind::DeploymentPaused, &subject, what, pause.map(|p| Reason::Paused { since: p.since, why: p.why }));
+        let detail = if pause.is_some() { EventDetail::DeploymentPaused(release) } else { EventDetail::DeploymentResumed(release) };
+        self.event(EventKind::DeploymentPaused, &subject, detail, pause.map(|p| Reason::Paused { since: p.since, why: p.why }));
     }
 
     /// Checks that the deployment can be promoted, which requires all canaries to be ready now.
@@ -134,7 +134,7 @@ impl Applier<'_> {
             Arc::make_mut(row).called_off = true;
         }
         match deployment.from_release {
-            Some(before) => self.roll_back(deployment, workload, before, reason),
+            Some(previous) => self.roll_back(deployment, workload, previous, reason),
             None => {
                 self.end_deployment(deployment.id, DeploymentPhase::Cancelled, Some(reason));
                 // Aborting a first release stops the workload. Aborting a scale keeps the release running.
@@ -148,10 +148,10 @@ impl Applier<'_> {
     /// Returns the newest different release that was deployed successfully and is still stored.
     fn previous_good_release(&self, workload: &Workload) -> Option<u64> {
         let current = self.state.release(&workload.key, workload.release)?;
-        let good = |d: &&Arc<Deployment>| d.phase == DeploymentPhase::Succeeded && d.release != workload.release;
-        let kept =
+        let succeeded = |d: &&Arc<Deployment>| d.phase == DeploymentPhase::Succeeded && d.release != workload.release;
+        let retained_release =
             |d: &Arc<Deployment>| self.state.release(&workload.key, d.release).filter(|r| !r.is_equivalent_to(current)).map(|r| r.number);
-        self.state.deployments_of(&workload.key).rev().filter(good).find_map(kept)
+        self.state.deployments_of(&workload.key).rev().filter(succeeded).find_map(retained_release)
     }
 
     fn redeploy_release(

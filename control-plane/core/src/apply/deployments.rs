@@ -29,23 +29,23 @@ impl Applier<'_> {
     }
 
     /// Builds a deployment row in `phase`. A plain scale has nothing to prepare and starts in `Placing`.
-    pub(super) fn new_deployment(&self, workload: &Workload, begin: DeploymentParams, phase: DeploymentPhase) -> Deployment {
-        let DeploymentParams { id, release, from, from_copies, trigger } = begin;
+    pub(super) fn new_deployment(&self, workload: &Workload, params: DeploymentParams, phase: DeploymentPhase) -> Deployment {
+        let DeploymentParams { id, release, from, from_copies, trigger } = params;
         let from_release = from.filter(|&from| from != release);
         let row = self.state.release(&workload.key, release).cloned();
         let old = from_release.and_then(|from| self.state.release(&workload.key, from)).map(|r| r.spec.clone());
         // A retry after promotion continues from there, because no complete old set is left to keep.
         let newest = workload.deployment.and_then(|id| self.state.deployments.get(&id));
-        let goes_on =
+        let resumed =
             newest.filter(|d| trigger == "retry" && d.phase == DeploymentPhase::Failed && workload.release == release && !d.keeps_old());
         let strategy = match (&row, trigger) {
-            (Some(row), "deploy" | "retry") if goes_on.is_none() => strategy_of(old.as_deref(), &row.spec, row.fresh),
+            (Some(row), "deploy" | "retry") if resumed.is_none() => strategy_of(old.as_deref(), &row.spec, row.fresh),
             _ => Strategy::Rolling,
         };
         // Replicas of the release exist only if its release command has succeeded.
-        let begun = || self.state.allocs_of(&workload.key).any(|a| a.release == release && !a.is_release_step());
-        let shut = row.as_ref().is_some_and(|row| needs_release_command(workload, row, trigger)) && !begun();
-        let scale = trigger == "scale" && !shut;
+        let has_replicas = || self.state.allocs_of(&workload.key).any(|a| a.release == release && !a.is_release_step());
+        let awaits_release_command = row.as_ref().is_some_and(|row| needs_release_command(workload, row, trigger)) && !has_replicas();
+        let scale = trigger == "scale" && !awaits_release_command;
         let mut deployment = Deployment {
             id,
             key: workload.key.clone(),
@@ -83,10 +83,10 @@ impl Applier<'_> {
         deployment
     }
 
-    pub(super) fn start_deployment(&mut self, workload: &mut Workload, begin: DeploymentParams) {
-        let (id, release, trigger) = (begin.id, begin.release, begin.trigger);
+    pub(super) fn start_deployment(&mut self, workload: &mut Workload, params: DeploymentParams) {
+        let (id, release, trigger) = (params.id, params.release, params.trigger);
         self.end_running(workload, DeploymentPhase::Superseded, Some(Reason::Superseded { by: release }));
-        let deployment = self.new_deployment(workload, begin, DeploymentPhase::Preparing);
+        let deployment = self.new_deployment(workload, params, DeploymentPhase::Preparing);
         self.state.insert_deployment(deployment);
         workload.release = release;
         workload.newest = workload.newest.max(release);
@@ -94,8 +94,8 @@ impl Applier<'_> {
         workload.updated_at = self.at;
         workload.revision = self.index;
         workload.deployment = Some(id);
-        let what = EventDetail::DeploymentStarted { trigger: trigger.to_owned(), release };
-        self.event(EventKind::DeploymentStarted, &workload.key.to_string(), what, None);
+        let detail = EventDetail::DeploymentStarted { trigger: trigger.to_owned(), release };
+        self.event(EventKind::DeploymentStarted, &workload.key.to_string(), detail, None);
         self.trim_history(&workload.key, release, workload.stable);
     }
 
@@ -234,10 +234,10 @@ impl Applier<'_> {
         let (at, records_history) = (self.at, self.records_phase_history());
         let Some(row) = self.deployment_mut(old.id) else { return };
         // The next canary step enters `Shifting` again, which is not a relapse.
-        let back = to <= DeploymentPhase::Health
+        let is_relapse = to <= DeploymentPhase::Health
             && matches!(old.phase, DeploymentPhase::Shifting | DeploymentPhase::Baking | DeploymentPhase::Promoting);
         // Time spent waiting does not count against the deadline of the following phase.
-        let fresh_clock = to > DeploymentPhase::Health || old.phase == DeploymentPhase::Preparing || step != old.step || back;
+        let resets_deadline = to > DeploymentPhase::Health || old.phase == DeploymentPhase::Preparing || step != old.step || is_relapse;
         row.phase = to;
         row.since = Some(at);
         if step != row.step || weight != row.weight {
@@ -247,8 +247,8 @@ impl Applier<'_> {
         row.step = step;
         row.prepared = true;
         row.lacks = None;
-        row.relapses += u32::from(back && !excused);
-        if fresh_clock && row.relapses <= RELAPSES_MAX {
+        row.relapses += u32::from(is_relapse && !excused);
+        if resets_deadline && row.relapses <= RELAPSES_MAX {
             row.progress_at = at;
         }
         if records_history {
@@ -288,24 +288,24 @@ impl Applier<'_> {
     fn fail(&mut self, deployment: &Deployment, workload: Workload, reason: Reason) {
         let (key, id) = (&deployment.key, deployment.id);
         let release = self.state.release(key, deployment.release).cloned();
-        let before = deployment.from_release.and_then(|n| self.state.release(key, n)).cloned();
+        let previous = deployment.from_release.and_then(|n| self.state.release(key, n)).cloned();
         let auto = release.as_ref().is_none_or(|r| r.spec.update.auto_rollback);
-        match before {
+        match previous {
             _ if deployment.phase == DeploymentPhase::RollingBack => self.end_deployment(id, DeploymentPhase::Failed, Some(reason)),
-            Some(before) if release.is_some_and(|r| r.is_equivalent_to(&before)) => {
-                let reason = Reason::NothingToGoBackTo { release: before.number, last: Box::new(reason) };
+            Some(previous) if release.is_some_and(|r| r.is_equivalent_to(&previous)) => {
+                let reason = Reason::NothingToGoBackTo { release: previous.number, last: Box::new(reason) };
                 self.end_deployment(id, DeploymentPhase::Failed, Some(reason));
             }
-            Some(before) if auto => self.roll_back(deployment, workload, before.number, reason),
+            Some(previous) if auto => self.roll_back(deployment, workload, previous.number, reason),
             _ => self.end_deployment(id, DeploymentPhase::Failed, Some(reason)),
         }
     }
 
     /// Starts a rollback as a phase of the same deployment. It creates no release, uses no canary and keeps the old
     /// replicas that still run.
-    pub(super) fn roll_back(&mut self, deployment: &Deployment, workload: Workload, before: u64, reason: Reason) {
+    pub(super) fn roll_back(&mut self, deployment: &Deployment, workload: Workload, previous: u64, reason: Reason) {
         let copies = deployment.from_copies.unwrap_or(workload.copies);
-        self.put_workload(Workload { release: before, copies, updated_at: self.at, revision: self.index, ..workload });
+        self.put_workload(Workload { release: previous, copies, updated_at: self.at, revision: self.index, ..workload });
         let at = self.at;
         if let Some(row) = self.deployment_mut(deployment.id) {
             row.progress = 0;

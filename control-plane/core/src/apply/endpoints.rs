@@ -33,8 +33,8 @@ impl Applier<'_> {
         let mut counted = false;
         for (alloc, sample) in counts {
             let Some(alloc) = self.state.allocs.get(&alloc) else { continue };
-            let of = self.state.workloads.get(&alloc.key).and_then(|w| w.deployment);
-            let Some(row) = of.and_then(|id| self.state.deployments.get_mut(&id)) else { continue };
+            let deployment_id = self.state.workloads.get(&alloc.key).and_then(|w| w.deployment);
+            let Some(row) = deployment_id.and_then(|id| self.state.deployments.get_mut(&id)) else { continue };
             let compared = row.keeps_old() && matches!(row.phase, DeploymentPhase::Baking | DeploymentPhase::Promoting);
             let row = if compared { Arc::make_mut(row) } else { continue };
             let side = match alloc.release {
@@ -52,12 +52,12 @@ impl Applier<'_> {
         let at = self.at;
         retain(&mut self.state.routers, |name, row| *name == router || at.since(zero_if_future(row.heard_at, at)) < ROUTER_TIMEOUT);
         let generation = generation.min(self.index);
-        let before = self.state.routers.get(&router).copied();
-        if before.is_none() && self.state.routers.len() >= ROUTERS_MAX {
+        let previous = self.state.routers.get(&router).copied();
+        if previous.is_none() && self.state.routers.len() >= ROUTERS_MAX {
             return too_many("routers", ROUTERS_MAX as u64);
         }
         // A lower generation is accepted, because the router may have lost its state.
-        if before.is_some_and(|row| row.generation == generation && at.since(zero_if_future(row.heard_at, at)) < ACK_DEDUP_WINDOW) {
+        if previous.is_some_and(|row| row.generation == generation && at.since(zero_if_future(row.heard_at, at)) < ACK_DEDUP_WINDOW) {
             return self.unchanged();
         }
         self.state.routers.insert(router, RouterRow { generation, heard_at: at });

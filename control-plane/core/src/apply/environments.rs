@@ -27,13 +27,13 @@ impl Applier<'_> {
 
     /// Drops the row of an empty environment that has no rules. The next deploy recreates it.
     pub(super) fn prune_environment(&mut self, key: &EnvironmentKey) {
-        let plain = self.state.environments.get(key).is_some_and(|row| row.rules == EnvironmentRules::default());
-        let is_here = |project: &Name, environment: &Name| *project == key.project && *environment == key.environment;
+        let has_default_rules = self.state.environments.get(key).is_some_and(|row| row.rules == EnvironmentRules::default());
+        let in_environment = |project: &Name, environment: &Name| *project == key.project && *environment == key.environment;
         let used = self.state.workloads_in(&key.project, &key.environment).next().is_some()
             || self.state.secrets_in(key).next().is_some()
-            || self.state.backups.keys().any(|of| is_here(&of.project, &of.environment))
-            || self.state.volumes.keys().any(|of| is_here(&of.project, &of.environment));
-        if plain && !used {
+            || self.state.backups.keys().any(|owner| in_environment(&owner.project, &owner.environment))
+            || self.state.volumes.keys().any(|owner| in_environment(&owner.project, &owner.environment));
+        if has_default_rules && !used {
             self.state.environments.remove(key);
         }
     }
@@ -45,22 +45,22 @@ impl Applier<'_> {
     }
 
     pub(super) fn set_environment(&mut self, key: EnvironmentKey, rules: EnvironmentRules, if_revision: Option<u64>) -> ApplyResult {
-        let known = self.state.environments.get(&key).cloned();
-        let now = known.as_ref().map_or(0, |row| row.revision);
+        let existing = self.state.environments.get(&key).cloned();
+        let now = existing.as_ref().map_or(0, |row| row.revision);
         if let Some(expected) = if_revision.filter(|expected| *expected != now) {
             return ApplyResult::Refused(CommandError::EnvironmentChanged { key, expected, now });
         }
-        if known.as_ref().is_some_and(|row| row.rules == rules) {
+        if existing.as_ref().is_some_and(|row| row.rules == rules) {
             return self.unchanged();
         }
-        if known.is_none() && self.state.environments.len() >= ENVIRONMENTS_MAX {
+        if existing.is_none() && self.state.environments.len() >= ENVIRONMENTS_MAX {
             return too_many("environments", ENVIRONMENTS_MAX as u64);
         }
-        let what = if known.is_some() { EventDetail::EnvironmentChanged } else { EventDetail::EnvironmentCreated };
-        let created_at = known.map_or(self.at, |row| row.created_at);
+        let detail = if existing.is_some() { EventDetail::EnvironmentChanged } else { EventDetail::EnvironmentCreated };
+        let created_at = existing.map_or(self.at, |row| row.created_at);
         let subject = key.to_string();
         self.state.environments.insert(key, Arc::new(Environment { created_at, revision: self.index, rules }));
-        self.event(EventKind::EnvironmentChanged, &subject, what, None);
+        self.event(EventKind::EnvironmentChanged, &subject, detail, None);
         self.done()
     }
 
@@ -84,9 +84,9 @@ impl Applier<'_> {
         &self,
         key: &WorkloadKey,
         spec: &optimus_common::spec::WorkloadSpec,
-        copies: Option<u32>,
+        replicas: Option<u32>,
     ) -> Option<CommandError> {
-        let above = self.state.rules_of(key)?.exceeded_maximum(&spec.resources, copies.unwrap_or(0))?;
+        let above = self.state.rules_of(key)?.exceeded_maximum(&spec.resources, replicas.unwrap_or(0))?;
         Some(CommandError::AboveMaximum { key: key.clone(), above })
     }
 
@@ -97,14 +97,14 @@ impl Applier<'_> {
     }
 
     /// Creates a held deployment, superseding any that is already held.
-    pub(super) fn hold(&mut self, mut workload: Workload, begin: DeploymentParams) {
-        let (id, release) = (begin.id, begin.release);
+    pub(super) fn hold(&mut self, mut workload: Workload, params: DeploymentParams) {
+        let (id, release) = (params.id, params.release);
         self.drop_held(&mut workload, DeploymentPhase::Superseded, Reason::Superseded { by: release });
         self.mark_held(&workload.key, release, true);
         // The build runs even while the deployment is held, because it changes no replica.
         let build = self.build_for(&workload.key, release, BuildId(id.0));
         let phase = if build.is_some() && !self.may_hold(&workload.key) { DeploymentPhase::Building } else { DeploymentPhase::Held };
-        let row = Deployment { build, ..self.new_deployment(&workload, begin, phase) };
+        let row = Deployment { build, ..self.new_deployment(&workload, params, phase) };
         self.state.insert_deployment(row);
         workload.newest = workload.newest.max(release);
         workload.held = Some(id);

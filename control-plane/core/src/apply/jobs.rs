@@ -16,8 +16,8 @@ use crate::jobs::decided_until;
 const INDEX_MAX: u32 = u32::MAX - REPLICAS_MAX;
 
 impl Applier<'_> {
-    pub(super) fn start_run(&mut self, order: JobRunRequest) -> ApplyResult {
-        let JobRunRequest { key, id, params, payload } = order;
+    pub(super) fn start_run(&mut self, request: JobRunRequest) -> ApplyResult {
+        let JobRunRequest { key, id, params, payload } = request;
         let (workload, spec) = match self.running_job(&key) {
             Ok(found) => found,
             Err(refusal) => return ApplyResult::Refused(refusal),
@@ -153,8 +153,8 @@ impl Applier<'_> {
     /// Records that one of the run's allocations has exited on its own, and returns its slot.
     fn record_alloc_exit(&mut self, run: &JobRun, alloc: AllocId, succeeded: bool) -> Option<u32> {
         let row = self.state.allocs.get(&alloc)?;
-        let fits = row.key == run.job && run.slots().contains(&row.index) && !run.done.contains(&row.index);
-        if !fits || row.is_complete() != succeeded || !row.phase().is_terminal() || !(row.run || succeeded) {
+        let is_open_slot = row.key == run.job && run.slots().contains(&row.index) && !run.done.contains(&row.index);
+        if !is_open_slot || row.is_complete() != succeeded || !row.phase().is_terminal() || !(row.run || succeeded) {
             return None;
         }
         let index = row.index;
@@ -233,12 +233,12 @@ impl Applier<'_> {
             params,
             payload,
         });
-        let what = match (trigger, due) {
+        let detail = match (trigger, due) {
             (_, Some(due)) => EventDetail::RunDue { number, at: due.local.clone() },
             (Trigger::Deploy, None) => EventDetail::RunDeployed { number, release },
             _ => EventDetail::RunAsked(number),
         };
-        self.event(EventKind::RunStarted, &key.to_string(), what, None);
+        self.event(EventKind::RunStarted, &key.to_string(), detail, None);
     }
 
     fn end_run(&mut self, mut run: JobRun, phase: RunPhase, reason: Option<Reason>) {
@@ -286,11 +286,11 @@ pub fn check_input(rules: &RunPolicy, params: &BTreeMap<String, String>, payload
     if let Some(missing) = rules.params.iter().find(|name| !params.contains_key(*name)) {
         return refuse(RunInputError::Missing(missing.clone()));
     }
-    if let Some((odd, _)) = params.iter().find(|(name, _)| !rules.params.contains(name)) {
-        return refuse(RunInputError::Unknown(odd.chars().take(64).collect()));
+    if let Some((unknown, _)) = params.iter().find(|(name, _)| !rules.params.contains(name)) {
+        return refuse(RunInputError::Unknown(unknown.chars().take(64).collect()));
     }
-    if let Some((long, _)) = params.iter().find(|(_, value)| value.len() > PARAM_MAX || value.contains('\0')) {
-        return refuse(RunInputError::Unfit { name: long.clone() });
+    if let Some((invalid, _)) = params.iter().find(|(_, value)| value.len() > PARAM_MAX || value.contains('\0')) {
+        return refuse(RunInputError::Unfit { name: invalid.clone() });
     }
     match (payload, rules.payload) {
         (None, PayloadRule::Required) => refuse(RunInputError::NoPayload),

@@ -45,11 +45,11 @@ impl State {
     pub fn apply(&mut self, index: u64, proposal: Proposal) -> ApplyResult {
         let Proposal { at, request, command } = proposal;
         if let Some((id, digest)) = &request
-            && let Some(known) = self.requests.get(id)
+            && let Some(stored) = self.requests.get(id)
             && !is_injected("no-request-dedup")
         {
             self.index = index;
-            return if known.digest == *digest { known.answer.clone() } else { ApplyResult::Refused(CommandError::RequestReused) };
+            return if stored.digest == *digest { stored.answer.clone() } else { ApplyResult::Refused(CommandError::RequestReused) };
         }
         self.index = index;
         if let Some((id, _)) = &request
@@ -60,8 +60,8 @@ impl State {
                 return ApplyResult::Refused(CommandError::KeysUsedUp);
             }
         }
-        let mut step = Applier { at, index, state: self, actor: None };
-        let answer = step.dispatch(command);
+        let mut applier = Applier { at, index, state: self, actor: None };
+        let answer = applier.dispatch(command);
         if let Some((id, digest)) = request {
             self.store_result(id, IdempotencyRecord { at, index, digest, answer: answer.clone() });
             self.evict_results(at, None);
@@ -219,8 +219,8 @@ impl Applier<'_> {
 
 /// Removes the rows for which `keep` returns `false`.
 fn retain<K: Ord + Clone, V: Clone>(table: &mut OrdMap<K, V>, keep: impl Fn(&K, &V) -> bool) {
-    let drop: Vec<K> = table.iter().filter(|(k, v)| !keep(k, v)).map(|(k, _)| k.clone()).collect();
-    for key in drop {
+    let removed_keys: Vec<K> = table.iter().filter(|(k, v)| !keep(k, v)).map(|(k, _)| k.clone()).collect();
+    for key in removed_keys {
         table.remove(&key);
     }
 }

@@ -9,8 +9,8 @@ impl Applier<'_> {
             return ApplyResult::Refused(CommandError::NoSuchNode(node));
         };
         let mut new = row.clone();
-        let mut unflag = false;
-        let what = match change {
+        let mut cancels_drain = false;
+        let detail = match change {
             NodeChange::Labels(labels) => {
                 for (key, value) in labels {
                     match value {
@@ -29,14 +29,14 @@ impl Applier<'_> {
                 EventDetail::NodeCordoned
             }
             NodeChange::Uncordon => {
-                unflag = new.drain.take().is_some();
+                cancels_drain = new.drain.take().is_some();
                 new.cordoned = false;
                 EventDetail::NodeUncordoned
             }
             NodeChange::CancelDrain => {
                 if let Some(drain) = new.drain.take() {
                     new.cordoned = drain.was_cordoned;
-                    unflag = true;
+                    cancels_drain = true;
                 }
                 EventDetail::DrainCancelled
             }
@@ -55,7 +55,7 @@ impl Applier<'_> {
                 new.labels = labels.into_iter().collect();
                 new.pool = pool.filter(|p| p.as_str() != DEFAULT_POOL);
                 new.cordoned = cordoned;
-                unflag = !cordoned && new.drain.take().is_some();
+                cancels_drain = !cordoned && new.drain.take().is_some();
                 EventDetail::NodeSet
             }
         };
@@ -68,10 +68,10 @@ impl Applier<'_> {
         let kind = if new.is_draining() && !row.is_draining() { EventKind::NodeDraining } else { EventKind::NodeChanged };
         let subject = format!("node/{}", row.facts.name);
         self.state.insert_node(new);
-        if unflag {
+        if cancels_drain {
             self.cancel_migrations(node);
         }
-        self.event(kind, &subject, what, None);
+        self.event(kind, &subject, detail, None);
         self.done()
     }
 
@@ -109,20 +109,20 @@ impl Applier<'_> {
     /// move.
     pub(super) fn mark_for_rebalance(&mut self, moves: Vec<AllocId>) -> ApplyResult {
         let mut row = self.state.rebalance.unwrap_or_default();
-        let begins = self.at >= zero_if_future(row.since, self.at) + row.every;
-        if begins {
+        let starts_interval = self.at >= zero_if_future(row.since, self.at) + row.every;
+        if starts_interval {
             row.since = self.at;
             row.moved = 0;
         }
-        let left = row.moves.saturating_sub(row.moved) as usize;
+        let remaining = row.moves.saturating_sub(row.moved) as usize;
         let mut moved = 0;
-        for id in moves.into_iter().take(left) {
+        for id in moves.into_iter().take(remaining) {
             // A newer release may have bound the allocation to its node with a volume, so it could only restart there.
             let release = self.state.allocs.get(&id).and_then(|a| self.state.release(&a.key, a.release));
-            let free = release.is_some_and(|r| r.spec.placement.volumes.is_empty());
-            moved += u32::from(free && self.migrate(id));
+            let is_movable = release.is_some_and(|r| r.spec.placement.volumes.is_empty());
+            moved += u32::from(is_movable && self.migrate(id));
         }
-        if moved == 0 && !(begins && row.automatic) {
+        if moved == 0 && !(starts_interval && row.automatic) {
             return self.unchanged();
         }
         row.moved += moved;

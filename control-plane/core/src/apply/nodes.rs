@@ -18,8 +18,8 @@ impl Applier<'_> {
             return too_many("join tokens", TOKENS_MAX as u64);
         }
         self.state.tokens.insert(id, Arc::new(JoinToken { id, secret_hash, created_at: at, expires_at, uses_left: uses, role }));
-        let what = EventDetail::TokenCreated { uses, role, until: expires_at };
-        self.event(EventKind::TokenCreated, &format!("token/{id}"), what, None);
+        let detail = EventDetail::TokenCreated { uses, role, until: expires_at };
+        self.event(EventKind::TokenCreated, &format!("token/{id}"), detail, None);
         self.done()
     }
 
@@ -39,14 +39,14 @@ impl Applier<'_> {
     }
 
     pub(super) fn admit_node(&mut self, token: TokenId, node: NodeId, name: String, key: Vec<u8>, expires: Timestamp) -> ApplyResult {
-        if self.state.nodes.get(&node).is_some_and(|known| known.key_fingerprint == key) {
+        if self.state.nodes.get(&node).is_some_and(|existing| existing.key_fingerprint == key) {
             return self.unchanged(); // A duplicate proposal must not consume a second use.
         }
         let full = self.state.nodes.len() >= NODES_MAX;
         let within_limit = if full { Err(CommandError::TooMany { what: "nodes".into(), limit: NODES_MAX as u64 }) } else { Ok(()) };
         if let Err(refusal) = within_limit.and_then(|()| self.use_token(token, Role::Agent)) {
-            let what = EventDetail::JoinRefused(Box::new(refusal.clone()));
-            self.event(EventKind::TokenRefused, &format!("node/{name}"), what, None);
+            let detail = EventDetail::JoinRefused(Box::new(refusal.clone()));
+            self.event(EventKind::TokenRefused, &format!("node/{name}"), detail, None);
             return ApplyResult::Refused(refusal);
         }
         let facts = NodeFingerprint { name: name.clone(), ..NodeFingerprint::default() };
@@ -97,11 +97,11 @@ impl Applier<'_> {
             self.event(EventKind::NodeUp, &format!("node/{name}"), EventDetail::NodeUp, None);
             self.bump_endpoints_on(node);
         }
-        for what in raised {
-            self.event(EventKind::NodeChanged, &format!("node/{name}"), &what, None);
+        for message in raised {
+            self.event(EventKind::NodeChanged, &format!("node/{name}"), &message, None);
         }
-        for what in cleared {
-            self.event(EventKind::NodeChanged, &format!("node/{name}"), EventDetail::NoLonger(what), None);
+        for message in cleared {
+            self.event(EventKind::NodeChanged, &format!("node/{name}"), EventDetail::NoLonger(message), None);
         }
         self.done()
     }
@@ -133,12 +133,12 @@ impl Applier<'_> {
     pub(super) fn remove_node(&mut self, node: NodeId) -> ApplyResult {
         self.bump_endpoints_on(node);
         let Some(row) = self.state.remove_node(node) else { return ApplyResult::Refused(CommandError::NoSuchNode(node)) };
-        let copies: Vec<_> = self.state.allocs_on(node).map(|a| a.id).collect();
-        let what = EventDetail::NodeRemoved { copies: copies.len() as u32 };
-        for id in copies {
+        let alloc_ids: Vec<_> = self.state.allocs_on(node).map(|a| a.id).collect();
+        let detail = EventDetail::NodeRemoved { copies: alloc_ids.len() as u32 };
+        for id in alloc_ids {
             self.state.remove_alloc(id);
         }
-        self.event(EventKind::NodeRemoved, &format!("node/{}", row.facts.name), what, None);
+        self.event(EventKind::NodeRemoved, &format!("node/{}", row.facts.name), detail, None);
         self.done()
     }
 

@@ -78,8 +78,8 @@ impl Applier<'_> {
         }
         if spec.placement.exclusive {
             // The allocations on unreachable nodes have been fenced, and must not restart when their nodes return.
-            let left: Vec<AllocId> = self.state.allocs_in_slot(&key, index).filter(|a| a.run && !a.has_ended()).map(|a| a.id).collect();
-            for id in left {
+            let fenced: Vec<AllocId> = self.state.allocs_in_slot(&key, index).filter(|a| a.run && !a.has_ended()).map(|a| a.id).collect();
+            for id in fenced {
                 self.stop_alloc(id, Reason::Replaced { release });
             }
         }
@@ -119,10 +119,10 @@ impl Applier<'_> {
         let Some(workload) = self.state.workloads.get(&key).filter(|w| !w.stopped && w.release == release).cloned() else { return false };
         let Some(deployment) = self.running_deployment(&workload) else { return false };
         let (id, spec) = (deployment.id, self.state.release(&key, release).and_then(|r| r.spec.release_step()));
-        let begins = deployment.release == release && deployment.release_step.is_none() && deployment.paused.is_none();
-        let wanted = begins && crate::deployments::awaits_release_command(self.state, &workload, &deployment);
+        let can_start = deployment.release == release && deployment.release_step.is_none() && deployment.paused.is_none();
+        let is_desired = can_start && crate::deployments::awaits_release_command(self.state, &workload, &deployment);
         let Some(spec) = spec.filter(|spec| scheduler::fits(self.state, node, &key, spec, None, self.at).is_ok()) else { return false };
-        if !wanted || !deployment.phase.is_forward() || self.state.allocs.contains_key(&alloc) {
+        if !is_desired || !deployment.phase.is_forward() || self.state.allocs.contains_key(&alloc) {
             return false;
         }
         if let Some(row) = self.state.deployments.get_mut(&id) {
@@ -139,10 +139,10 @@ impl Applier<'_> {
         match self.state.release(key, release).map(|r| r.spec.kind) {
             Some(Kind::Service) => self.slot_accepts_release(workload, index, release),
             Some(Kind::Daemon) => {
-                let is_before = || self.deployment_keeping_previous(workload).is_some_and(|d| d.from_release == Some(release));
+                let is_previous_release = || self.deployment_keeping_previous(workload).is_some_and(|d| d.from_release == Some(release));
                 // A node runs one replica of a daemon, so the old one must end first.
                 let is_free = || !self.state.allocs_on(node).any(|a| a.key == *key && !a.has_ended());
-                (workload.release == release || is_before()) && is_free()
+                (workload.release == release || is_previous_release()) && is_free()
             }
             Some(Kind::Job) => self
                 .state
@@ -154,9 +154,9 @@ impl Applier<'_> {
 
     /// Returns whether a service's slot should hold this release: the target, or the previous release while it is kept.
     fn slot_accepts_release(&self, workload: &Workload, index: u32, release: u64) -> bool {
-        let before = self.deployment_keeping_previous(workload);
+        let keeping_previous = self.deployment_keeping_previous(workload);
         (workload.release == release && index < workload.copies)
-            || before
+            || keeping_previous
                 .is_some_and(|d| d.from_release == Some(release) && index < d.from_copies.unwrap_or(workload.copies).max(workload.copies))
     }
 
@@ -187,8 +187,8 @@ impl Applier<'_> {
         let (Some(old), Some(new)) = (self.state.release(&alloc.key, alloc.release), self.state.release(&alloc.key, release)) else {
             return false;
         };
-        let wanted = self.state.workloads.get(&alloc.key).is_some_and(|w| w.release == release);
-        if !wanted
+        let is_target = self.state.workloads.get(&alloc.key).is_some_and(|w| w.release == release);
+        if !is_target
             || !crate::state::can_update_in_place(self.state, old, new)
             || !scheduler::fits_resized(self.state, &alloc, &old.spec, &new.spec)
         {
@@ -224,15 +224,16 @@ impl Applier<'_> {
     fn record_slot_failure(&mut self, row: &Alloc) {
         let port_taken = matches!(row.status.as_ref().and_then(|s| s.reason.as_ref()), Some(Reason::PortTaken { .. }));
         let slot = (row.key.clone(), row.index);
-        let known = self.state.failures.get(&slot).cloned();
-        let own = known.as_ref().and_then(|f| f.for_release(row.release));
+        let existing = self.state.failures.get(&slot).cloned();
+        let own = existing.as_ref().and_then(|f| f.for_release(row.release));
         let (count, mut nodes) = own.map_or((0, vec![]), |f| (f.count, f.nodes.clone()));
         if !port_taken {
             nodes.retain(|node| *node != row.node);
             nodes.push(row.node);
             nodes.drain(..nodes.len().saturating_sub(FAILED_NODES_KEPT));
         }
-        let other = known.and_then(|f| if f.release == row.release { f.other } else { Some(Box::new(SlotFailures { other: None, ..f })) });
+        let other =
+            existing.and_then(|f| if f.release == row.release { f.other } else { Some(Box::new(SlotFailures { other: None, ..f })) });
         let failures = SlotFailures { release: row.release, count: count.saturating_add(1), last_at: self.at, nodes, other };
         self.state.failures.insert(slot, failures);
     }
@@ -241,9 +242,9 @@ impl Applier<'_> {
     /// not find them in its desired set and stops them.
     fn finish_removal(&mut self, key: &WorkloadKey) -> bool {
         let is_up = |node: &NodeId| self.state.nodes.get(node).is_some_and(|n| n.up);
-        let gone = self.state.workloads.get(key).is_some_and(|w| w.removing)
+        let is_finished = self.state.workloads.get(key).is_some_and(|w| w.removing)
             && self.state.allocs_of(key).all(|a| a.has_ended() || !is_up(&a.node));
-        if !gone {
+        if !is_finished {
             return false;
         }
         let allocs: Vec<AllocId> = self.state.allocs_of(key).map(|a| a.id).collect();
@@ -281,10 +282,10 @@ impl Applier<'_> {
 
 /// Returns the placements unchanged, unless the injected bug `hash-order-in-apply` reorders them.
 #[allow(clippy::disallowed_types)] // The injected bug is exactly this use of `HashMap`.
-fn with_injected_order(place: Vec<Placement>) -> Vec<Placement> {
+fn with_injected_order(placements: Vec<Placement>) -> Vec<Placement> {
     if !is_injected("hash-order-in-apply") {
-        return place;
+        return placements;
     }
-    let by_id: std::collections::HashMap<AllocId, Placement> = place.into_iter().map(|p| (p.alloc, p)).collect();
+    let by_id: std::collections::HashMap<AllocId, Placement> = placements.into_iter().map(|p| (p.alloc, p)).collect();
     by_id.into_values().collect()
 }

@@ -26,11 +26,11 @@ impl Applier<'_> {
     /// Records an allocation that a restored cluster does not know, for the operator who resumes the cluster.
     fn track_unknown_alloc(&mut self, node: NodeId, status: &AllocStatus) -> bool {
         let Some(rest) = self.state.cluster.as_mut().and_then(|cluster| cluster.rest.as_mut()) else { return false };
-        let known = (node, status.id);
+        let entry = (node, status.id);
         if status.phase.is_terminal() {
-            rest.strangers.remove(&known)
+            rest.strangers.remove(&entry)
         } else {
-            rest.strangers.len() < UNKNOWN_ALLOCS_MAX && rest.strangers.insert(known)
+            rest.strangers.len() < UNKNOWN_ALLOCS_MAX && rest.strangers.insert(entry)
         }
     }
 
@@ -51,12 +51,12 @@ impl Applier<'_> {
             self.bump_endpoints(&slot.0);
         }
         if new.ready
-            && let Some(known) = self.state.failures.remove(&slot)
+            && let Some(slot_failures) = self.state.failures.remove(&slot)
         {
             // A ready replica of the previous release does not clear the failures of the new one.
-            let wanted = self.state.workloads.get(&slot.0).is_none_or(|w| w.release == release);
-            if let Some(left) = known.without(release).filter(|_| !wanted) {
-                self.state.failures.insert(slot, left);
+            let is_target = self.state.workloads.get(&slot.0).is_none_or(|w| w.release == release);
+            if let Some(remaining) = slot_failures.without(release).filter(|_| !is_target) {
+                self.state.failures.insert(slot, remaining);
             }
         }
         if let (Phase::Failed, Some(Reason::PortTaken { port, .. })) = (new.phase, &new.reason) {
@@ -75,11 +75,11 @@ impl Applier<'_> {
     }
 
     fn status_events(&mut self, subject: &str, old: Option<&AllocStatus>, new: &AllocStatus) {
-        let was = old.map_or(Phase::Pending, |o| o.phase);
+        let old_phase = old.map_or(Phase::Pending, |o| o.phase);
         let was_ready = old.is_some_and(|o| o.ready);
         // An allocation in its `after_stop` hook has ended for good. Its event is emitted when the hook finishes.
-        let over = new.phase == Phase::Stopped || matches!(new.reason, Some(Reason::AfterStopRuns { .. }));
-        if new.last_exit.is_some() && new.last_exit != old.and_then(|o| o.last_exit.clone()) && !over {
+        let has_ended = new.phase == Phase::Stopped || matches!(new.reason, Some(Reason::AfterStopRuns { .. }));
+        if new.last_exit.is_some() && new.last_exit != old.and_then(|o| o.last_exit.clone()) && !has_ended {
             let reason = new.reason.as_ref().map(|r| match r {
                 Reason::CrashLoop { last, .. } => Reason::clone(last),
                 other => other.clone(),
@@ -100,7 +100,7 @@ impl Applier<'_> {
         if was_ready && !new.ready && new.phase == Phase::Running {
             self.event(EventKind::CopyNotReady, subject, EventDetail::CopyNotReady, new.reason.clone());
         }
-        if new.phase != was {
+        if new.phase != old_phase {
             match new.phase {
                 Phase::Stopped => self.event(EventKind::CopyStopped, subject, EventDetail::CopyStopped, None),
                 Phase::Failed => self.event(EventKind::CopyFailed, subject, EventDetail::CopyFailed, new.reason.clone()),

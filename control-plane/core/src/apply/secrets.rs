@@ -14,27 +14,28 @@ impl Applier<'_> {
         if let Err(refused) = self.ensure_data_key(&key.vault, vault) {
             return refused;
         }
-        let known = self.state.secrets.get(&key).map(|row| Secret::clone(row));
-        let mut row = known.unwrap_or(Secret { newest: 0, versions: vec![] });
+        let existing = self.state.secrets.get(&key).map(|row| Secret::clone(row));
+        let mut row = existing.unwrap_or(Secret { newest: 0, versions: vec![] });
         row.newest += 1;
         row.versions.push(Arc::new(SecretVersion { number: row.newest, sealed, created_at: self.at }));
         let newest = row.newest;
         self.prune_versions(&key, &mut row);
         self.state.secrets.insert(key.clone(), Arc::new(row));
         self.pin_in_waiting_releases(&key, newest);
-        let what = EventDetail::SecretSet { name: key.name, version: newest };
-        self.event(EventKind::SecretSet, &key.vault.to_string(), what, None);
+        let detail = EventDetail::SecretSet { name: key.name, version: newest };
+        self.event(EventKind::SecretSet, &key.vault.to_string(), detail, None);
         self.done()
     }
 
     /// Stores the data key for scope `at` if it has none. Fails if the scope uses a different key.
     pub(super) fn ensure_data_key(&mut self, at: &SecretScope, vault: WrappedDataKey) -> Result<(), ApplyResult> {
         // A data key encrypted with a replaced root key could never be decrypted. Older servers do not check this.
-        let present = self.state.cluster.as_ref().map(|cluster| &cluster.authorities.root_key);
-        let opens = present.is_none_or(|present| *present == vault.root_key) || !self.cluster_supports(4);
+        let current_root_key = self.state.cluster.as_ref().map(|cluster| &cluster.authorities.root_key);
+        let is_decryptable =
+            current_root_key.is_none_or(|current_root_key| *current_root_key == vault.root_key) || !self.cluster_supports(4);
         match self.state.vaults.get(at) {
-            Some(known) if known.id == vault.id => {}
-            None if opens => drop(self.state.vaults.insert(at.clone(), Arc::new(WrappedDataKey { root_key: vec![], ..vault }))),
+            Some(existing) if existing.id == vault.id => {}
+            None if is_decryptable => drop(self.state.vaults.insert(at.clone(), Arc::new(WrappedDataKey { root_key: vec![], ..vault }))),
             // Another proposal set the key first, or its root key is gone.
             _ => return Err(ApplyResult::Refused(CommandError::OtherVault(at.clone()))),
         }
@@ -47,10 +48,10 @@ impl Applier<'_> {
         let releases = workloads.flat_map(|w| self.state.releases_of(&w.key));
         let pinned: std::collections::BTreeSet<u64> = releases.filter_map(|r| r.secrets.get(&key.name).copied()).collect();
         let keep_from = row.versions.len().saturating_sub(VERSIONS_KEPT);
-        let mut at = 0;
+        let mut position = 0;
         row.versions.retain(|version| {
-            at += 1;
-            at > keep_from || pinned.contains(&version.number)
+            position += 1;
+            position > keep_from || pinned.contains(&version.number)
         });
     }
 
@@ -61,8 +62,8 @@ impl Applier<'_> {
         let releases = workloads.flat_map(|w| self.state.releases_of(&w.key));
         let waits = |r: &&Arc<Release>| r.spec.all_secrets().contains(&key.name) && !r.secrets.contains_key(&key.name);
         let waiting: Vec<(WorkloadKey, u64)> = releases.filter(waits).map(|r| (r.key.clone(), r.number)).collect();
-        for at in waiting {
-            if let Some(release) = self.state.releases.get_mut(&at) {
+        for release_key in waiting {
+            if let Some(release) = self.state.releases.get_mut(&release_key) {
                 Arc::make_mut(release).secrets.insert(key.name.clone(), version);
             }
         }

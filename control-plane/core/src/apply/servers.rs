@@ -26,8 +26,8 @@ impl Applier<'_> {
             None => Err(CommandError::TokenUnknown),
         };
         if let Err(refusal) = checked {
-            let what = EventDetail::JoinRefused(Box::new(refusal.clone()));
-            self.event(EventKind::TokenRefused, &format!("server/{}", server.name), what, None);
+            let detail = EventDetail::JoinRefused(Box::new(refusal.clone()));
+            self.event(EventKind::TokenRefused, &format!("server/{}", server.name), detail, None);
             return ApplyResult::Refused(refusal);
         }
         // The ID comes from the log index, so IDs stay unique after a restore from a backup.
@@ -35,7 +35,7 @@ impl Applier<'_> {
         self.state.next_server = id + 1;
         let ServerFacts { name, address, api, version, level } = server;
         let subject = format!("server/{id}");
-        let what = EventDetail::ServerJoined { id, name: name.clone(), address: address.clone() };
+        let detail = EventDetail::ServerJoined { id, name: name.clone(), address: address.clone() };
         let ca = self.state.cluster.as_ref().map_or(0, |c| c.trusted().0);
         let row = ServerRow {
             id,
@@ -52,25 +52,25 @@ impl Applier<'_> {
             clock_skew_ms: None,
         };
         self.state.servers.insert(id, Arc::new(row));
-        self.event(EventKind::ServerJoined, &subject, what, None);
+        self.event(EventKind::ServerJoined, &subject, detail, None);
         self.done()
     }
 
     pub(super) fn server_up(&mut self, id: u64, server: ServerFacts) -> ApplyResult {
         let Some(row) = self.state.servers.get_mut(&id) else { return ApplyResult::Refused(CommandError::NoSuchServer(id)) };
         let ServerFacts { name, address, api, version, level } = server;
-        let fresh = ServerRow { name, address, api, version, level, ..ServerRow::clone(row) };
-        if **row == fresh {
+        let updated = ServerRow { name, address, api, version, level, ..ServerRow::clone(row) };
+        if **row == updated {
             return self.unchanged();
         }
-        *row = Arc::new(fresh);
+        *row = Arc::new(updated);
         self.done()
     }
 
     pub(super) fn raise_version(&mut self, to: u32) -> ApplyResult {
-        let understood = self.state.servers.values().map(|s| s.level).min().unwrap_or(0);
+        let supported = self.state.servers.values().map(|s| s.level).min().unwrap_or(0);
         match &mut self.state.cluster {
-            Some(cluster) if cluster.version < to && to <= understood => cluster.version = to,
+            Some(cluster) if cluster.version < to && to <= supported => cluster.version = to,
             _ => return self.unchanged(),
         }
         self.backfill_environments();

@@ -7,7 +7,7 @@ impl Applier<'_> {
         if !self.state.nodes.contains_key(&volume.node) {
             return ApplyResult::Refused(CommandError::NoSuchNode(volume.node));
         }
-        if self.state.volumes.get(&volume.key).is_some_and(|known| **known == volume) {
+        if self.state.volumes.get(&volume.key).is_some_and(|existing| **existing == volume) {
             return self.unchanged();
         }
         if self.state.volumes.contains_key(&volume.key)

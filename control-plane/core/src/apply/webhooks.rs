@@ -18,8 +18,8 @@ impl Applier<'_> {
                 {
                     return refused;
                 }
-                let told = (self.index, u32::MAX);
-                let hook = Webhook { revision: self.index, changed_at: self.at, told, last_told_at: None, failing: None, ..hook };
+                let cursor = (self.index, u32::MAX);
+                let hook = Webhook { revision: self.index, changed_at: self.at, told: cursor, last_told_at: None, failing: None, ..hook };
                 self.state.webhooks.insert(name, Arc::new(hook));
                 self.done()
             }
@@ -27,18 +27,18 @@ impl Applier<'_> {
                 Some(_) => self.done(),
                 None => ApplyResult::Refused(CommandError::NoSuchWebhook(name)),
             },
-            WebhookChange::Told { name, revision, told, failed, tried } => {
+            WebhookChange::Told { name, revision, told: cursor, failed, tried } => {
                 let at = self.at;
                 let hook = self.state.webhooks.get_mut(&name).filter(|hook| hook.revision == revision);
                 let Some(hook) = hook.map(Arc::make_mut) else { return self.unchanged() };
                 match failed {
-                    Some(mut why) => {
-                        truncate_utf8(&mut why, WEBHOOK_ERROR_MAX);
+                    Some(mut error) => {
+                        truncate_utf8(&mut error, WEBHOOK_ERROR_MAX);
                         let since = hook.failing.as_ref().map_or(at, |(since, _)| *since);
-                        hook.failing = Some((since, why));
+                        hook.failing = Some((since, error));
                     }
                     None => {
-                        hook.told = hook.told.max(told);
+                        hook.told = hook.told.max(cursor);
                         if tried {
                             (hook.last_told_at, hook.failing) = (Some(at), None);
                         }

@@ -11,13 +11,13 @@ use crate::state::{BackupRow, ENVIRONMENTS_MAX, EnvironmentKey, ReleaseOriginRec
 
 impl Applier<'_> {
     pub(super) fn deploy(&mut self, items: Vec<DeployItem>) -> ApplyResult {
-        let fresh = items.iter().filter(|i| !self.state.workloads.contains_key(&i.key)).count();
-        if self.state.workloads.len() + fresh > WORKLOADS_MAX {
+        let new_count = items.iter().filter(|i| !self.state.workloads.contains_key(&i.key)).count();
+        if self.state.workloads.len() + new_count > WORKLOADS_MAX {
             return too_many("workloads", WORKLOADS_MAX as u64);
         }
         let environment_keys: BTreeSet<EnvironmentKey> = items.iter().map(|i| EnvironmentKey::for_workload(&i.key)).collect();
-        let fresh = environment_keys.iter().filter(|key| !self.state.environments.contains_key(*key)).count();
-        if self.state.environments.len() + fresh > ENVIRONMENTS_MAX {
+        let new_count = environment_keys.iter().filter(|key| !self.state.environments.contains_key(*key)).count();
+        if self.state.environments.len() + new_count > ENVIRONMENTS_MAX {
             return too_many("environments", ENVIRONMENTS_MAX as u64);
         }
         if let Some(refused) = self.too_many_builds(&items) {
@@ -47,12 +47,12 @@ impl Applier<'_> {
         let (mut deployments, mut unchanged) = (Vec::new(), Vec::new());
         for item in items {
             let id = item.deployment;
-            let sent = item.spec.artifact;
+            let uploaded = item.spec.artifact;
             let item = match self.with_cached_build(&item.key, &item.spec) {
                 Some(spec) => DeployItem { spec, ..item },
                 None => item,
             };
-            for artifact in sent.into_iter().chain(item.spec.artifact) {
+            for artifact in uploaded.into_iter().chain(item.spec.artifact) {
                 self.touch_artifact(artifact);
             }
             if self.deploy_one(&item) {
@@ -67,23 +67,23 @@ impl Applier<'_> {
     /// Returns a cycle of `after` dependencies that these specs would create, including through workloads that are
     /// already deployed.
     pub(super) fn find_dependency_cycle(&self, specs: &[(&WorkloadKey, &WorkloadSpec)]) -> Option<Vec<String>> {
-        specs.iter().filter(|(_, spec)| !spec.update.after.is_empty()).find_map(|(of, _)| {
+        specs.iter().filter(|(_, spec)| !spec.update.after.is_empty()).find_map(|(origin, _)| {
             let after = |name: &Name| {
-                let key = WorkloadKey { workload: name.clone(), ..WorkloadKey::clone(of) };
+                let key = WorkloadKey { workload: name.clone(), ..WorkloadKey::clone(origin) };
                 if let Some((_, spec)) = specs.iter().find(|(other, _)| **other == key) {
                     return spec.update.after.as_slice();
                 }
-                let held = self.state.workloads.get(&key).and_then(|w| self.state.release(&key, w.release));
-                held.map_or(&[][..], |release| release.spec.update.after.as_slice())
+                let deployed = self.state.workloads.get(&key).and_then(|w| self.state.release(&key, w.release));
+                deployed.map_or(&[][..], |release| release.spec.update.after.as_slice())
             };
-            let path = optimus_common::spec::find_after_cycle(after, &of.workload)?;
+            let path = optimus_common::spec::find_after_cycle(after, &origin.workload)?;
             Some(path.iter().map(Name::to_string).collect())
         })
     }
 
     pub(super) fn deploy_if(&mut self, items: Vec<DeployItem>, revision: u64) -> ApplyResult {
-        let known = |item: &DeployItem| self.state.workloads.get(&item.key).map(|w| (item.key.clone(), w.revision));
-        match items.iter().filter_map(known).find(|(_, now)| *now > revision) {
+        let current_revision = |item: &DeployItem| self.state.workloads.get(&item.key).map(|w| (item.key.clone(), w.revision));
+        match items.iter().filter_map(current_revision).find(|(_, now)| *now > revision) {
             Some((key, now)) => ApplyResult::Refused(CommandError::ChangedSince { key, expected: revision, now }),
             None => self.deploy(items),
         }
@@ -97,8 +97,8 @@ impl Applier<'_> {
         revision: u64,
     ) -> ApplyResult {
         let keys: Vec<WorkloadKey> = items.iter().map(|item| item.key.clone()).collect();
-        let answer = self.deploy_if(items, revision);
-        let ApplyResult::Deployed { unchanged, .. } = &answer else { return answer };
+        let result = self.deploy_if(items, revision);
+        let ApplyResult::Deployed { unchanged, .. } = &result else { return result };
         for key in keys.into_iter().filter(|key| !unchanged.contains(key)) {
             let Some(newest) = self.state.workloads.get(&key).map(|w| w.newest) else { continue };
             let origin = origins.get(&key.workload).cloned();
@@ -106,24 +106,24 @@ impl Applier<'_> {
                 Arc::make_mut(release).origin = origin;
             }
         }
-        answer
+        result
     }
 
     /// Deploys one workload. Returns `false` if nothing changed.
     pub(super) fn deploy_one(&mut self, item: &DeployItem) -> bool {
         self.ensure_environment(&item.key);
-        let known = self.state.workloads.get(&item.key).cloned();
-        let copies = item.spec.copies.or(known.as_ref().map(|w| w.copies)).unwrap_or(1);
+        let existing = self.state.workloads.get(&item.key).cloned();
+        let copies = item.spec.copies.or(existing.as_ref().map(|w| w.copies)).unwrap_or(1);
         let secrets = self.state.secret_versions(&item.key, &item.spec);
-        if let Some(workload) = &known {
+        if let Some(workload) = &existing {
             let same_spec = self.state.release(&item.key, workload.release).is_some_and(|r| r.spec == item.spec && r.secrets == secrets);
-            let under_way = self.running_deployment(workload).is_some();
+            let in_progress = self.running_deployment(workload).is_some();
             let settled = workload.stable == Some(workload.release);
             let held = self.state.held_deployment(workload).and_then(|d| self.state.release(&item.key, d.release));
             if held.is_some_and(|r| r.spec == item.spec && r.secrets == secrets) {
                 return false;
             }
-            if same_spec && !workload.stopped && workload.copies == copies && (settled || under_way) {
+            if same_spec && !workload.stopped && workload.copies == copies && (settled || in_progress) {
                 let mut row = Workload::clone(workload);
                 if self.drop_held(&mut row, DeploymentPhase::Superseded, Reason::Superseded { by: workload.release }) {
                     self.put_workload(row);
@@ -136,17 +136,17 @@ impl Applier<'_> {
             let new = || Arc::new(BackupRow { born: self.index, ..BackupRow::default() });
             self.state.backups.entry(item.key.clone()).or_insert_with(new);
         }
-        let number = known.as_ref().map_or(1, |w| w.newest + 1);
+        let number = existing.as_ref().map_or(1, |w| w.newest + 1);
         // Deploying the same spec again is a retry and restarts the replicas. So do changed secret versions.
-        let current = known.as_ref().and_then(|w| self.state.release(&item.key, w.release));
-        let again = |r: &Arc<Release>| r.spec == item.spec && r.secrets == secrets;
-        let fresh = current.is_some_and(|r| again(r) || r.secrets_require_restart(&item.spec, &secrets));
+        let current = existing.as_ref().and_then(|w| self.state.release(&item.key, w.release));
+        let is_identical = |r: &Arc<Release>| r.spec == item.spec && r.secrets == secrets;
+        let fresh = current.is_some_and(|r| is_identical(r) || r.secrets_require_restart(&item.spec, &secrets));
         let (spec, source) = (item.spec.clone(), item.source.clone());
         let release =
             Release { key: item.key.clone(), number, spec, source, created_at: self.at, fresh, secrets, held: false, origin: None };
         self.state.releases.insert((item.key.clone(), number), Arc::new(release));
         let holds = self.may_hold(&item.key) || is_unbuilt(&item.spec);
-        let mut workload = known.map_or_else(
+        let mut workload = existing.map_or_else(
             || Workload {
                 key: item.key.clone(),
                 release: number,
@@ -218,8 +218,8 @@ impl Applier<'_> {
     /// Restarting its replicas must not bypass these, so it counts as a new deploy.
     fn is_release_unproven(&self, workload: &Workload) -> bool {
         let newest = workload.deployment.and_then(|id| self.state.deployments.get(&id));
-        let tried = |d: &&Arc<Deployment>| d.from_release.is_some() && matches!(d.trigger.as_str(), "deploy" | "retry");
-        let newest = newest.filter(|d| d.release == workload.release && d.phase != DeploymentPhase::Succeeded).filter(tried);
+        let is_rollout = |d: &&Arc<Deployment>| d.from_release.is_some() && matches!(d.trigger.as_str(), "deploy" | "retry");
+        let newest = newest.filter(|d| d.release == workload.release && d.phase != DeploymentPhase::Succeeded).filter(is_rollout);
         newest.is_some_and(|d| d.keeps_old() || !d.prepared)
     }
 
@@ -247,10 +247,10 @@ impl Applier<'_> {
         workload.copies = copies;
         // Scaling does not resume a failed deployment that was left in place. Additional replicas use the previous
         // release.
-        let left = self.deployment_keeping_previous(&workload).filter(|d| d.phase.is_final() && !workload.stopped).cloned();
-        if let Some(known) = self.running_deployment(&workload).or(left) {
+        let failed = self.deployment_keeping_previous(&workload).filter(|d| d.phase.is_final() && !workload.stopped).cloned();
+        if let Some(existing) = self.running_deployment(&workload).or(failed) {
             // The existing deployment gets the new count, for both the new and the previous release.
-            if let Some(row) = self.state.deployments.get_mut(&known.id) {
+            if let Some(row) = self.state.deployments.get_mut(&existing.id) {
                 let row = Arc::make_mut(row);
                 row.from_copies = row.from_copies.map(|_| copies);
             }
@@ -277,9 +277,9 @@ impl Applier<'_> {
         if workload.stopped {
             return ApplyResult::Refused(CommandError::Stopped(key));
         }
-        let cannot = |why: DeploymentActionError| ApplyResult::Refused(CommandError::CannotSteer { key: key.clone(), why });
+        let reject = |why: DeploymentActionError| ApplyResult::Refused(CommandError::CannotSteer { key: key.clone(), why });
         let Some(current) = self.state.release(&key, workload.release).filter(|r| r.spec.kind != Kind::Job).cloned() else {
-            return cannot(DeploymentActionError::LimitsOfRuns);
+            return reject(DeploymentActionError::LimitsOfRuns);
         };
         if copies.is_some() && current.spec.kind == Kind::Daemon {
             return ApplyResult::Refused(CommandError::NoCopies(key));
@@ -291,15 +291,15 @@ impl Applier<'_> {
                 None => self.unchanged(),
             };
         }
-        let wanted = optimus_common::spec::WorkloadSpec { resources, ..(*current.spec).clone() };
-        if let Some(above) = self.above_maximum(&key, &wanted, copies) {
+        let resized = optimus_common::spec::WorkloadSpec { resources, ..(*current.spec).clone() };
+        if let Some(above) = self.above_maximum(&key, &resized, copies) {
             return ApplyResult::Refused(above);
         }
         if self.running_deployment(&workload).is_some() {
-            return cannot(DeploymentActionError::UnderWay);
+            return reject(DeploymentActionError::UnderWay);
         }
         let number = workload.newest + 1;
-        let spec = Arc::new(optimus_common::spec::WorkloadSpec { copies: copies.or(current.spec.copies), ..wanted });
+        let spec = Arc::new(optimus_common::spec::WorkloadSpec { copies: copies.or(current.spec.copies), ..resized });
         let release = Release { number, spec, created_at: self.at, fresh: false, ..Release::clone(&current) };
         self.state.releases.insert((key.clone(), number), Arc::new(release));
         let (from, from_copies) = (workload.stable, workload.copies);
@@ -320,9 +320,9 @@ impl Applier<'_> {
             return self.unchanged();
         }
         // An unproven release is aborted, so a later start uses the previous release.
-        let tried = self.running_deployment(&workload).filter(|_| self.is_release_unproven(&workload));
-        if let Some(Deployment { from_release: Some(before), from_copies, .. }) = tried.as_deref() {
-            workload.release = *before;
+        let unproven = self.running_deployment(&workload).filter(|_| self.is_release_unproven(&workload));
+        if let Some(Deployment { from_release: Some(previous), from_copies, .. }) = unproven.as_deref() {
+            workload.release = *previous;
             workload.copies = from_copies.unwrap_or(workload.copies);
         }
         self.end_running(&workload, DeploymentPhase::Cancelled, Some(Reason::Cancelled));

@@ -27,19 +27,20 @@ pub(super) fn due(state: &State, row: &BackupRow, now: Timestamp, outside_window
     // A failed removal is not retried immediately and does not block other destinations.
     let has_failed =
         |run: &&Arc<BackupRun>| run.phase != BackupPhase::Succeeded && now.since(zero_if_future(run.created_at, now)) < FORGET_INTERVAL;
-    let place_of = |run: &Arc<BackupRun>| match &run.task {
+    let first_point_of = |run: &Arc<BackupRun>| match &run.task {
         BackupTask::Forget { snapshots, .. } => row.known_point(snapshots.first()?),
         _ => None,
     };
-    let failing: Vec<&Arc<RecoveryPoint>> = row.runs.iter().filter(has_failed).filter_map(place_of).collect();
-    let is_due = |gone: &&DeletedBackup| {
-        gone.removed_at.is_none_or(|at| !outside_window && zero_if_future(at, now) + PRUNE_GRACE_PERIOD + CLOCK_SKEW_MARGIN <= now)
+    let failing: Vec<&Arc<RecoveryPoint>> = row.runs.iter().filter(has_failed).filter_map(first_point_of).collect();
+    let is_due = |deleted: &&DeletedBackup| {
+        deleted.removed_at.is_none_or(|at| !outside_window && zero_if_future(at, now) + PRUNE_GRACE_PERIOD + CLOCK_SKEW_MARGIN <= now)
     };
-    let can_go =
-        |gone: &&DeletedBackup| failing.iter().all(|other| !other.same_repository(&gone.point)) && can_forget_now(state, &gone.point);
-    let first = &row.let_go.iter().filter(is_due).find(can_go)?.point;
-    let there = row.let_go.iter().filter(is_due).filter(|gone| gone.point.same_repository(first));
-    let snapshots = there.map(|gone| gone.point.snapshot.clone()).take(MAX_FORGET_PER_RUN).collect();
+    let is_removable = |deleted: &&DeletedBackup| {
+        failing.iter().all(|other| !other.same_repository(&deleted.point)) && can_forget_now(state, &deleted.point)
+    };
+    let first = &row.let_go.iter().filter(is_due).find(is_removable)?.point;
+    let in_repository = row.let_go.iter().filter(is_due).filter(|deleted| deleted.point.same_repository(first));
+    let snapshots = in_repository.map(|deleted| deleted.point.snapshot.clone()).take(MAX_FORGET_PER_RUN).collect();
     Some(BackupTask::Forget { snapshots, copies_in: first.copy_destination().map(str::to_owned) })
 }
 
@@ -49,27 +50,27 @@ pub fn deletion_warnings(state: &State, key: &WorkloadKey, row: &BackupRow, name
     if state.workload(key).is_none_or(|workload| workload.removing) {
         return vec![]; // Only the backups are left, and the user means to delete them.
     }
-    let (gone, stay): (Vec<&Arc<RecoveryPoint>>, Vec<_>) = row.points.iter().partition(|point| named.contains(point.original()));
-    if stay.is_empty() && !gone.is_empty() {
+    let (deleted, remaining): (Vec<&Arc<RecoveryPoint>>, Vec<_>) = row.points.iter().partition(|point| named.contains(point.original()));
+    if remaining.is_empty() && !deleted.is_empty() {
         return vec![format!("{key} cannot be restored until its next backup")];
     }
-    let log_from = |points: &[&Arc<RecoveryPoint>]| points.iter().filter(|point| point.continuous).map(|point| point.at).min();
-    let mut lost = vec![];
-    match (log_from(&gone), log_from(&stay)) {
+    let wal_start = |points: &[&Arc<RecoveryPoint>]| points.iter().filter(|point| point.continuous).map(|point| point.at).min();
+    let mut warnings = vec![];
+    match (wal_start(&deleted), wal_start(&remaining)) {
         (Some(_), None) => {
-            lost.push(format!(
+            warnings.push(format!(
                 "no remaining backup is a base for the WAL: point-in-time recovery of {key} will be unavailable until its next backup"
             ));
         }
         (Some(from), Some(until)) if from < until => {
-            lost.push(format!(
+            warnings.push(format!(
                 "the WAL starts at this backup: point-in-time recovery of {key} between {from} and {until} will no longer be possible"
             ));
         }
         _ => {}
     }
-    if row.proof.as_ref().is_some_and(|proof| gone.iter().any(|point| point.snapshot == proof.snapshot)) {
-        lost.push("this backup was used in the last restore test".to_owned());
+    if row.proof.as_ref().is_some_and(|proof| deleted.iter().any(|point| point.snapshot == proof.snapshot)) {
+        warnings.push("this backup was used in the last restore test".to_owned());
     }
-    lost
+    warnings
 }

@@ -33,8 +33,8 @@ pub fn repository_host(state: &State, to: Option<&str>) -> Option<Result<NodeId,
 
 /// Selects a node to work on the repository of a recovery point, for tasks that do not need a particular node.
 pub fn node_for_repository(state: &State, point: &RecoveryPoint) -> Result<NodeId, String> {
-    if let Some(keeper) = repository_host(state, point.to.as_deref()) {
-        return keeper;
+    if let Some(host) = repository_host(state, point.to.as_deref()) {
+        return host;
     }
     let up = |node: &NodeId| state.nodes.get(node).is_some_and(|node| node.up);
     if BackupDestination::is_local(point.to.as_deref()) || up(&point.node) {
@@ -100,8 +100,10 @@ pub(super) fn select_node(state: &State, key: &WorkloadKey, row: &BackupRow, tas
         for name in volumes {
             match (locate_volume(state, key, &name), node) {
                 ((None, volume), _) => return Err(format!("there is no volume {volume}")),
-                ((Some(here), volume), Some(before)) if here != before => return Err(format!("volume {volume} is on another node")),
-                ((Some(here), _), _) => node = Some(here),
+                ((Some(volume_host), volume), Some(first_host)) if volume_host != first_host => {
+                    return Err(format!("volume {volume} is on another node"));
+                }
+                ((Some(volume_host), _), _) => node = Some(volume_host),
             }
         }
         return match node {
@@ -149,9 +151,9 @@ pub(super) fn locked_repositories(
     node: NodeId,
 ) -> Vec<(String, SecretScope)> {
     let copied_to = if let BackupTask::Copy { to } = task { Some(to) } else { None };
-    let places = [destination_of(state, key, row, task), copied_to].into_iter().flatten();
-    let elsewhere = places.filter(|to| !BackupDestination::is_local(Some(to))).cloned();
-    std::iter::once(node.to_string()).chain(elsewhere).map(|place| (place, SecretScope::for_workload(key))).collect()
+    let destinations = [destination_of(state, key, row, task), copied_to].into_iter().flatten();
+    let remote = destinations.filter(|to| !BackupDestination::is_local(Some(to))).cloned();
+    std::iter::once(node.to_string()).chain(remote).map(|location| (location, SecretScope::for_workload(key))).collect()
 }
 
 /// Selects the node for a restore: the node with the volumes, if it can reach the repository.
@@ -165,9 +167,9 @@ fn restore_node(state: &State, key: &WorkloadKey, point: &Arc<RecoveryPoint>, in
         return Err("the backup's directories belong to another node; restore with `--to-new-volume`".into());
     }
     for name in point.volumes.iter().filter(|_| in_place) {
-        let (at, volume) = locate_volume(state, key, name);
-        match at {
-            Some(at) if at == node => {}
+        let (host, volume) = locate_volume(state, key, name);
+        match host {
+            Some(host) if host == node => {}
             Some(_) => {
                 return Err(format!("volume {volume} is not on the node that has its backups; restore with `--to-new-volume`"));
             }
@@ -180,20 +182,20 @@ fn restore_node(state: &State, key: &WorkloadKey, point: &Arc<RecoveryPoint>, in
     Ok(node)
 }
 
-/// Authorizes `asker` to access the repository at `to`, and returns the node that hosts it. Access requires an active
-/// run that needs the repository, or a WAL that is archived there.
-pub fn authorize_repository_access(state: &State, key: &WorkloadKey, run: RunId, asker: NodeId, to: &str) -> Result<NodeId, String> {
+/// Authorizes `requester` to access the repository at `to`, and returns the node that hosts it. Access requires an
+/// active run that needs the repository, or a WAL that is archived there.
+pub fn authorize_repository_access(state: &State, key: &WorkloadKey, run: RunId, requester: NodeId, to: &str) -> Result<NodeId, String> {
     let row = state.backups.get(key);
     let mut live = row.into_iter().flat_map(|row| row.live().map(move |run| (row, run)));
-    let run = live.find(|(_, live)| live.id == run && live.node == Some(asker) && live.phase == BackupPhase::Working);
+    let run = live.find(|(_, live)| live.id == run && live.node == Some(requester) && live.phase == BackupPhase::Working);
     if let Some((row, run)) = run {
-        let copied_to = matches!(&run.task, BackupTask::Copy { to: there } if there == to);
+        let copied_to = matches!(&run.task, BackupTask::Copy { to: destination } if destination == to);
         if destination_of(state, key, row, &run.task).is_none_or(|at| at != to) && !copied_to {
             return Err(format!("the backup run of {key} does not use destination {to}"));
         }
     } else {
-        let log = row.and_then(|row| wal_archive_config(state, key, row)).filter(|log| log.node == asker);
-        if !log.is_some_and(|log| log.destinations.iter().any(|(there, _)| there == to)) {
+        let log = row.and_then(|row| wal_archive_config(state, key, row)).filter(|log| log.node == requester);
+        if !log.is_some_and(|log| log.destinations.iter().any(|(destination, _)| destination == to)) {
             return Err(format!("this node is not currently allowed to access the backups of {key}"));
         }
     }

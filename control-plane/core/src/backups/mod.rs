@@ -57,7 +57,7 @@ pub struct BackupDecision {
 
 impl BackupDecision {
     fn wake(&mut self, at: Timestamp) {
-        self.wake_at = Some(self.wake_at.map_or(at, |before| before.min(at)));
+        self.wake_at = Some(self.wake_at.map_or(at, |current| current.min(at)));
     }
 }
 
@@ -75,19 +75,19 @@ pub fn decide(state: &State, now: Timestamp, new_id: &mut dyn FnMut() -> Deploym
     for (key, row) in &state.backups {
         // The first workload of each repository is responsible for its checks.
         let mut first = |point: &RecoveryPoint| repositories.insert((SecretScope::for_workload(key), point.repository()));
-        let wanted = policy(state, key).map(|(release, policy)| (release, BackupSchedule::new(policy, now)));
-        let outside_window = wanted.as_ref().is_some_and(|(_, times)| times.window_opens_at.is_some());
+        let scheduled = policy(state, key).map(|(release, policy)| (release, BackupSchedule::new(policy, now)));
+        let outside_window = scheduled.as_ref().is_some_and(|(_, backup_schedule)| backup_schedule.window_opens_at.is_some());
         let decided = decision.steps.len();
-        schedule(state, key, row, wanted, now, &mut first, &mut decision);
+        schedule(state, key, row, scheduled, now, &mut first, &mut decision);
         if decision.steps.len() == decided
             && let Some(task) = deletion::due(state, row, now, outside_window)
         {
             decision.steps.push((key.clone(), BackupStep::Ask { id: row.next_id(key), task, trigger: Trigger::Request }));
         }
         // A run that waits for its backup window does not block other runs.
-        let under_way = row.live().find(|run| run.phase != BackupPhase::Waiting);
+        let in_progress = row.live().find(|run| run.phase != BackupPhase::Waiting);
         let next = || row.live().find(|run| !outside_window || run.trigger != Trigger::Schedule);
-        if let Some(run) = under_way.or_else(next) {
+        if let Some(run) = in_progress.or_else(next) {
             advance_run(state, key, row, run, now, new_id, &mut busy, &mut decision);
         }
     }
@@ -106,26 +106,26 @@ fn schedule(
     state: &State,
     key: &WorkloadKey,
     row: &BackupRow,
-    wanted: Option<(&Arc<Release>, BackupSchedule<'_>)>,
+    scheduled: Option<(&Arc<Release>, BackupSchedule<'_>)>,
     now: Timestamp,
     is_first: &mut dyn FnMut(&RecoveryPoint) -> bool,
     decision: &mut BackupDecision,
 ) {
-    let Some((release, times)) = wanted else {
+    let Some((release, backup_schedule)) = scheduled else {
         if row.next.is_some() {
             decision.steps.push((key.clone(), BackupStep::Arm { release: 0, decided: row.decided, next: None }));
         }
         return;
     };
-    let policy = times.policy;
+    let policy = backup_schedule.policy;
     if row.armed_release != release.number {
-        let before = state.release(key, row.armed_release).and_then(|r| r.spec.backup.as_ref()?.schedule.as_ref());
-        let same = before.is_some() && before == policy.schedule.as_ref();
+        let previous = state.release(key, row.armed_release).and_then(|r| r.spec.backup.as_ref()?.schedule.as_ref());
+        let same = previous.is_some() && previous == policy.schedule.as_ref();
         let decided = if same { row.decided } else { now.max(row.decided) };
-        decision.steps.push((key.clone(), BackupStep::Arm { release: release.number, decided, next: times.next(decided) }));
+        decision.steps.push((key.clone(), BackupStep::Arm { release: release.number, decided, next: backup_schedule.next(decided) }));
         return;
     }
-    if let Some(opens) = times.window_opens_at {
+    if let Some(opens) = backup_schedule.window_opens_at {
         decision.wake(opens);
     }
     // A decision by a leader whose clock was far ahead cannot be undone. Until that time has passed, the run history
@@ -134,20 +134,20 @@ fn schedule(
     let (decided, next) = if is_ahead {
         let backups = row.runs.iter().filter(|run| run.task == BackupTask::Backup);
         let last = backups.map(|run| zero_if_future(run.created_at, now)).max().filter(|at| at.0 > 0).unwrap_or(now - DAY);
-        (last, times.next(last))
+        (last, backup_schedule.next(last))
     } else {
         (row.decided, row.next)
     };
     if let Some(next) = next {
-        let begin = times.start_time(key, next);
+        let begin = backup_schedule.start_time(key, next);
         if now < begin {
             decision.wake(begin);
-        } else if times.window_opens_at.is_none() {
+        } else if backup_schedule.window_opens_at.is_none() {
             // If several times were missed, at most the newest is caught up.
-            let (at, is_missed) = times.due(key, decided, next, now);
+            let (at, is_missed) = backup_schedule.due(key, decided, next, now);
             let (id, start) = (scheduled_run_id(key, at), !is_missed && !row.live().any(|run| run.task == BackupTask::Backup));
             if !is_ahead {
-                decision.steps.push((key.clone(), BackupStep::Due { at, id, start, next: times.next(at) }));
+                decision.steps.push((key.clone(), BackupStep::Due { at, id, start, next: backup_schedule.next(at) }));
                 return;
             }
             if start {
@@ -156,7 +156,7 @@ fn schedule(
             }
         }
     }
-    if row.live().next().is_none() && times.window_opens_at.is_none() {
+    if row.live().next().is_none() && backup_schedule.window_opens_at.is_none() {
         let copy = match replication::due(row, policy, now) {
             replication::ReplicationDue::Now(to) => Some(BackupTask::Copy { to }),
             replication::ReplicationDue::At(at) => {
@@ -170,44 +170,44 @@ fn schedule(
             return;
         }
     }
-    verification::schedule_verification(state, key, row, &times, now, is_first, decision);
+    verification::schedule_verification(state, key, row, &backup_schedule, now, is_first, decision);
 }
 
 /// Returns the retention task that is due, if any. One task covers a single repository.
 fn due_retention_task(state: &State, row: &BackupRow, policy: &BackupPolicy, now: Timestamp) -> Option<BackupTask> {
     // Retention is counted per destination, so a lagging destination keeps as many copies as the others.
-    let mut places: Vec<Option<&String>> = vec![None];
+    let mut destinations: Vec<Option<&String>> = vec![None];
     for copy in row.points.iter().filter(|point| point.copy_of.is_some()) {
-        if !places.contains(&copy.to.as_ref()) {
-            places.push(copy.to.as_ref());
+        if !destinations.contains(&copy.to.as_ref()) {
+            destinations.push(copy.to.as_ref());
         }
     }
-    let over = row.points.len().saturating_sub(POINTS_HIGH_WATER_MARK);
-    let every = if over > 0 { URGENT_FORGET_INTERVAL } else { FORGET_INTERVAL };
-    places.into_iter().find_map(|place| {
-        let there = |point: &&Arc<RecoveryPoint>| point.copy_of.as_ref().and(point.to.as_ref()) == place;
+    let excess = row.points.len().saturating_sub(POINTS_HIGH_WATER_MARK);
+    let every = if excess > 0 { URGENT_FORGET_INTERVAL } else { FORGET_INTERVAL };
+    destinations.into_iter().find_map(|destination| {
+        let is_at_destination = |point: &&Arc<RecoveryPoint>| point.copy_of.as_ref().and(point.to.as_ref()) == destination;
         let mut last = row.runs.iter().rev().filter(|run| match &run.task {
             // A manual removal does not postpone a scheduled one.
-            BackupTask::Forget { copies_in, .. } => run.trigger == Trigger::Schedule && copies_in.as_ref() == place,
+            BackupTask::Forget { copies_in, .. } => run.trigger == Trigger::Schedule && copies_in.as_ref() == destination,
             _ => false,
         });
         if last.next().is_some_and(|run| now.since(zero_if_future(run.created_at, now)) < every) {
             return None;
         }
-        let points: Vec<_> = row.points.iter().filter(there).cloned().collect();
-        let proved = row.proof.as_ref().map(|proof| proof.snapshot.as_str());
-        let mut snapshots = expired_snapshots(&points, &policy.keep, proved, now);
+        let points: Vec<_> = row.points.iter().filter(is_at_destination).cloned().collect();
+        let drilled = row.proof.as_ref().map(|proof| proof.snapshot.as_str());
+        let mut snapshots = expired_snapshots(&points, &policy.keep, drilled, now);
         if snapshots.is_empty() {
             let newest = points.last().map(|point| point.snapshot.as_str());
-            let may_go = |id: &&str| Some(*id) != newest && Some(*id) != proved;
-            let oldest = row.points.iter().take(over).filter(there).map(|point| point.snapshot.as_str());
-            snapshots = oldest.filter(may_go).map(str::to_owned).collect();
+            let is_removable = |id: &&str| Some(*id) != newest && Some(*id) != drilled;
+            let oldest = row.points.iter().take(excess).filter(is_at_destination).map(|point| point.snapshot.as_str());
+            snapshots = oldest.filter(is_removable).map(str::to_owned).collect();
         }
-        let known = |id: &String| points.iter().find(|point| point.snapshot == *id);
+        let find_point = |id: &String| points.iter().find(|point| point.snapshot == *id);
         // A run that waits for a node would block the next backups.
-        let first = snapshots.iter().filter_map(known).find(|point| can_forget_now(state, point))?;
-        snapshots.retain(|id| known(id).is_some_and(|point| point.same_repository(first)));
-        Some(BackupTask::Forget { snapshots, copies_in: place.cloned() })
+        let first = snapshots.iter().filter_map(find_point).find(|point| can_forget_now(state, point))?;
+        snapshots.retain(|id| find_point(id).is_some_and(|point| point.same_repository(first)));
+        Some(BackupTask::Forget { snapshots, copies_in: destination.cloned() })
     })
 }
 
@@ -225,7 +225,7 @@ fn advance_run(
 ) {
     let (number, until) = (run.number, zero_if_future(run.since, now) + START_TIMEOUT);
     // A workload that was stopped for the run is started again.
-    let mut fail = |why: String| (key.clone(), BackupStep::End { number, outcome: Err(why), start: run.stopped.then(&mut *new_id) });
+    let mut fail = |error: String| (key.clone(), BackupStep::End { number, outcome: Err(error), start: run.stopped.then(&mut *new_id) });
     match run.phase {
         BackupPhase::Waiting => {
             let is_lost = |point: &Arc<RecoveryPoint>| destinations::is_lost(state, point);
@@ -236,7 +236,7 @@ fn advance_run(
             }
             let node = match destinations::select_node(state, key, row, &run.task) {
                 Ok(node) => node,
-                Err(why) => return decision.steps.push(fail(why)),
+                Err(error) => return decision.steps.push(fail(error)),
             };
             let host = state.nodes.get(&node);
             if !host.is_some_and(|host| host.up) {
@@ -271,7 +271,8 @@ fn advance_run(
             }
             (Some(started), _) => {
                 let outcome = started.map(|()| BackupOutcome { said: run.said.clone(), ..BackupOutcome::default() });
-                let outcome = outcome.map_err(|why| format!("{}; but the workload did not start with the restored data: {why}", run.said));
+                let outcome =
+                    outcome.map_err(|error| format!("{}; but the workload did not start with the restored data: {error}", run.said));
                 decision.steps.push((key.clone(), BackupStep::End { number, outcome, start: None }));
             }
         },

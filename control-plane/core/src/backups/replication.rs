@@ -49,8 +49,9 @@ fn missing<'a>(row: &'a BackupRow, to: &str) -> impl Iterator<Item = &'a Arc<Rec
 }
 
 pub fn replication_status(row: &BackupRow, to: &str) -> ReplicationStatus {
-    let tried = |task: &BackupTask| matches!(task, BackupTask::Copy { to: there } if there == to);
-    let last = row.runs.iter().rev().find(|run| tried(&run.task) && matches!(run.phase, BackupPhase::Succeeded | BackupPhase::Failed));
+    let is_copy_task = |task: &BackupTask| matches!(task, BackupTask::Copy { to: destination } if destination == to);
+    let last =
+        row.runs.iter().rev().find(|run| is_copy_task(&run.task) && matches!(run.phase, BackupPhase::Succeeded | BackupPhase::Failed));
     ReplicationStatus {
         newest: newest(row, to).map(|copy| copy.at),
         missing: missing(row, to).count(),
@@ -66,21 +67,21 @@ pub fn snapshots_to_copy(row: &BackupRow, to: &str) -> Vec<String> {
 }
 
 pub(super) fn due(row: &BackupRow, policy: &BackupPolicy, now: Timestamp) -> ReplicationDue {
-    let mut later = ReplicationDue::Never;
+    let mut earliest = ReplicationDue::Never;
     for to in &policy.copies_to {
         if missing(row, to).next().is_none() {
             continue;
         }
-        let tried = |task: &BackupTask| matches!(task, BackupTask::Copy { to: there } if there == to);
-        let failed = row.runs.iter().rev().find(|run| tried(&run.task)).filter(|run| run.phase != BackupPhase::Succeeded);
-        match failed.map(|run| zero_if_future(run.since, now) + RETRY_DELAY).filter(|again| now < *again) {
+        let is_copy_task = |task: &BackupTask| matches!(task, BackupTask::Copy { to: destination } if destination == to);
+        let failed = row.runs.iter().rev().find(|run| is_copy_task(&run.task)).filter(|run| run.phase != BackupPhase::Succeeded);
+        match failed.map(|run| zero_if_future(run.since, now) + RETRY_DELAY).filter(|retry_at| now < *retry_at) {
             None => return ReplicationDue::Now(to.clone()),
-            Some(again) => {
-                if !matches!(later, ReplicationDue::At(at) if at <= again) {
-                    later = ReplicationDue::At(again);
+            Some(retry_at) => {
+                if !matches!(earliest, ReplicationDue::At(at) if at <= retry_at) {
+                    earliest = ReplicationDue::At(retry_at);
                 }
             }
         }
     }
-    later
+    earliest
 }

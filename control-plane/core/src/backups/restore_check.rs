@@ -22,18 +22,18 @@ pub fn restore_start_result(state: &State, key: &WorkloadKey, run: &BackupRun, n
         _ => return deployment.paused.is_some().then_some(Ok(())),
     }
     // A database may have to replay a long WAL before it is ready, so keep waiting as long as it does not exit.
-    let copies: Vec<&Arc<Alloc>> = state.allocs_of(key).filter(|alloc| alloc.run).collect();
+    let replicas: Vec<&Arc<Alloc>> = state.allocs_of(key).filter(|alloc| alloc.run).collect();
     let fails = |alloc: &&Arc<Alloc>| {
         matches!(alloc.phase(), Phase::Backoff | Phase::Failed) || alloc.status.as_ref().is_some_and(|status| status.restarts > 0)
     };
-    let why = || deployment.reason.as_ref().map_or_else(|| "it did not become ready".to_owned(), ToString::to_string);
-    if copies.iter().any(fails) {
-        return Some(Err(why())); // Without a health check, a replica is briefly ready after every start.
+    let failure = || deployment.reason.as_ref().map_or_else(|| "it did not become ready".to_owned(), ToString::to_string);
+    if replicas.iter().any(fails) {
+        return Some(Err(failure())); // Without a health check, a replica is briefly ready after every start.
     }
-    if !copies.is_empty() && copies.iter().all(|alloc| alloc.is_ready()) {
+    if !replicas.is_empty() && replicas.iter().all(|alloc| alloc.is_ready()) {
         return Some(Ok(()));
     }
-    (now >= run.since + START_TIMEOUT).then(|| Err(why()))
+    (now >= run.since + START_TIMEOUT).then(|| Err(failure()))
 }
 
 /// Returns whether a failed restore is rolled back automatically. Otherwise everything is left in place for inspection.

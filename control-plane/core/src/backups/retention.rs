@@ -21,9 +21,9 @@ const MAX_CLOCK_SKEW: Span = Span::secs(300);
 pub(super) const MAX_FORGET_PER_RUN: usize = 500;
 
 /// Returns expired snapshots, oldest first. At most a third of all points expire at once, so that a mistake in the
-/// policy can be noticed. The last drilled snapshot (`proved`) is kept, because it is the only one known to be
+/// policy can be noticed. The last drilled snapshot (`drilled`) is kept, because it is the only one known to be
 /// restorable.
-pub fn expired_snapshots(points: &[Arc<RecoveryPoint>], keep: &RetentionPolicy, proved: Option<&str>, now: Timestamp) -> Vec<String> {
+pub fn expired_snapshots(points: &[Arc<RecoveryPoint>], keep: &RetentionPolicy, drilled: Option<&str>, now: Timestamp) -> Vec<String> {
     let RetentionPolicy { last, hourly, daily, weekly, monthly, yearly, within } = *keep;
     let month = |at: Timestamp| {
         let (year, month) = month_of(at);
@@ -37,24 +37,24 @@ pub fn expired_snapshots(points: &[Arc<RecoveryPoint>], keep: &RetentionPolicy, 
         (monthly, &month),
         (yearly, &|at| i64::from(month_of(at).0)),
     ];
-    let known: Vec<&Arc<RecoveryPoint>> = points.iter().filter(|point| point.known_at <= now + MAX_CLOCK_SKEW).collect();
-    let mut kept = vec![false; known.len()];
+    let candidates: Vec<&Arc<RecoveryPoint>> = points.iter().filter(|point| point.known_at <= now + MAX_CLOCK_SKEW).collect();
+    let mut kept = vec![false; candidates.len()];
     kept.iter_mut().rev().take(last.max(1) as usize).for_each(|kept| *kept = true);
-    kept.iter_mut().zip(&known).for_each(|(kept, point)| *kept |= proved == Some(point.snapshot.as_str()));
+    kept.iter_mut().zip(&candidates).for_each(|(kept, point)| *kept |= drilled == Some(point.snapshot.as_str()));
     if let Some(within) = within {
-        kept.iter_mut().zip(&known).for_each(|(kept, point)| *kept |= now.since(point.known_at) <= within);
+        kept.iter_mut().zip(&candidates).for_each(|(kept, point)| *kept |= now.since(point.known_at) <= within);
     }
-    for (most, bucket) in rules {
-        let (mut left, mut before) = (most, None);
-        for (kept, point) in kept.iter_mut().zip(&known).rev() {
+    for (limit, bucket) in rules {
+        let (mut remaining, mut previous_bucket) = (limit, None);
+        for (kept, point) in kept.iter_mut().zip(&candidates).rev() {
             let bucket = Some(bucket(point.known_at));
-            if left > 0 && bucket != before {
-                (*kept, left, before) = (true, left - 1, bucket);
+            if remaining > 0 && bucket != previous_bucket {
+                (*kept, remaining, previous_bucket) = (true, remaining - 1, bucket);
             }
         }
     }
-    let most = (points.len() / 3).clamp(1, MAX_FORGET_PER_RUN);
-    kept.iter().zip(&known).filter(|(kept, _)| !**kept).map(|(_, point)| point.snapshot.clone()).take(most).collect()
+    let limit = (points.len() / 3).clamp(1, MAX_FORGET_PER_RUN);
+    kept.iter().zip(&candidates).filter(|(kept, _)| !**kept).map(|(_, point)| point.snapshot.clone()).take(limit).collect()
 }
 
 #[cfg(test)]
@@ -86,12 +86,12 @@ mod tests {
     /// Applies retention until nothing more expires, and returns the hours of the remaining points.
     fn remaining_after_retention(mut points: Vec<Arc<RecoveryPoint>>, keep: RetentionPolicy, now: Timestamp) -> Vec<u64> {
         loop {
-            let gone = expired_snapshots(&points, &keep, None, now);
-            assert!(gone.len() <= (points.len() / 3).max(1));
-            if gone.is_empty() {
+            let expired = expired_snapshots(&points, &keep, None, now);
+            assert!(expired.len() <= (points.len() / 3).max(1));
+            if expired.is_empty() {
                 return points.iter().map(|p| p.known_at.0 / HOUR).collect();
             }
-            points.retain(|p| !gone.contains(&p.snapshot));
+            points.retain(|p| !expired.contains(&p.snapshot));
         }
     }
 
@@ -99,11 +99,15 @@ mod tests {
     fn keeps_newest_backup_of_each_period() {
         let keep = RetentionPolicy { last: 2, hourly: 0, daily: 3, weekly: 2, monthly: 0, yearly: 0, within: None };
         // Every six hours for 30 days; day 29 is a Friday.
-        let left = remaining_after_retention(points((0..120).map(|n| n * 6)), keep, Timestamp(30 * DAY));
-        assert_eq!(left, [24 * 24 + 18, 27 * 24 + 18, 28 * 24 + 18, 29 * 24 + 12, 29 * 24 + 18]);
+        let remaining = remaining_after_retention(points((0..120).map(|n| n * 6)), keep, Timestamp(30 * DAY));
+        assert_eq!(remaining, [24 * 24 + 18, 27 * 24 + 18, 28 * 24 + 18, 29 * 24 + 12, 29 * 24 + 18]);
         let keep = RetentionPolicy { last: 1, daily: 0, weekly: 2, within: Some(Span(DAY)), ..keep };
-        let left = remaining_after_retention(points((0..120).map(|n| n * 6)), keep, Timestamp(30 * DAY));
-        assert_eq!(left, [24 * 24 + 18, 29 * 24, 29 * 24 + 6, 29 * 24 + 12, 29 * 24 + 18], "and all of the last day");
+        let remaining = remaining_after_retention(points((0..120).map(|n| n * 6)), keep, Timestamp(30 * DAY));
+        assert_eq!(
+            remaining,
+            [24 * 24 + 18, 29 * 24, 29 * 24 + 6, 29 * 24 + 12, 29 * 24 + 18],
+            "`within` must keep every backup of the last day"
+        );
     }
 
     #[test]
@@ -113,11 +117,15 @@ mod tests {
         all.extend(points([24 * 3650].into_iter()));
         assert_eq!(remaining_after_retention(all, keep, Timestamp(73 * HOUR)), [48, 72, 24 * 3650]);
         let nothing = RetentionPolicy { last: 0, hourly: 0, daily: 0, weekly: 0, monthly: 0, yearly: 0, within: None };
-        assert_eq!(remaining_after_retention(points([1, 2, 3].into_iter()), nothing, Timestamp(DAY)), [3], "the newest always stays");
+        assert_eq!(
+            remaining_after_retention(points([1, 2, 3].into_iter()), nothing, Timestamp(DAY)),
+            [3],
+            "the newest backup is always kept"
+        );
         assert_eq!(
             expired_snapshots(&points([1, 2, 3].into_iter()), &nothing, Some("1"), Timestamp(DAY)),
             ["2"],
-            "and so does the proved one"
+            "the drilled backup is always kept"
         );
     }
 }

@@ -11,7 +11,7 @@ const MAX_LATENESS: Span = Span::secs(60);
 /// A policy's schedule and window, evaluated at the current time.
 pub(super) struct BackupSchedule<'a> {
     pub policy: &'a BackupPolicy,
-    table: Option<CronSchedule>,
+    cron: Option<CronSchedule>,
     /// Time at which the backup window opens; no scheduled task starts earlier. `None` if tasks may start now.
     pub window_opens_at: Option<Timestamp>,
 }
@@ -20,13 +20,13 @@ impl<'a> BackupSchedule<'a> {
     pub fn new(policy: &'a BackupPolicy, now: Timestamp) -> Self {
         // The state holds only schedules that have already been validated.
         let table = policy.schedule.as_ref().and_then(|schedule| CronSchedule::parse(schedule).ok());
-        let shut_until = table.as_ref().zip(policy.window).and_then(|(table, window)| table.opens(window, now));
-        BackupSchedule { policy, table, window_opens_at: shut_until }
+        let opens_at = table.as_ref().zip(policy.window).and_then(|(table, window)| table.opens(window, now));
+        BackupSchedule { policy, cron: table, window_opens_at: opens_at }
     }
 
     /// Returns the first due time after `after`. A time outside the backup window is deferred until the window opens.
     pub fn next(&self, after: Timestamp) -> Option<Timestamp> {
-        let table = self.table.as_ref()?;
+        let table = self.cron.as_ref()?;
         let next = table.after(after)?.at;
         Some(self.policy.window.and_then(|window| table.opens(window, next)).unwrap_or(next))
     }
@@ -35,15 +35,16 @@ impl<'a> BackupSchedule<'a> {
     /// window.
     pub fn start_time(&self, key: &WorkloadKey, next: Timestamp) -> Timestamp {
         let jitter = self.policy.schedule.as_ref().map_or(Span(0), |schedule| schedule.jitter);
-        let left = |(table, window): (&CronSchedule, DailyWindow)| Span(table.closes(window, next).since(next).0.saturating_sub(1));
-        let jitter = self.table.as_ref().zip(self.policy.window).map_or(jitter, |within| jitter.min(left(within)));
+        let window_remaining =
+            |(table, window): (&CronSchedule, DailyWindow)| Span(table.closes(window, next).since(next).0.saturating_sub(1));
+        let jitter = self.cron.as_ref().zip(self.policy.window).map_or(jitter, |within| jitter.min(window_remaining(within)));
         next + Span((scheduled_run_id(key, next).0.as_u128() % (u128::from(jitter.0) + 1)) as u64)
     }
 
     /// Returns the newest scheduled time since `decided`, and whether it is skipped as missed. `next` is the first such
     /// time.
     pub fn due(&self, key: &WorkloadKey, decided: Timestamp, next: Timestamp, now: Timestamp) -> (Timestamp, bool) {
-        let newest = self.table.as_ref().and_then(|table| table.between(decided, now, 1).0.pop());
+        let newest = self.cron.as_ref().and_then(|table| table.between(decided, now, 1).0.pop());
         let at = newest.map_or(next, |newest| newest.at);
         let skips = self.policy.schedule.as_ref().is_some_and(|schedule| schedule.missed == MissedRunPolicy::Skip);
         (at, skips && now.since(self.start_time(key, at.max(next))) > MAX_LATENESS)

@@ -21,23 +21,23 @@ pub(super) fn schedule_verification(
     state: &State,
     key: &WorkloadKey,
     row: &BackupRow,
-    times: &BackupSchedule<'_>,
+    schedule: &BackupSchedule<'_>,
     now: Timestamp,
     is_first: &mut dyn FnMut(&RecoveryPoint) -> bool,
     decision: &mut BackupDecision,
 ) {
-    let policy = times.policy;
+    let policy = schedule.policy;
     // With WAL archiving, the WAL determines how much data would be lost.
     let has_wal = policy.continuous.is_some() && row.points.iter().any(|point| point.continuous);
-    let late = policy.rpo.filter(|_| !has_wal).is_some_and(|most| {
+    let late = policy.rpo.filter(|_| !has_wal).is_some_and(|max_age| {
         // A backup cannot be newer than the time it was reported, regardless of its node's clock.
         let newest = row.points.iter().map(|point| point.at.min(zero_if_future(point.known_at, now))).max();
         // Before the first backup, use the age of the workload.
         let since = newest.or_else(|| state.workload(key).map(|workload| workload.created_at)).unwrap_or(now);
-        if now <= since + most {
-            decision.wake(since + most + Span(1));
+        if now <= since + max_age {
+            decision.wake(since + max_age + Span(1));
         }
-        now > since + most
+        now > since + max_age
     });
     if late != row.late {
         decision.steps.push((key.clone(), BackupStep::Late { late }));
@@ -46,26 +46,26 @@ pub(super) fn schedule_verification(
     let destinations = std::iter::once(None).chain(policy.copies_to.iter().map(|to| Some(to.as_str())));
     let destinations: Vec<_> = destinations.filter_map(|destination| Some((destination, row.newest_in(destination)?))).collect();
     let checked: Vec<_> = destinations.iter().filter(|(_, newest)| is_first(newest)).collect();
-    if row.live().next().is_some() || destinations.is_empty() || times.window_opens_at.is_some() {
+    if row.live().next().is_some() || destinations.is_empty() || schedule.window_opens_at.is_some() {
         return;
     }
     // The ID is deterministic, so a leader that has not seen this request makes an identical one.
     let id = row.next_id(key);
-    let ask = |task| (key.clone(), BackupStep::Ask { id, task, trigger: Trigger::Schedule });
+    let request_step = |task| (key.clone(), BackupStep::Ask { id, task, trigger: Trigger::Schedule });
     if let Some(drill) = &policy.drill {
-        let last = row.drilled.iter().max_by_key(|seen| zero_if_future(seen.at, now));
+        let last = row.drilled.iter().max_by_key(|record| zero_if_future(record.at, now));
         let failed = last_run(row, |task| matches!(task, BackupTask::Drill { .. })).is_some_and(|run| run.phase == BackupPhase::Failed);
         let every = if failed { drill.every.min(DRILL_RETRY_DELAY) } else { drill.every };
         let due = last.map_or(now, |last| zero_if_future(last.at, now) + every);
         if now >= due {
             // Rotate through the destinations, but repeat one whose drill failed.
-            let turn = |destination: Option<&str>| match last_verification(&row.drilled, destination) {
-                Some(seen) if failed && last == Some(seen) => Timestamp(0),
-                seen => seen.map_or(Timestamp(0), |seen| zero_if_future(seen.at, now)),
+            let last_drilled_at = |destination: Option<&str>| match last_verification(&row.drilled, destination) {
+                Some(record) if failed && last == Some(record) => Timestamp(0),
+                record => record.map_or(Timestamp(0), |record| zero_if_future(record.at, now)),
             };
-            let next = destinations.iter().min_by_key(|(destination, _)| turn(*destination));
+            let next = destinations.iter().min_by_key(|(destination, _)| last_drilled_at(*destination));
             let chosen = next.map(|(destination, newest)| sample_older_point(row, *destination, id.0.as_u128()).unwrap_or(newest));
-            decision.steps.extend(chosen.map(|point| ask(BackupTask::Drill { snapshot: point.snapshot.clone() })));
+            decision.steps.extend(chosen.map(|point| request_step(BackupTask::Drill { snapshot: point.snapshot.clone() })));
             return;
         }
         decision.wake(due);
@@ -79,10 +79,10 @@ pub(super) fn schedule_verification(
                 .map_or(now, |point| zero_if_future(point.known_at, now))
         };
         let (last, part) = last_verification(&row.checked, *destination)
-            .map_or_else(|| (first(), 0), |seen| (zero_if_future(seen.at, now), (seen.part + 1) % CHECK_PARTS));
+            .map_or_else(|| (first(), 0), |record| (zero_if_future(record.at, now), (record.part + 1) % CHECK_PARTS));
         if now >= last + CHECK_INTERVAL {
             let copies_in = destination.map(str::to_owned);
-            return decision.steps.push(ask(BackupTask::Check { part: Some((part, CHECK_PARTS)), copies_in }));
+            return decision.steps.push(request_step(BackupTask::Check { part: Some((part, CHECK_PARTS)), copies_in }));
         }
     }
 }
@@ -90,25 +90,25 @@ pub(super) fn schedule_verification(
 /// Occasionally picks a random backup in the destination to drill instead of the newest, because any of them may be
 /// needed one day. Base backups of a WAL are excluded, since the newest is always the shortest path to the present.
 fn sample_older_point<'a>(row: &'a BackupRow, destination: Option<&str>, seed: u128) -> Option<&'a Arc<RecoveryPoint>> {
-    let there: Vec<_> = row.points.iter().filter(|point| point.copy_destination() == destination && !point.continuous).collect();
-    let any = (seed / 4).checked_rem(there.len() as u128)?;
-    seed.is_multiple_of(4).then(|| there[any as usize])
+    let candidates: Vec<_> = row.points.iter().filter(|point| point.copy_destination() == destination && !point.continuous).collect();
+    let index = (seed / 4).checked_rem(candidates.len() as u128)?;
+    seed.is_multiple_of(4).then(|| candidates[index as usize])
 }
 
 fn last_verification<'a>(all: &'a [VerificationRecord], destination: Option<&str>) -> Option<&'a VerificationRecord> {
-    all.iter().find(|seen| seen.copies_in.as_deref() == destination)
+    all.iter().find(|record| record.copies_in.as_deref() == destination)
 }
 
 /// Returns the last matching run that succeeded or failed. Cancelled runs prove nothing and are skipped.
-fn last_run(row: &BackupRow, of: impl Fn(&BackupTask) -> bool) -> Option<&Arc<BackupRun>> {
-    row.runs.iter().rev().find(|run| matches!(run.phase, BackupPhase::Succeeded | BackupPhase::Failed) && of(&run.task))
+fn last_run(row: &BackupRow, is_match: impl Fn(&BackupTask) -> bool) -> Option<&Arc<BackupRun>> {
+    row.runs.iter().rev().find(|run| matches!(run.phase, BackupPhase::Succeeded | BackupPhase::Failed) && is_match(&run.task))
 }
 
 /// Returns the most serious problem with a workload's backups, if any.
 pub fn backup_problem(state: &State, key: &WorkloadKey) -> Option<Reason> {
     let (row, (_, policy)) = (state.backups.get(key)?, policy(state, key)?);
-    let failed = |what: &str, of: fn(&BackupTask) -> bool| {
-        let run = last_run(row, of).filter(|run| run.phase == BackupPhase::Failed)?;
+    let failed = |what: &str, is_match: fn(&BackupTask) -> bool| {
+        let run = last_run(row, is_match).filter(|run| run.phase == BackupPhase::Failed)?;
         Some(format!("the last {what} failed: {}", run.said))
     };
     let late = || {
@@ -121,8 +121,8 @@ pub fn backup_problem(state: &State, key: &WorkloadKey) -> Option<Reason> {
         Some(format!("changes since {since} may be lost: {why}"))
     };
     let slow = || {
-        let (proof, most) = (row.proof.as_ref()?, policy.rto?);
-        (proof.took > most).then(|| format!("a restore takes {}, which exceeds the RTO of {most}", proof.took))
+        let (drill, max_duration) = (row.proof.as_ref()?, policy.rto?);
+        (drill.took > max_duration).then(|| format!("a restore takes {}, which exceeds the RTO of {max_duration}", drill.took))
     };
     let partial = || {
         let newest = row.newest_in(None).filter(|point| point.missed > 0)?;

@@ -26,12 +26,12 @@ pub struct WalArchiveConfig {
 /// until then.
 pub fn wal_archive_config(state: &State, key: &WorkloadKey, row: &BackupRow) -> Option<WalArchiveConfig> {
     let (_, policy) = policy(state, key).filter(|(_, policy)| policy.continuous.is_some())?;
-    let continued = || row.points.iter().filter(|point| point.continuous);
-    let further = policy.to.iter().filter(|to| !BackupDestination::is_local(Some(to))).chain(&policy.copies_to);
-    let from = |to: &String| continued().filter(|point| point.to.as_ref() == Some(to)).map(|point| point.at).min();
+    let base_backups = || row.points.iter().filter(|point| point.continuous);
+    let remote = policy.to.iter().filter(|to| !BackupDestination::is_local(Some(to))).chain(&policy.copies_to);
+    let from = |to: &String| base_backups().filter(|point| point.to.as_ref() == Some(to)).map(|point| point.at).min();
     Some(WalArchiveConfig {
         node: destinations::volume_node(state, key)?,
-        destinations: further.filter_map(|to| Some((to.clone(), from(to)?))).collect(),
+        destinations: remote.filter_map(|to| Some((to.clone(), from(to)?))).collect(),
         rpo: policy.rpo.unwrap_or(DEFAULT_RPO),
     })
 }

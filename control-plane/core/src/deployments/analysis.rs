@@ -51,7 +51,7 @@ pub fn summarize(traffic: &Traffic) -> String {
     let Traffic { new, old } = traffic;
     let (fewest, side) = if new.requests <= old.requests { (new.requests, "new") } else { (old.requests, "old") };
     match find_regression(traffic) {
-        Some(against) => against,
+        Some(regression) => regression,
         None if fewest < REQUESTS_MIN => format!("not enough data: {fewest} of {REQUESTS_MIN} required requests to the {side} replicas"),
         None => "no regression detected in the new replicas".into(),
     }
@@ -61,10 +61,10 @@ pub fn summarize(traffic: &Traffic) -> String {
 /// answered.
 pub fn percentile_ms(sample: &Sample, percent: u64) -> Option<u32> {
     let total: u64 = sample.latency.iter().fold(0, |sum, count| sum.saturating_add(*count));
-    let mut seen = 0_u64;
+    let mut cumulative = 0_u64;
     let bucket = sample.latency.iter().position(|count| {
-        seen = seen.saturating_add(*count);
-        total > 0 && u128::from(seen) * 100 >= u128::from(total) * u128::from(percent)
+        cumulative = cumulative.saturating_add(*count);
+        total > 0 && u128::from(cumulative) * 100 >= u128::from(total) * u128::from(percent)
     })?;
     Some(1_u32.checked_shl(bucket as u32).unwrap_or(u32::MAX))
 }

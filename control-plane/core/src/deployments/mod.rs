@@ -64,18 +64,18 @@ pub(crate) fn deadline_at(state: &State, deployment: &Deployment) -> Timestamp {
 fn fetch_time(state: &State, deployment: &Deployment) -> Span {
     // During a rollback, the replicas belong to the previous release.
     let release = state.workload(&deployment.key).and_then(|w| state.release(&w.key, w.release));
-    let Some((release, most)) = release.and_then(|release| Some((release, fetch_timeout(&release.spec)?))) else { return Span(0) };
+    let Some((release, timeout)) = release.and_then(|release| Some((release, fetch_timeout(&release.spec)?))) else { return Span(0) };
     if deployment.phase == DeploymentPhase::Preparing {
-        return if deployment.lacks.is_some() { most } else { Span(0) };
+        return if deployment.lacks.is_some() { timeout } else { Span(0) };
     }
-    let on_its_way =
+    let is_starting =
         |a: &&Arc<Alloc>| a.run && a.release == release.number && a.created_at >= deployment.created_at && !a.phase().is_terminal();
     let took = |status: &AllocStatus| match first_started_at(status) {
-        Some(at) => at.since(deployment.progress_at).min(most),
-        None if status.phase == Phase::Starting => most,
+        Some(at) => at.since(deployment.progress_at).min(timeout),
+        None if status.phase == Phase::Starting => timeout,
         None => Span(0), // The replica could not start, and its status has the reason.
     };
-    state.allocs_of(&deployment.key).filter(on_its_way).filter_map(|a| a.status.as_deref()).map(took).max().unwrap_or_default()
+    state.allocs_of(&deployment.key).filter(is_starting).filter_map(|a| a.status.as_deref()).map(took).max().unwrap_or_default()
 }
 
 /// Returns the time a node may take to fetch the image or artifact, or `None` if there is nothing to fetch.
@@ -95,8 +95,8 @@ fn first_started_at(status: &AllocStatus) -> Option<Timestamp> {
 /// missing.
 pub(crate) fn serving_replicas(state: &State, workload: &Workload) -> u32 {
     let newest = workload.deployment.and_then(|id| state.deployments.get(&id));
-    let kept = newest.filter(|d| d.keeps_old() && keeps_previous_release(workload, d)).and_then(|d| d.from_copies);
-    kept.map_or(workload.copies, |before| before.min(workload.copies))
+    let previous_replicas = newest.filter(|d| d.keeps_old() && keeps_previous_release(workload, d)).and_then(|d| d.from_copies);
+    previous_replicas.map_or(workload.copies, |previous| previous.min(workload.copies))
 }
 
 /// Returns the effective strategy. A deployment with no previous release, or with no replicas to restart, is rolling.

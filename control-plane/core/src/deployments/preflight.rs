@@ -50,33 +50,39 @@ pub(crate) struct PrefetchStatus {
 ///
 /// The new replicas will most likely be placed on those nodes. Where an old replica must stop first, nothing would run
 /// while an image is being pulled or turns out not to exist.
-pub(crate) fn prefetch_status(state: &State, deployment: &Deployment, release: &Release, findings: &LeaderObservations) -> PrefetchStatus {
-    let Some(fetched) = findings.fetched.as_ref().filter(|_| deployment.from_release.is_some() && fetch_timeout(&release.spec).is_some())
+pub(crate) fn prefetch_status(
+    state: &State,
+    deployment: &Deployment,
+    release: &Release,
+    observations: &LeaderObservations,
+) -> PrefetchStatus {
+    let Some(fetched) =
+        observations.fetched.as_ref().filter(|_| deployment.from_release.is_some() && fetch_timeout(&release.spec).is_some())
     else {
         return PrefetchStatus::default();
     };
     let runs = state.allocs_of(&release.key).filter(|a| a.run && a.is_ready());
     let nodes: BTreeSet<NodeId> = runs.map(|a| a.node).filter(|id| state.nodes.get(id).is_some_and(|n| n.up)).collect();
-    let (mut ask, mut lacks, mut some) = (Vec::new(), None, false);
+    let (mut pending, mut blocker, mut any_done) = (Vec::new(), None, false);
     for node in nodes {
         let name = || state.nodes.get(&node).map_or_else(|| node.to_string(), |n| n.facts.name.clone());
-        let not = |why: &String| Some(Reason::Missing { what: format!("{}: {why}", name()) });
+        let fetch_error = |error: &String| Some(Reason::Missing { what: format!("{}: {error}", name()) });
         match fetched.get(&(deployment.id, node)) {
-            Some(PrefetchResult::Done) => some = true,
-            Some(PrefetchResult::Failed(why)) => lacks = not(why),
+            Some(PrefetchResult::Done) => any_done = true,
+            Some(PrefetchResult::Failed(error)) => blocker = fetch_error(error),
             other => {
-                ask.push(PrefetchTask { deployment: deployment.id, node });
-                lacks = lacks.or(match other {
-                    Some(PrefetchResult::Retrying(why)) => not(why),
+                pending.push(PrefetchTask { deployment: deployment.id, node });
+                blocker = blocker.or(match other {
+                    Some(PrefetchResult::Retrying(error)) => fetch_error(error),
                     _ => Some(Reason::Fetching { done: Bytes(0), total: Bytes(0) }),
                 });
             }
         }
     }
     // A failed fetch blocks the deployment only if no node succeeded, because replicas can be placed elsewhere.
-    match ask.is_empty() {
-        true if some => PrefetchStatus::default(),
-        hopeless => PrefetchStatus { failed: hopeless && lacks.is_some(), blocked_by: lacks, requests: ask },
+    match pending.is_empty() {
+        true if any_done => PrefetchStatus::default(),
+        none_pending => PrefetchStatus { failed: none_pending && blocker.is_some(), blocked_by: blocker, requests: pending },
     }
 }
 
@@ -104,8 +110,8 @@ pub fn preflight(state: &State, workload: &Workload, release: &Release, now: Tim
         return Some(missing);
     }
     for name in &release.spec.update.after {
-        let before = WorkloadKey { workload: name.clone(), ..key.clone() };
-        if *name != key.workload && !is_ready(state, &before, now) {
+        let dependency = WorkloadKey { workload: name.clone(), ..key.clone() };
+        if *name != key.workload && !is_ready(state, &dependency, now) {
             return Some(Reason::WaitsFor { workload: name.to_string() });
         }
     }
@@ -115,12 +121,13 @@ pub fn preflight(state: &State, workload: &Workload, release: &Release, now: Tim
         Kind::Daemon => {
             // Eligible nodes may join at any time, but do not replace a running daemon with one that fits nowhere.
             let runs = state.allocs_of(key).any(|a| a.run && a.release != release.number);
-            let is_nowhere = runs && !state.nodes.values().any(|node| scheduler::check_constraints(node, &release.spec).is_ok());
-            return is_nowhere.then(|| scheduler::unschedulable_reason(state, key, &release.spec, now)).flatten();
+            let fits_nowhere = runs && !state.nodes.values().any(|node| scheduler::check_constraints(node, &release.spec).is_ok());
+            return fits_nowhere.then(|| scheduler::unschedulable_reason(state, key, &release.spec, now)).flatten();
         }
     }
-    let could = |node: &crate::state::Node| scheduler::fits_with(node, &AllocatedResources::default(), &release.spec, None, now).is_ok();
-    if workload.copies > 0 && !state.nodes.values().any(|node| could(node)) {
+    let fits_when_empty =
+        |node: &crate::state::Node| scheduler::fits_with(node, &AllocatedResources::default(), &release.spec, None, now).is_ok();
+    if workload.copies > 0 && !state.nodes.values().any(|node| fits_when_empty(node)) {
         return scheduler::unschedulable_reason(state, &workload.key, &release.spec, now);
     }
     None
@@ -140,9 +147,9 @@ fn is_ready(state: &State, key: &WorkloadKey, now: Timestamp) -> bool {
         }
         // A node without capacity for the daemon does not block dependents.
         Kind::Daemon => daemon_nodes(state, workload, release).all(|node| {
-            let mut here = state.allocs_on(node.id).filter(|a| a.key == *key && !a.has_ended()).peekable();
-            match here.peek().is_some() {
-                true => here.any(|a| a.run && a.is_ready()),
+            let mut on_node = state.allocs_on(node.id).filter(|a| a.key == *key && !a.has_ended()).peekable();
+            match on_node.peek().is_some() {
+                true => on_node.any(|a| a.run && a.is_ready()),
                 false => scheduler::fits(state, node.id, key, &release.spec, None, now).is_err(),
             }
         }),

@@ -49,16 +49,16 @@ pub(crate) fn release_command_gate(state: &State, workload: &Workload, deploymen
     if !awaits_release_command(state, workload, deployment) || !deployment.phase.is_forward() {
         return ReleaseCommandGate::Open;
     }
-    let of = |number: u64| state.release(&workload.key, number).and_then(|r| r.spec.update.release.as_ref());
-    let timeout = |number: u64| of(number).map_or(Span(0), |step| step.timeout);
+    let command_of = |number: u64| state.release(&workload.key, number).and_then(|r| r.spec.update.release.as_ref());
+    let timeout = |number: u64| command_of(number).map_or(Span(0), |step| step.timeout);
     let until = |alloc: &Alloc| wait_ends_at(alloc.created_at, Span(timeout(alloc.release).0 + RELEASE_STEP_MARGIN.0), now);
-    let on = |alloc: &Alloc| state.nodes.get(&alloc.node).map_or_else(|| alloc.node.to_string(), |n| n.facts.name.clone());
+    let node_name = |alloc: &Alloc| state.nodes.get(&alloc.node).map_or_else(|| alloc.node.to_string(), |n| n.facts.name.clone());
     let Some(id) = deployment.release_step else {
         // An earlier deployment's command may still be running, and two migrations must not run at once.
         let other = state.allocs_in_slot(&workload.key, RELEASE_SLOT).find(|a| !a.phase().is_terminal() && now < until(a));
         return match other {
             Some(other) => ReleaseCommandGate::Wait {
-                why: Reason::ReleaseCommandRuns { node: on(other), release: other.release },
+                why: Reason::ReleaseCommandRuns { node: node_name(other), release: other.release },
                 until: until(other),
             },
             None => ReleaseCommandGate::Place,
@@ -74,10 +74,11 @@ pub(crate) fn release_command_gate(state: &State, workload: &Workload, deploymen
         true => failed(alloc.status.as_ref().and_then(|s| s.diagnosis()).map_or_else(|| "it exited".into(), |reason| reason.to_string())),
         false if now >= until(alloc) => failed(format!(
             "{} did not report a result within {timeout} plus {RELEASE_STEP_MARGIN}; the command will not be retried",
-            on(alloc)
+            node_name(alloc)
         )),
-        false => {
-            ReleaseCommandGate::Wait { why: Reason::ReleaseCommandRuns { node: on(alloc), release: alloc.release }, until: until(alloc) }
-        }
+        false => ReleaseCommandGate::Wait {
+            why: Reason::ReleaseCommandRuns { node: node_name(alloc), release: alloc.release },
+            until: until(alloc),
+        },
     }
 }

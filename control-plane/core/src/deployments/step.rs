@@ -53,20 +53,20 @@ pub(crate) enum StepDecision {
 }
 
 /// Decides the next step of a deployment.
-pub(crate) fn next_step(deployment: &Deployment, update: &UpdatePolicy, survey: &RolloutObservation<'_>, now: Timestamp) -> StepDecision {
-    StepEvaluator { deployment, update, survey, now }.decide()
+pub(crate) fn next_step(deployment: &Deployment, update: &UpdatePolicy, observed: &RolloutObservation<'_>, now: Timestamp) -> StepDecision {
+    StepEvaluator { deployment, update, observation: observed, now }.decide()
 }
 
 struct StepEvaluator<'a> {
     deployment: &'a Deployment,
     update: &'a UpdatePolicy,
-    survey: &'a RolloutObservation<'a>,
+    observation: &'a RolloutObservation<'a>,
     now: Timestamp,
 }
 
 impl StepEvaluator<'_> {
     fn decide(&self) -> StepDecision {
-        let (d, s) = (self.deployment, self.survey);
+        let (d, s) = (self.deployment, self.observation);
         let id = d.id;
         let rolling_back = d.phase == DeploymentPhase::RollingBack;
         if d.paused.is_some() {
@@ -115,7 +115,7 @@ impl StepEvaluator<'_> {
     /// Decides the step while the replicas are still converging on the step's target.
     fn step_while_converging(&self, mut steps: Vec<DeploymentStep>) -> StepDecision {
         use DeploymentPhase::*;
-        let (d, s) = (self.deployment, self.survey);
+        let (d, s) = (self.deployment, self.observation);
         let phase = match d.phase {
             // A promoted deployment stays in `Promoting`.
             Promoting if d.promoted || !d.keeps_old() => Promoting,
@@ -123,12 +123,12 @@ impl StepEvaluator<'_> {
             _ if s.running < s.wanted => Starting,
             _ => Health,
         };
-        let back = d.keeps_old() && matches!(d.phase, Shifting | Baking | Promoting);
-        if back && s.unhealthy && d.relapses >= RELAPSES_MAX {
+        let is_relapse = d.keeps_old() && matches!(d.phase, Shifting | Baking | Promoting);
+        if is_relapse && s.unhealthy && d.relapses >= RELAPSES_MAX {
             return self.fail(None);
         }
         if phase != d.phase {
-            let excused = back && !s.unhealthy;
+            let excused = is_relapse && !s.unhealthy;
             steps.push(DeploymentStep::Enter { id: d.id, from: d.phase, to: phase, step: d.step, weight: d.weight, excused });
             return StepDecision::Steps(steps);
         }
@@ -142,15 +142,17 @@ impl StepEvaluator<'_> {
         let since = d.since.unwrap_or(d.created_at);
         let canary = d.strategy == Strategy::Canary;
         let bake = if canary { self.canary_step(d.step).bake } else { self.update.hold };
-        let go = if canary { self.canary_step(d.step).weight } else { 100 };
+        let target_weight = if canary { self.canary_step(d.step).weight } else { 100 };
         let needs_promotion = !canary && !self.update.auto_promote && !d.promoted;
         let step = match d.phase {
             // Manual promotion comes before the traffic switch for blue-green, and after it for a canary.
             Preparing | Placing | Starting | Health if needs_promotion => self.enter(Promoting, d.step, d.weight),
             Promoting if needs_promotion => return wait(steps, None),
-            Preparing | Placing | Starting | Health => self.enter(Shifting, d.step, Some(go)),
-            Promoting if !canary && d.weight != Some(100) => self.enter(Shifting, d.step, Some(go)),
-            Shifting if self.survey.routed || now >= wait_ends_at(since, ROUTERS_MAX_WAIT, now) => self.enter(Baking, d.step, d.weight),
+            Preparing | Placing | Starting | Health => self.enter(Shifting, d.step, Some(target_weight)),
+            Promoting if !canary && d.weight != Some(100) => self.enter(Shifting, d.step, Some(target_weight)),
+            Shifting if self.observation.routed || now >= wait_ends_at(since, ROUTERS_MAX_WAIT, now) => {
+                self.enter(Baking, d.step, d.weight)
+            }
             Shifting => return wait(steps, Some(since + ROUTERS_MAX_WAIT)),
             Baking if now < wait_ends_at(since, bake, now) => return wait(steps, Some(since + bake)),
             Baking if canary && (d.step as usize) + 1 < self.update.canary_steps().len() => {
@@ -177,7 +179,7 @@ impl StepEvaluator<'_> {
         if !matches!(d.phase, DeploymentPhase::Baking | DeploymentPhase::Promoting) || !d.keeps_old() {
             return None;
         }
-        self.survey.traffic.and_then(analysis::find_regression)
+        self.observation.traffic.and_then(analysis::find_regression)
     }
 
     fn enter(&self, to: DeploymentPhase, step: u32, weight: Option<u32>) -> DeploymentStep {
@@ -189,14 +191,14 @@ impl StepEvaluator<'_> {
         if !steps.is_empty() {
             return StepDecision::Steps(steps);
         }
-        if self.now < self.survey.deadline_at { StepDecision::Wait(Some(self.survey.deadline_at)) } else { self.fail(None) }
+        if self.now < self.observation.deadline_at { StepDecision::Wait(Some(self.observation.deadline_at)) } else { self.fail(None) }
     }
 
     fn fail(&self, reason: Option<Reason>) -> StepDecision {
         let reason = reason.unwrap_or_else(|| {
-            let RolloutDiagnosis { replica: copy, last } = (self.survey.diagnose)();
+            let RolloutDiagnosis { replica: copy, last } = (self.observation.diagnose)();
             match last {
-                Some(last) if self.now < self.survey.deadline_at => last,
+                Some(last) if self.now < self.observation.deadline_at => last,
                 last => Reason::DeadlinePassed { deadline: self.deployment.deadline, copy, last: last.map(Box::new) },
             }
         });

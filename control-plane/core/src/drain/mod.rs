@@ -66,32 +66,32 @@ fn blocks_drain(state: &State, drain: &Drain, alloc: &Alloc) -> bool {
 }
 
 fn node_wave(state: &State, node: &Node, drain: &Drain, now: Timestamp, budget: &mut DisruptionBudget<'_>, outcome: &mut DrainDecision) {
-    let left: Vec<&Alloc> = state.allocs_on(node.id).map(|a| &**a).filter(|a| blocks_drain(state, drain, a)).collect();
+    let remaining: Vec<&Alloc> = state.allocs_on(node.id).map(|a| &**a).filter(|a| blocks_drain(state, drain, a)).collect();
     // On an unreachable node, allocations that should not run are stopped when the node returns.
-    if left.iter().all(|a| !node.up && !a.run) {
+    if remaining.iter().all(|a| !node.up && !a.run) {
         return outcome.commands.push(Command::NodeDrained { node: node.id });
     }
     if let Some(deadline) = drain.deadline {
         if now >= deadline {
             let reason = Reason::Drained { node: node.facts.name.clone() };
-            let all = left.iter().filter(|a| a.run).take(BATCH_MAX);
+            let all = remaining.iter().filter(|a| a.run).take(BATCH_MAX);
             return outcome.stop.extend(all.map(|a| (a.id, reason.clone())));
         }
         outcome.wake_at = Some(outcome.wake_at.map_or(deadline, |at| at.min(deadline)));
     }
-    let only_daemons = left.iter().all(|a| kind_of(state, a) == Some(Kind::Daemon));
-    for alloc in left.into_iter().filter(|a| a.run && !a.migrate) {
+    let only_daemons = remaining.iter().all(|a| kind_of(state, a) == Some(Kind::Daemon));
+    for alloc in remaining.into_iter().filter(|a| a.run && !a.migrate) {
         if outcome.migrate.len() >= BATCH_MAX {
             outcome.wake_at = Some(now);
             return;
         }
-        let goes = match kind_of(state, alloc) {
+        let should_migrate = match kind_of(state, alloc) {
             Some(Kind::Service) => budget.try_take(alloc),
             Some(Kind::Daemon) => only_daemons,
             Some(Kind::Job) => false, // Jobs run to completion.
             None => true,
         };
-        if goes {
+        if should_migrate {
             outcome.migrate.push(alloc.id);
         }
     }
@@ -105,10 +105,10 @@ fn kind_of(state: &State, alloc: &Alloc) -> Option<Kind> {
 }
 
 /// Returns how many replicas of a service may be unavailable at once.
-fn wave_size(spec: &WorkloadSpec, copies: u32) -> u32 {
+fn wave_size(spec: &WorkloadSpec, replicas: u32) -> u32 {
     let update = &spec.update;
     // If none may be unavailable, replicas are replaced one at a time before they stop.
-    update.max_unavailable.map_or(u32::MAX, |amount| amount.resolve_floor(copies)).min(update.parallel).max(1)
+    update.max_unavailable.map_or(u32::MAX, |amount| amount.resolve_floor(replicas)).min(update.parallel).max(1)
 }
 
 /// Tracks how many more replicas of each workload may be migrated.
@@ -124,23 +124,23 @@ impl DisruptionBudget<'_> {
             return true;
         }
         let Some(workload) = self.state.workload(&alloc.key) else { return true };
-        let left = self.remaining.entry(alloc.key.clone()).or_insert_with(|| Self::count(self.state, workload));
-        if *left == 0 {
+        let allowed = self.remaining.entry(alloc.key.clone()).or_insert_with(|| Self::count(self.state, workload));
+        if *allowed == 0 {
             return false;
         }
-        *left -= 1;
+        *allowed -= 1;
         true
     }
 
     /// Counts the ready, non-migrating replicas in excess of the required minimum.
     fn count(state: &State, workload: &Workload) -> u32 {
         let Some(release) = state.release(&workload.key, workload.release) else { return 0 };
-        let copies = crate::deployments::serving_replicas(state, workload);
-        let stays = |a: &&std::sync::Arc<Alloc>| a.run && !a.migrate && a.is_ready() && crate::state::is_node_reachable(state, a);
+        let replicas = crate::deployments::serving_replicas(state, workload);
+        let is_available = |a: &&std::sync::Arc<Alloc>| a.run && !a.migrate && a.is_ready() && crate::state::is_node_reachable(state, a);
         let ready: std::collections::BTreeSet<u32> =
-            state.allocs_of(&workload.key).filter(|a| a.index < copies).filter(stays).map(|a| a.index).collect();
-        let must = copies.saturating_sub(wave_size(&release.spec, copies));
-        (ready.len() as u32).saturating_sub(must)
+            state.allocs_of(&workload.key).filter(|a| a.index < replicas).filter(is_available).map(|a| a.index).collect();
+        let required = replicas.saturating_sub(wave_size(&release.spec, replicas));
+        (ready.len() as u32).saturating_sub(required)
     }
 }
 

@@ -48,15 +48,15 @@ pub fn preview(state: &State, node: NodeId, keep_daemons: bool, now: Timestamp) 
         cordoned.nodes.insert(node, Arc::new(Node { cordoned: true, ..Node::clone(row) }));
     }
     let mut view = SchedulerView::new(&cordoned, now);
-    let mut copies = Vec::new();
-    let mut of_workload: std::collections::BTreeMap<&WorkloadKey, u32> = Default::default();
+    let mut previewed = Vec::new();
+    let mut per_workload: std::collections::BTreeMap<&WorkloadKey, u32> = Default::default();
     for alloc in state.allocs_on(node).filter(|a| !a.has_ended() && a.run) {
         let fate = match kind_of(state, alloc) {
             Some(Kind::Job) => DrainEffect::Finishes,
             Some(Kind::Daemon) if keep_daemons => DrainEffect::Stays,
             Some(Kind::Daemon) => DrainEffect::StopsLast,
             _ => {
-                *of_workload.entry(&alloc.key).or_default() += 1;
+                *per_workload.entry(&alloc.key).or_default() += 1;
                 // The replacement uses the workload's current release.
                 let release = state.workload(&alloc.key).and_then(|w| state.release(&w.key, w.release));
                 let spec = release.map(|r| &*r.spec);
@@ -75,11 +75,11 @@ pub fn preview(state: &State, node: NodeId, keep_daemons: bool, now: Timestamp) 
                 }
             }
         };
-        copies.push(PreviewedReplica { replica: alloc.subject(), key: alloc.key.clone(), fate });
+        previewed.push(PreviewedReplica { replica: alloc.subject(), key: alloc.key.clone(), fate });
     }
-    let waves_of = |(key, copies): (&&WorkloadKey, &u32)| {
+    let waves_of = |(key, previewed): (&&WorkloadKey, &u32)| {
         let parallel = state.workload(key).and_then(|w| Some(wave_size(&state.release(&w.key, w.release)?.spec, w.copies))).unwrap_or(1);
-        copies.div_ceil(parallel)
+        previewed.div_ceil(parallel)
     };
-    DrainSimulation { waves: of_workload.iter().map(waves_of).max().unwrap_or(0), replicas: copies }
+    DrainSimulation { waves: per_workload.iter().map(waves_of).max().unwrap_or(0), replicas: previewed }
 }

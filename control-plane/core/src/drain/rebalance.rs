@@ -57,19 +57,19 @@ struct Simulation<'a> {
 
 impl<'a> Simulation<'a> {
     fn new(state: &'a State, now: Timestamp) -> Self {
-        let takes = |node: &&Arc<Node>| node.up && !node.cordoned;
-        let nodes = state.nodes.values().filter(takes).map(|n| (n.id, (&**n, allocated_resources(state, n.id)))).collect();
+        let is_schedulable = |node: &&Arc<Node>| node.up && !node.cordoned;
+        let nodes = state.nodes.values().filter(is_schedulable).map(|n| (n.id, (&**n, allocated_resources(state, n.id)))).collect();
         let mut simulation = Simulation { state, now, nodes, movable: BTreeMap::new(), replica_counts: BTreeMap::new() };
         for workload in state.workloads.values().filter(|w| !w.stopped && !w.removing) {
-            let moving = workload.deployment.and_then(|id| state.deployments.get(&id)).is_some_and(|d| !d.phase.is_final());
-            let whole = state.allocs_of(&workload.key).filter(|a| a.run).all(|a| a.is_ready() && !a.migrate);
+            let is_deploying = workload.deployment.and_then(|id| state.deployments.get(&id)).is_some_and(|d| !d.phase.is_final());
+            let is_healthy = state.allocs_of(&workload.key).filter(|a| a.run).all(|a| a.is_ready() && !a.migrate);
             for alloc in state.allocs_of(&workload.key).filter(|a| a.run && kind_of(state, a) == Some(Kind::Service)) {
                 *simulation.replica_counts.entry((&workload.key, alloc.node)).or_default() += 1;
                 // Skip workloads that are being deployed or are degraded. Replicas with volumes cannot move, and
                 // exclusive replicas would be unavailable while they move.
                 let placement = state.release(&alloc.key, alloc.release).map(|r| &r.spec.placement);
                 let bound = placement.is_some_and(|p| p.exclusive || !p.volumes.is_empty());
-                if !moving && whole && !bound && simulation.nodes.contains_key(&alloc.node) {
+                if !is_deploying && is_healthy && !bound && simulation.nodes.contains_key(&alloc.node) {
                     simulation.movable.entry(alloc.node).or_default().push(alloc);
                 }
             }
@@ -77,34 +77,34 @@ impl<'a> Simulation<'a> {
         simulation
     }
 
-    /// Returns a node's utilization in thousandths, with `more` added and `less` removed. The busier of CPU and memory
-    /// counts.
-    fn utilization(&self, node: NodeId, more: Option<&Alloc>, less: Option<&Alloc>) -> u64 {
-        let Some((row, taken)) = self.nodes.get(&node) else { return 0 };
-        let ask = |alloc: Option<&Alloc>| {
+    /// Returns a node's utilization in thousandths, after adding the `added` allocation and removing the `removed` one.
+    /// The busier of CPU and memory counts.
+    fn utilization(&self, node: NodeId, added: Option<&Alloc>, removed: Option<&Alloc>) -> u64 {
+        let Some((row, allocated)) = self.nodes.get(&node) else { return 0 };
+        let requested = |alloc: Option<&Alloc>| {
             let release = alloc.and_then(|a| self.state.release(&a.key, a.release));
             release.map_or((0, 0), |r| (u64::from(r.spec.resources.cpu.0), r.spec.resources.memory_request.0))
         };
-        let ((more_cpu, more_memory), (less_cpu, less_memory)) = (ask(more), ask(less));
-        let share = |used: u64, of: u64| (used * 1000).checked_div(of).unwrap_or(1000);
-        let cpu = share((taken.cpu + more_cpu).saturating_sub(less_cpu), u64::from(row.facts.cpu.0));
-        cpu.max(share((taken.memory + more_memory).saturating_sub(less_memory), row.facts.memory.0))
+        let ((added_cpu, added_memory), (removed_cpu, removed_memory)) = (requested(added), requested(removed));
+        let share = |used: u64, capacity: u64| (used * 1000).checked_div(capacity).unwrap_or(1000);
+        let cpu = share((allocated.cpu + added_cpu).saturating_sub(removed_cpu), u64::from(row.facts.cpu.0));
+        cpu.max(share((allocated.memory + added_memory).saturating_sub(removed_memory), row.facts.memory.0))
     }
 
     /// Returns whether `node` has capacity and satisfies the workload's placement preferences at least as well as the
     /// current node.
     fn fits(&self, alloc: &Alloc, node: NodeId) -> bool {
-        let (Some((to, taken)), Some((from, _))) = (self.nodes.get(&node), self.nodes.get(&alloc.node)) else { return false };
+        let (Some((to, allocated)), Some((from, _))) = (self.nodes.get(&node), self.nodes.get(&alloc.node)) else { return false };
         let Some(release) = self.state.release(&alloc.key, alloc.release) else { return false };
         let preferences = &release.spec.placement;
         let avoided = |node| {
-            let beside = |a: &&Arc<Alloc>| a.key.project == alloc.key.project && a.key.environment == alloc.key.environment;
-            let held = self.state.allocs_on(node).filter(|a| a.holds_resources()).filter(beside);
-            held.filter(|a| preferences.anti_affinity.contains(&a.key.workload)).count()
+            let same_environment = |a: &&Arc<Alloc>| a.key.project == alloc.key.project && a.key.environment == alloc.key.environment;
+            let neighbors = self.state.allocs_on(node).filter(|a| a.holds_resources()).filter(same_environment);
+            neighbors.filter(|a| preferences.anti_affinity.contains(&a.key.workload)).count()
         };
-        fits_with(to, taken, &release.spec, None, self.now).is_ok()
+        fits_with(to, allocated, &release.spec, None, self.now).is_ok()
             && affinity_weight(to, &preferences.affinity) >= affinity_weight(from, &preferences.affinity)
-            && preferences.spread.iter().all(|over| attribute_value(to, &over.attribute) == attribute_value(from, &over.attribute))
+            && preferences.spread.iter().all(|rule| attribute_value(to, &rule.attribute) == attribute_value(from, &rule.attribute))
             && (preferences.anti_affinity.is_empty() || avoided(node) <= avoided(alloc.node))
     }
 
@@ -114,8 +114,8 @@ impl<'a> Simulation<'a> {
 
     /// Finds a replica that shares a node with another of its service while some other node has at least two fewer.
     fn find_colocated_move(&self) -> Option<ProposedMove> {
-        for (from, copies) in &self.movable {
-            for alloc in copies.iter().filter(|a| self.count(a, *from) > 1) {
+        for (from, replicas) in &self.movable {
+            for alloc in replicas.iter().filter(|a| self.count(a, *from) > 1) {
                 let better =
                     self.nodes.keys().filter(|to| self.count(alloc, **to) + 1 < self.count(alloc, *from) && self.fits(alloc, **to));
                 if let Some(to) = better.min_by_key(|to| (self.count(alloc, **to), self.utilization(**to, None, None), **to)) {
@@ -160,21 +160,21 @@ impl<'a> Simulation<'a> {
         ProposedMove { alloc: alloc.id, replica: alloc.subject(), from: alloc.node, to, why }
     }
 
-    fn apply_move(&mut self, done: &ProposedMove) {
-        let Some(copies) = self.movable.get_mut(&done.from) else { return };
-        let Some(at) = copies.iter().position(|a| a.id == done.alloc) else { return };
-        let alloc = copies.remove(at); // Each replica moves at most once.
-        if copies.is_empty() {
-            self.movable.remove(&done.from);
+    fn apply_move(&mut self, proposed: &ProposedMove) {
+        let Some(replicas) = self.movable.get_mut(&proposed.from) else { return };
+        let Some(at) = replicas.iter().position(|a| a.id == proposed.alloc) else { return };
+        let alloc = replicas.remove(at); // Each replica moves at most once.
+        if replicas.is_empty() {
+            self.movable.remove(&proposed.from);
         }
         let Some(release) = self.state.release(&alloc.key, alloc.release) else { return };
-        if let Some((_, taken)) = self.nodes.get_mut(&done.from) {
-            *taken = taken.without(alloc, &release.spec);
+        if let Some((_, allocated)) = self.nodes.get_mut(&proposed.from) {
+            *allocated = allocated.without(alloc, &release.spec);
         }
-        if let Some((_, taken)) = self.nodes.get_mut(&done.to) {
-            taken.add(&[], &[], &release.spec);
+        if let Some((_, allocated)) = self.nodes.get_mut(&proposed.to) {
+            allocated.add(&[], &[], &release.spec);
         }
-        *self.replica_counts.entry((&alloc.key, done.from)).or_default() -= 1;
-        *self.replica_counts.entry((&alloc.key, done.to)).or_default() += 1;
+        *self.replica_counts.entry((&alloc.key, proposed.from)).or_default() -= 1;
+        *self.replica_counts.entry((&alloc.key, proposed.to)).or_default() += 1;
     }
 }

@@ -34,7 +34,7 @@ pub(crate) struct JobDecision {
 
 impl JobDecision {
     fn wake(&mut self, at: Timestamp) {
-        self.wake_at = Some(self.wake_at.map_or(at, |before| before.min(at)));
+        self.wake_at = Some(self.wake_at.map_or(at, |current| current.min(at)));
     }
 }
 
@@ -133,7 +133,7 @@ pub(crate) fn retry_at(run: &JobRun, release: &Release, now: Timestamp) -> Optio
 /// Starts waiting runs. A cancelled run counts as active until its allocations have ended.
 fn start_waiting_runs(state: &State, workload: &Workload, rules: &RunPolicy, decision: &mut JobDecision) {
     let key = &workload.key;
-    let lingers = |run: &&Arc<JobRun>| {
+    let is_still_stopping = |run: &&Arc<JobRun>| {
         run.phase.is_final()
             && run.started_at.is_some()
             && run.slots().any(|slot| state.allocs_in_slot(key, slot).any(|a| !a.has_ended() && crate::state::is_node_reachable(state, a)))
@@ -143,7 +143,7 @@ fn start_waiting_runs(state: &State, workload: &Workload, rules: &RunPolicy, dec
         return;
     }
     let active = state.live_runs(key).filter(|r| r.phase == RunPhase::Active).count();
-    let busy = active + state.runs_of(key).filter(lingers).count();
+    let busy = active + state.runs_of(key).filter(is_still_stopping).count();
     for number in waiting.into_iter().take((rules.active as usize).saturating_sub(busy)) {
         decision.steps.push(RunStep::Begin { key: key.clone(), number });
     }

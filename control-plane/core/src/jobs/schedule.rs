@@ -13,12 +13,12 @@ const MAX_LATENESS: Span = Span::secs(60);
 
 /// Returns the first scheduled time after `after`.
 pub fn next_due(key: &WorkloadKey, schedule: &Schedule, after: Timestamp) -> Option<ScheduledTime> {
-    let table = CronSchedule::parse(schedule).ok()?;
-    table.after(after).map(|next| due(key, schedule, next))
+    let cron = CronSchedule::parse(schedule).ok()?;
+    cron.after(after).map(|next| due(key, schedule, next))
 }
 
-fn due(key: &WorkloadKey, schedule: &Schedule, instance: CronOccurrence) -> ScheduledTime {
-    let CronOccurrence { at, local } = instance;
+fn due(key: &WorkloadKey, schedule: &Schedule, occurrence: CronOccurrence) -> ScheduledTime {
+    let CronOccurrence { at, local } = occurrence;
     // The jitter is derived from the run's ID, so it is the same on every server and differs between runs.
     let id = scheduled_run_id(key, at).0.as_u128();
     let jitter = if schedule.jitter.0 == 0 { 0 } else { (id % u128::from(schedule.jitter.0 + 1)) as u64 };
@@ -52,8 +52,8 @@ pub(super) fn decide(state: &State, workload: &Workload, release: &Release, row:
         return decision.wake(next.start_at);
     }
     // The state holds only schedules that have already been validated.
-    let Ok(table) = CronSchedule::parse(schedule) else { return };
-    let (instants, _) = table.between(decided, now, MISSED_MAX);
+    let Ok(cron_schedule) = CronSchedule::parse(schedule) else { return };
+    let (instants, _) = cron_schedule.between(decided, now, MISSED_MAX);
     let dues: Vec<ScheduledTime> = instants.into_iter().map(|i| due(key, schedule, i)).take_while(|d| d.start_at <= now).collect();
     let starts = apply_missed_policy(schedule.missed, &dues, now);
     let mut live = state.live_runs(key).next_back().map(|run| run.number);
@@ -81,7 +81,7 @@ pub(super) fn decide(state: &State, workload: &Workload, release: &Release, row:
             live = Some(newest);
         }
         let start = start.map(|()| scheduled_run_id(key, due.at));
-        let next = table.after(due.at).map(|next| self::due(key, schedule, next));
+        let next = cron_schedule.after(due.at).map(|next| self::due(key, schedule, next));
         // Of consecutive skipped times, only the last is recorded.
         if let (Err(_), Some(RunStep::Due { start: Err(_), .. })) = (&start, steps.last()) {
             steps.pop();
@@ -94,10 +94,10 @@ pub(super) fn decide(state: &State, workload: &Workload, release: &Release, row:
 /// Activates a new release's schedule from now on. An unchanged schedule continues where it left off.
 fn arm(state: &State, key: &WorkloadKey, release: &Release, row: &JobRow, now: Timestamp) -> RunStep {
     let schedule = release.spec.schedule.as_ref();
-    let before = state.release(key, row.armed_release).and_then(|r| r.spec.schedule.as_ref());
+    let previous = state.release(key, row.armed_release).and_then(|r| r.spec.schedule.as_ref());
     let decided = decided_until(row, now);
     let (decided, next) = match schedule {
-        Some(schedule) if before.is_some_and(|b| b.cron == schedule.cron && b.timezone == schedule.timezone) => {
+        Some(schedule) if previous.is_some_and(|b| b.cron == schedule.cron && b.timezone == schedule.timezone) => {
             (decided, next_due(key, schedule, decided))
         }
         Some(schedule) => (now.max(decided), next_due(key, schedule, now.max(decided))),

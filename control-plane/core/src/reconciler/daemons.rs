@@ -44,7 +44,7 @@ pub(super) fn unplaced(state: &State, workload: &Workload, now: Timestamp, limit
     let missing = daemon_nodes(state, workload, release).filter_map(|node| {
         let why = match state.allocs_on(node.id).find(|a| a.key == workload.key && !a.has_ended()) {
             None => scheduler::fits(state, node.id, &workload.key, &release.spec, None, now).err(),
-            Some(copy) => Some(replacement_blocker(state, node, copy, release, now)?),
+            Some(replica) => Some(replacement_blocker(state, node, replica, release, now)?),
         };
         let index = slots.of_node.get(&node.id).copied().unwrap_or(u32::MAX);
         Some((index, why.map_or(Reason::Starting, |why| Reason::NotForNode { node: node.facts.name.clone(), why })))
@@ -54,10 +54,10 @@ pub(super) fn unplaced(state: &State, workload: &Workload, now: Timestamp, limit
 
 /// Returns why `release` cannot replace the allocation of another release. Returns `None` if the node only waits for
 /// its turn or already runs `release`.
-fn replacement_blocker(state: &State, node: &Node, copy: &Alloc, release: &Release, now: Timestamp) -> Option<InfeasibleReason> {
-    let of = state.release(&copy.key, copy.release).filter(|of| of.number != release.number && !node.cordoned)?;
-    let left = scheduler::allocated_resources(state, node.id).without(copy, &of.spec);
-    scheduler::fits_with(node, &left, &release.spec, None, now).err()
+fn replacement_blocker(state: &State, node: &Node, replica: &Alloc, release: &Release, now: Timestamp) -> Option<InfeasibleReason> {
+    let current = state.release(&replica.key, replica.release).filter(|current| current.number != release.number && !node.cordoned)?;
+    let remaining = scheduler::allocated_resources(state, node.id).without(replica, &current.spec);
+    scheduler::fits_with(node, &remaining, &release.spec, None, now).err()
 }
 
 /// Returns how many nodes are updated at once: a percentage of the matching nodes, rounded up, or a fixed number.
@@ -80,8 +80,8 @@ impl NodeSlots {
         let (mut newest, mut used): (BTreeMap<NodeId, (AllocId, u32)>, _) = (BTreeMap::new(), BTreeSet::new());
         for alloc in state.allocs_of(&workload.key) {
             used.insert(alloc.index);
-            let known = newest.entry(alloc.node).or_insert((alloc.id, alloc.index));
-            *known = (*known).max((alloc.id, alloc.index));
+            let latest = newest.entry(alloc.node).or_insert((alloc.id, alloc.index));
+            *latest = (*latest).max((alloc.id, alloc.index));
         }
         NodeSlots { of_node: newest.into_iter().map(|(node, (_, index))| (node, index)).collect(), used }
     }
@@ -105,54 +105,56 @@ impl<'a> ReconcilePass<'a> {
         }
         let state = self.state;
         let mut slots = NodeSlots::new(state, workload);
-        let mut copies: BTreeMap<NodeId, Vec<&Arc<Alloc>>> = BTreeMap::new();
+        let mut allocs_by_node: BTreeMap<NodeId, Vec<&Arc<Alloc>>> = BTreeMap::new();
         for alloc in state.allocs_of(&workload.key).filter(|a| !a.has_ended()) {
-            copies.entry(alloc.node).or_default().push(alloc);
+            allocs_by_node.entry(alloc.node).or_default().push(alloc);
         }
         let newest = workload.deployment.and_then(|id| state.deployments.get(&id));
         let deployment = newest.filter(|d| !d.phase.is_final());
-        let begins = deployment.filter(|d| !d.prepared && d.phase.is_forward());
-        let mut waits = begins.is_some();
-        if let Some(deployment) = begins {
-            if let (Some(lacks), hopeless) = self.check_preconditions(workload, release, deployment) {
-                self.wait_for_precondition(deployment, lacks, hopeless);
+        let preparing = deployment.filter(|d| !d.prepared && d.phase.is_forward());
+        let mut is_waiting = preparing.is_some();
+        if let Some(deployment) = preparing {
+            if let (Some(blocker), is_fatal) = self.check_preconditions(workload, release, deployment) {
+                self.wait_for_precondition(deployment, blocker, is_fatal);
             } else if deployment.paused.is_none() {
                 let Deployment { id, phase: from, step, weight, .. } = **deployment;
                 let begin = DeploymentStep::Enter { id, from, to: DeploymentPhase::Starting, step, weight, excused: false };
                 self.outcome.plan.deployments.push(begin);
-                waits = false;
+                is_waiting = false;
             }
         }
         // No replica is updated before the deployment starts, while it is paused, or after it failed without a
         // rollback. Missing replicas are then replaced with the previous release.
-        let kept = newest.filter(|d| keeps_previous_release(workload, d));
-        let stays = waits || newest.is_some_and(|d| d.paused.is_some()) || kept.is_some_and(|d| d.phase == DeploymentPhase::Failed);
-        let before = kept.filter(|_| stays).and_then(|d| state.release(&workload.key, d.from_release?));
-        for (node, here) in &copies {
+        let keeping_previous = newest.filter(|d| keeps_previous_release(workload, d));
+        let is_held = is_waiting
+            || newest.is_some_and(|d| d.paused.is_some())
+            || keeping_previous.is_some_and(|d| d.phase == DeploymentPhase::Failed);
+        let previous = keeping_previous.filter(|_| is_held).and_then(|d| state.release(&workload.key, d.from_release?));
+        for (node, node_allocs) in &allocs_by_node {
             let Some(row) = state.nodes.get(node) else { continue };
-            for alloc in here.iter().filter(|a| a.run) {
-                let of = if stays { state.release(&alloc.key, alloc.release) } else { Some(release) };
+            for alloc in node_allocs.iter().filter(|a| a.run) {
+                let checked_release = if is_held { state.release(&alloc.key, alloc.release) } else { Some(release) };
                 if alloc.migrate {
                     self.stop(alloc, Reason::Drained { node: row.facts.name.clone() });
-                } else if let Some(why) = of.and_then(|of| check_constraints(row, &of.spec).err()) {
+                } else if let Some(why) = checked_release.and_then(|checked_release| check_constraints(row, &checked_release.spec).err()) {
                     self.stop(alloc, Reason::NotForNode { node: row.facts.name.clone(), why });
                 }
             }
         }
-        if waits && before.is_none() {
+        if is_waiting && previous.is_none() {
             return; // A first release has nothing to run yet.
         }
-        let filler = before.unwrap_or(release);
+        let release_to_place = previous.unwrap_or(release);
         let rolling_back = deployment.is_some_and(|d| d.phase == DeploymentPhase::RollingBack);
         let (mut node_states, mut old) = (Vec::new(), Vec::new());
-        for node in daemon_nodes(state, workload, filler) {
+        for node in daemon_nodes(state, workload, release_to_place) {
             if self.is_full() {
                 return self.wake(self.now);
             }
-            let here = copies.get(&node.id).map_or(&[][..], Vec::as_slice);
-            let mut node_state = self.node_progress(release, here, stays);
-            if node_state == NodeProgress::Empty && !self.is_in_backoff(workload, filler, slots.of_node.get(&node.id).copied()) {
-                node_state = self.place_on_node(workload, filler, node.id, slots.get_or_assign(node.id));
+            let node_allocs = allocs_by_node.get(&node.id).map_or(&[][..], Vec::as_slice);
+            let mut node_state = self.node_progress(release, node_allocs, is_held);
+            if node_state == NodeProgress::Empty && !self.is_in_backoff(workload, release_to_place, slots.of_node.get(&node.id).copied()) {
+                node_state = self.place_on_node(workload, release_to_place, node.id, slots.get_or_assign(node.id));
             }
             if let NodeProgress::Old { serving } = node_state {
                 // A cordoned node cannot get a replacement, so its replica keeps running and the update skips the node.
@@ -161,30 +163,31 @@ impl<'a> ReconcilePass<'a> {
                 }
                 // The old replica also keeps running where the release does not fit, unless it is being rolled back and
                 // is not serving.
-                match stays || rolling_back && !serving || self.fits_after_stop(here, release) {
-                    true => old.push((serving, here)),
+                match is_held || rolling_back && !serving || self.fits_after_stop(node_allocs, release) {
+                    true => old.push((serving, node_allocs)),
                     false => node_state = NodeProgress::NoCapacity,
                 }
             }
             node_states.push(node_state);
         }
         let moving = node_states.iter().filter(|p| matches!(p, NodeProgress::Moving | NodeProgress::Empty)).count();
-        let may_move = if stays { 0 } else { daemon_parallelism(release, node_states.len()).saturating_sub(moving) };
+        let may_move = if is_held { 0 } else { daemon_parallelism(release, node_states.len()).saturating_sub(moving) };
         old.sort_by_key(|(serving, _)| *serving); // Replicas that are not serving go first.
-        for (_, here) in old.into_iter().take(may_move) {
-            for alloc in here.iter().filter(|a| a.run) {
+        for (_, node_allocs) in old.into_iter().take(may_move) {
+            for alloc in node_allocs.iter().filter(|a| a.run) {
                 self.stop(alloc, Reason::Replaced { release: release.number });
             }
         }
-        if let Some(deployment) = deployment.filter(|_| !stays) {
+        if let Some(deployment) = deployment.filter(|_| !is_held) {
             self.advance_daemon_deployment(workload, deployment, &node_states);
         }
     }
 
-    /// Determines one node's progress and stops surplus allocations. If `stays` is set, no replica is updated in place.
-    fn node_progress(&mut self, release: &Release, here: &[&Arc<Alloc>], stays: bool) -> NodeProgress {
-        let (mut wanted, mut old, mut leaving) = (Vec::new(), Vec::new(), false);
-        for &alloc in here {
+    /// Determines one node's progress and stops surplus allocations. If `is_held` is set, no replica is updated in
+    /// place.
+    fn node_progress(&mut self, release: &Release, node_allocs: &[&Arc<Alloc>], is_held: bool) -> NodeProgress {
+        let (mut on_target, mut old, mut leaving) = (Vec::new(), Vec::new(), false);
+        for &alloc in node_allocs {
             if !alloc.run || alloc.migrate {
                 leaving = true;
             } else if alloc.phase().is_terminal() {
@@ -192,12 +195,12 @@ impl<'a> ReconcilePass<'a> {
                 self.stop(alloc, reason);
                 leaving = true;
             } else if alloc.release == release.number {
-                wanted.push(alloc);
+                on_target.push(alloc);
             } else {
                 old.push(alloc);
             }
         }
-        if let Some((keep, surplus)) = wanted.split_last() {
+        if let Some((keep, surplus)) = on_target.split_last() {
             for alloc in surplus.iter().chain(&old) {
                 self.stop(alloc, Reason::Replaced { release: release.number });
             }
@@ -211,7 +214,7 @@ impl<'a> ReconcilePass<'a> {
             for alloc in surplus {
                 self.stop(alloc, Reason::Replaced { release: release.number });
             }
-            if !stays && can_adopt(self.state, keep, release) {
+            if !is_held && can_adopt(self.state, keep, release) {
                 self.outcome.plan.adopt.push((keep.id, release.number));
                 return NodeProgress::Moving;
             }
@@ -223,20 +226,20 @@ impl<'a> ReconcilePass<'a> {
     /// Returns whether the slot is in backoff after recent failures.
     fn is_in_backoff(&mut self, workload: &Workload, release: &Release, index: Option<u32>) -> bool {
         let failures = index.and_then(|index| self.state.failures.get(&(workload.key.clone(), index)));
-        let again = failures.and_then(|f| f.for_release(release.number)).map_or(Timestamp(0), |f| retry_at(f, self.now));
-        if again > self.now {
-            self.wake(again);
+        let next_attempt = failures.and_then(|f| f.for_release(release.number)).map_or(Timestamp(0), |f| retry_at(f, self.now));
+        if next_attempt > self.now {
+            self.wake(next_attempt);
         }
-        again > self.now
+        next_attempt > self.now
     }
 
     /// Returns whether `release` would fit on the node once the old replica has stopped.
-    fn fits_after_stop(&mut self, here: &[&Arc<Alloc>], release: &Release) -> bool {
+    fn fits_after_stop(&mut self, node_allocs: &[&Arc<Alloc>], release: &Release) -> bool {
         let state = self.state;
-        let Some(old) = here.iter().find(|a| a.run) else { return true };
-        let Some(of_old) = state.release(&old.key, old.release) else { return true };
+        let Some(old) = node_allocs.iter().find(|a| a.run) else { return true };
+        let Some(old_release) = state.release(&old.key, old.release) else { return true };
         let request = PlacementRequest { key: &old.key, spec: &release.spec, alloc: old.id, avoid_nodes: &[] };
-        self.view().fits_instead_with_preemption(old, of_old, request)
+        self.view().fits_instead_with_preemption(old, old_release, request)
     }
 
     fn settle_at(&mut self, at: Timestamp) -> NodeProgress {
@@ -269,30 +272,30 @@ impl<'a> ReconcilePass<'a> {
         let open = node_states.iter().any(|p| !matches!(p, NodeProgress::Settled | NodeProgress::NoCapacity));
         let deadline_at = deadline_at(self.state, deployment);
         let rolling_back = deployment.phase == DeploymentPhase::RollingBack;
-        let hopeless = !rolling_back && self.state.allocs_of(&workload.key).any(|a| fails_deployment(self.state, deployment, a));
+        let is_fatal = !rolling_back && self.state.allocs_of(&workload.key).any(|a| fails_deployment(self.state, deployment, a));
         let step = if !open && (settled > 0 || node_states.is_empty()) {
             if rolling_back { DeploymentStep::RolledBack { id } } else { DeploymentStep::Succeed { id } }
         } else if settled > deployment.progress {
             DeploymentStep::Progress { id, ready: settled }
-        } else if self.now >= deadline_at || hopeless {
-            DeploymentStep::Fail { id, reason: self.failure_reason(workload, deployment, hopeless) }
+        } else if self.now >= deadline_at || is_fatal {
+            DeploymentStep::Fail { id, reason: self.failure_reason(workload, deployment, is_fatal) }
         } else {
             return self.wake(deadline_at);
         };
         self.outcome.plan.deployments.push(step);
     }
 
-    fn failure_reason(&self, workload: &Workload, deployment: &Deployment, hopeless: bool) -> Reason {
-        let of_this = |a: &&Arc<Alloc>| a.release == deployment.release && !a.is_ready();
-        let reported = self.state.allocs_of(&workload.key).filter(of_this).filter_map(|a| Some((a, a.status.as_ref()?.diagnosis()?)));
+    fn failure_reason(&self, workload: &Workload, deployment: &Deployment, is_fatal: bool) -> Reason {
+        let is_unready = |a: &&Arc<Alloc>| a.release == deployment.release && !a.is_ready();
+        let reported = self.state.allocs_of(&workload.key).filter(is_unready).filter_map(|a| Some((a, a.status.as_ref()?.diagnosis()?)));
         let worst = reported.filter(|(_, reason)| !reason.is_benign()).min_by_key(|(a, _)| !fails_deployment(self.state, deployment, a));
-        let (copy, last) = match worst {
-            Some((copy, last)) => (Some(copy.name()), Some(last)),
+        let (replica, last) = match worst {
+            Some((replica, last)) => (Some(replica.name()), Some(last)),
             None => (None, unplaced(self.state, workload, self.now, 1).pop().map(|(_, reason)| reason)),
         };
         match last {
-            Some(last) if hopeless => last,
-            last => Reason::DeadlinePassed { deadline: deployment.deadline, copy, last: last.map(Box::new) },
+            Some(last) if is_fatal => last,
+            last => Reason::DeadlinePassed { deadline: deployment.deadline, copy: replica, last: last.map(Box::new) },
         }
     }
 
@@ -309,8 +312,8 @@ impl<'a> ReconcilePass<'a> {
 
 /// Returns whether the allocation can switch to `release` without a restart and still fits on its node.
 fn can_adopt(state: &State, alloc: &Alloc, release: &Release) -> bool {
-    let of = state.release(&alloc.key, alloc.release).filter(|of| can_update_in_place(state, of, release));
-    of.is_some_and(|of| scheduler::fits_resized(state, alloc, &of.spec, &release.spec))
+    let current = state.release(&alloc.key, alloc.release).filter(|current| can_update_in_place(state, current, release));
+    current.is_some_and(|current| scheduler::fits_resized(state, alloc, &current.spec, &release.spec))
 }
 
 fn fails_deployment(state: &State, deployment: &Deployment, alloc: &Alloc) -> bool {

@@ -81,7 +81,7 @@ pub fn encode_desired<'s>(
     for a in allocs {
         let Some(release) = state.release(&a.key, a.release) else { continue };
         let (spec, blob) = match specs.entry((&a.key, a.release)) {
-            Entry::Occupied(known) => known.into_mut(),
+            Entry::Occupied(cached) => cached.into_mut(),
             Entry::Vacant(fresh) => fresh.insert((with_secrets(state, release, open)?, None)),
         };
         let spec = match a.is_release_step().then(|| spec.release_step()) {

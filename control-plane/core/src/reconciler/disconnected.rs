@@ -22,8 +22,8 @@ fn disconnect_policy(state: &State, alloc: &Alloc) -> Option<DisconnectPolicy> {
 
 /// Returns whether a disconnected allocation is kept because it may take its slot back.
 pub(super) fn is_unknown(state: &State, alloc: &Alloc) -> bool {
-    let waits = disconnect_policy(state, alloc).is_some_and(|d| d.keep == ReconnectKeep::Original);
-    waits && alloc.status.is_some() && !is_node_reachable(state, alloc)
+    let keeps_original = disconnect_policy(state, alloc).is_some_and(|d| d.keep == ReconnectKeep::Original);
+    keeps_original && alloc.status.is_some() && !is_node_reachable(state, alloc)
 }
 
 impl ReconcilePass<'_> {
@@ -31,8 +31,8 @@ impl ReconcilePass<'_> {
     /// long.
     pub(super) fn expire_unknown_allocs(&mut self, slot: &Slot) {
         let state = self.state;
-        let here = slot.next.iter().chain(&slot.current).any(|a| is_node_reachable(state, a));
-        for alloc in slot.next.iter().chain(&slot.current).filter(|a| here && !is_node_reachable(state, a)) {
+        let has_reachable = slot.next.iter().chain(&slot.current).any(|a| is_node_reachable(state, a));
+        for alloc in slot.next.iter().chain(&slot.current).filter(|a| has_reachable && !is_node_reachable(state, a)) {
             let Some((policy, node)) = disconnect_policy(state, alloc).zip(state.nodes.get(&alloc.node)) else { continue };
             let lost_at = if alloc.status.is_none() { self.now } else { wait_ends_at(node.changed_at, policy.lost_after, self.now) };
             if lost_at <= self.now {
@@ -62,9 +62,9 @@ pub(super) fn find_reconnected<'a>(state: &State, next: &'a [Arc<Alloc>], now: T
             continue;
         }
         // `changed_at` is by the Raft log's clock; a time far in the future is ignored.
-        let known_at = wait_ends_at(node.changed_at, STATUS_GRACE_PERIOD, now);
-        if now < known_at {
-            return Reconnected::NotYet(known_at);
+        let grace_ends_at = wait_ends_at(node.changed_at, STATUS_GRACE_PERIOD, now);
+        if now < grace_ends_at {
+            return Reconnected::NotYet(grace_ends_at);
         }
         if alloc.is_ready() {
             return Reconnected::Stays(alloc);

@@ -33,7 +33,7 @@ impl<'a> ReconcilePass<'a> {
         if let Some(deployment) = newest.filter(|d| !d.phase.is_final()) {
             let id = deployment.id;
             match decision.blocked_by {
-                Some(lacks) => self.wait_for_precondition(deployment, lacks, false),
+                Some(blocker) => self.wait_for_precondition(deployment, blocker, false),
                 None if deployment.phase == DeploymentPhase::RollingBack => {
                     self.outcome.plan.deployments.push(DeploymentStep::RolledBack { id });
                 }
@@ -59,35 +59,35 @@ impl<'a> ReconcilePass<'a> {
     }
 
     fn reconcile_run_slot(&mut self, workload: &Workload, run: &JobRun, release: &'a Release, slot: u32, has_capacity: &mut bool) {
-        let copies: Vec<&Arc<Alloc>> = self.state.allocs_in_slot(&run.job, slot).filter(|a| !a.has_ended()).collect();
+        let live: Vec<&Arc<Alloc>> = self.state.allocs_in_slot(&run.job, slot).filter(|a| !a.has_ended()).collect();
         if self.state.allocs_in_slot(&run.job, slot).any(|a| a.is_complete()) {
             return; // The completion is about to be recorded.
         }
         // Wait until ended allocations are recorded and stopping ones have stopped, so that two never run at once.
-        let mut hold = copies.iter().any(|a| is_node_reachable(self.state, a) && (!a.run || a.phase().is_terminal()));
-        let mut kept = false;
-        for copy in copies.iter().filter(|a| a.run && is_node_reachable(self.state, a)) {
-            if copy.migrate {
-                let node = self.state.nodes.get(&copy.node).map_or_else(String::new, |n| n.facts.name.clone());
-                self.stop(copy, Reason::Drained { node });
+        let mut hold = live.iter().any(|a| is_node_reachable(self.state, a) && (!a.run || a.phase().is_terminal()));
+        let mut has_active = false;
+        for candidate in live.iter().filter(|a| a.run && is_node_reachable(self.state, a)) {
+            if candidate.migrate {
+                let node = self.state.nodes.get(&candidate.node).map_or_else(String::new, |n| n.facts.name.clone());
+                self.stop(candidate, Reason::Drained { node });
                 hold = true;
-            } else if copy.phase().is_terminal() {
+            } else if candidate.phase().is_terminal() {
                 continue;
-            } else if kept {
-                self.stop(copy, Reason::Replaced { release: release.number });
+            } else if has_active {
+                self.stop(candidate, Reason::Replaced { release: release.number });
             } else {
-                kept = true; // Allocations are ordered oldest first.
+                has_active = true; // Allocations are ordered oldest first.
             }
         }
-        if kept || hold || !*has_capacity {
+        if has_active || hold || !*has_capacity {
             return;
         }
         if let Some(at) = jobs::retry_at(run, release, self.now) {
             return self.wake(at);
         }
-        let troubled: Vec<NodeId> = self.state.allocs_in_slot(&run.job, slot).filter(|a| a.has_ended()).map(|a| a.node).collect();
+        let failed_nodes: Vec<NodeId> = self.state.allocs_in_slot(&run.job, slot).filter(|a| a.has_ended()).map(|a| a.node).collect();
         let alloc = (self.new_id)();
-        let request = PlacementRequest { key: &run.job, spec: &release.spec, alloc, avoid_nodes: &troubled };
+        let request = PlacementRequest { key: &run.job, spec: &release.spec, alloc, avoid_nodes: &failed_nodes };
         let view = self.view();
         match view.place(request) {
             Some((node, ports)) => {
@@ -95,17 +95,17 @@ impl<'a> ReconcilePass<'a> {
                 self.outcome.plan.place.push(placement);
             }
             None => {
-                let made = view.plan_preemption(request);
-                *has_capacity = self.preempt(made, workload);
+                let preemption = view.plan_preemption(request);
+                *has_capacity = self.preempt(preemption, workload);
             }
         }
     }
 
     fn prune_job_allocs(&mut self, workload: &Workload) {
-        let kept = if workload.removing { 0 } else { JOB_ENDED_ALLOCS_KEPT };
+        let keep_count = if workload.removing { 0 } else { JOB_ENDED_ALLOCS_KEPT };
         let mut ended: Vec<AllocId> = self.state.allocs_of(&workload.key).filter(|a| a.has_ended()).map(|a| a.id).collect();
         ended.sort_unstable();
-        self.outcome.plan.forget.extend(ended.iter().rev().skip(kept));
+        self.outcome.plan.forget.extend(ended.iter().rev().skip(keep_count));
     }
 
     fn push_run_steps(&mut self, steps: Vec<crate::state::RunStep>) {

@@ -81,53 +81,61 @@ pub fn reconcile(state: &State, now: Timestamp, new_id: &mut dyn FnMut() -> Allo
 /// Like [`reconcile`], but also uses the leader's in-memory observations.
 pub fn reconcile_with(
     state: &State,
-    findings: &LeaderObservations,
+    leader_observations: &LeaderObservations,
     now: Timestamp,
     new_id: &mut dyn FnMut() -> AllocId,
 ) -> ReconcileOutcome {
-    let restless = state.workloads.values().filter(|w| !steady_state::is_steady(state, w));
-    reconcile_workloads(state, restless, findings, now, new_id, None)
+    let unsteady = state.workloads.values().filter(|w| !steady_state::is_steady(state, w));
+    reconcile_workloads(state, unsteady, leader_observations, now, new_id, None)
 }
 
 /// Incremental form of [`reconcile_with`] for the leader's loop. `tracker` carries over from the previous pass and
 /// starts as `Default`.
 pub fn reconcile_incremental(
-    restless: &mut WorkloadTracker,
+    tracker: &mut WorkloadTracker,
     state: &Arc<State>,
-    findings: &LeaderObservations,
+    leader_observations: &LeaderObservations,
     now: Timestamp,
     new_id: &mut dyn FnMut() -> AllocId,
 ) -> ReconcileOutcome {
-    let looked_at = restless.due_workloads(state, now);
+    let due = tracker.due_workloads(state, now);
     #[cfg(test)]
-    for workload in restless.waiting().filter_map(|key| state.workload(key)) {
-        let mut nobody = || AllocId(uuid::Uuid::nil());
+    for workload in tracker.waiting().filter_map(|key| state.workload(key)) {
+        let mut nil_id = || AllocId(uuid::Uuid::nil());
         let mut pass = ReconcilePass {
             state,
-            findings,
+            observations: leader_observations,
             now,
-            new_id: &mut nobody,
+            new_id: &mut nil_id,
             view: None,
             uncacheable: false,
             outcome: ReconcileOutcome::default(),
         };
         assert!(pass.reconcile_and_check_idle(workload).is_some(), "{} was skipped but had pending work: {:?}", workload.key, pass.outcome);
     }
-    let mut outcome = reconcile_workloads(state, looked_at.into_iter(), findings, now, new_id, Some(&mut *restless));
-    outcome.wake_at = outcome.wake_at.into_iter().chain(restless.wake_at()).min();
+    let mut outcome = reconcile_workloads(state, due.into_iter(), leader_observations, now, new_id, Some(&mut *tracker));
+    outcome.wake_at = outcome.wake_at.into_iter().chain(tracker.wake_at()).min();
     outcome
 }
 
 fn reconcile_workloads<'a>(
     state: &'a State,
-    restless: impl Iterator<Item = &'a Arc<Workload>>,
-    findings: &'a LeaderObservations,
+    workloads: impl Iterator<Item = &'a Arc<Workload>>,
+    leader_observations: &'a LeaderObservations,
     now: Timestamp,
     new_id: &'a mut dyn FnMut() -> AllocId,
     mut tracker: Option<&mut WorkloadTracker>,
 ) -> ReconcileOutcome {
-    let mut pass = ReconcilePass { state, findings, now, new_id, view: None, uncacheable: false, outcome: ReconcileOutcome::default() };
-    for workload in by_priority(state, restless) {
+    let mut pass = ReconcilePass {
+        state,
+        observations: leader_observations,
+        now,
+        new_id,
+        view: None,
+        uncacheable: false,
+        outcome: ReconcileOutcome::default(),
+    };
+    for workload in by_priority(state, workloads) {
         if pass.is_full() {
             pass.wake(now);
             break;
@@ -135,9 +143,9 @@ fn reconcile_workloads<'a>(
         if let Some(tracker) = &mut tracker {
             tracker.begin_workload(&workload.key);
         }
-        let waits = pass.reconcile_and_check_idle(workload);
+        let idle_until = pass.reconcile_and_check_idle(workload);
         if let Some(tracker) = &mut tracker {
-            tracker.end_workload(waits, now);
+            tracker.end_workload(idle_until, now);
         }
     }
     if tracker.is_none_or(|tracker| !tracker.nodes_faulty) {
@@ -159,9 +167,16 @@ fn by_priority<'a>(state: &State, workloads: impl Iterator<Item = &'a Arc<Worklo
 
 /// Like [`reconcile`], but only for the given workloads. Used for dry runs.
 pub fn reconcile_some(state: &State, keys: &[WorkloadKey], now: Timestamp, new_id: &mut dyn FnMut() -> AllocId) -> ReconcileOutcome {
-    let findings = LeaderObservations::default();
-    let mut pass =
-        ReconcilePass { state, findings: &findings, now, new_id, view: None, uncacheable: false, outcome: ReconcileOutcome::default() };
+    let leader_observations = LeaderObservations::default();
+    let mut pass = ReconcilePass {
+        state,
+        observations: &leader_observations,
+        now,
+        new_id,
+        view: None,
+        uncacheable: false,
+        outcome: ReconcileOutcome::default(),
+    };
     for workload in keys.iter().filter_map(|key| state.workload(key)) {
         if pass.is_full() {
             break;
@@ -178,12 +193,12 @@ pub fn unplaced_reason(state: &State, workload: &Workload, index: u32, now: Time
     }
     let release = state.release(&workload.key, workload.release)?;
     let newest = workload.deployment.and_then(|id| state.deployments.get(&id));
-    let begins = newest.filter(|d| !d.prepared && d.phase.is_forward() && d.release_step.is_none());
-    if let Some(blocked_by) = begins.and_then(|_| preflight(state, workload, release, now)) {
+    let preparing = newest.filter(|d| !d.prepared && d.phase.is_forward() && d.release_step.is_none());
+    if let Some(blocked_by) = preparing.and_then(|_| preflight(state, workload, release, now)) {
         return Some(blocked_by);
     }
-    if let Some(shut) = newest.filter(|d| awaits_release_command(state, workload, d) && d.reason.is_some()) {
-        return shut.reason.clone();
+    if let Some(gated) = newest.filter(|d| awaits_release_command(state, workload, d) && d.reason.is_some()) {
+        return gated.reason.clone();
     }
     let failures = state.failures.get(&(workload.key.clone(), index)).and_then(|f| f.for_release(release.number));
     if failures.is_some_and(|f| now < retry_at(f, now)) {
@@ -201,8 +216,8 @@ pub fn unplaced_slots(state: &State, workload: &Workload, now: Timestamp, limit:
         Some(Kind::Job) => return job_allocs::unplaced(state, workload, now, limit),
         _ => {}
     }
-    let held: BTreeSet<u32> = state.allocs_of(&workload.key).filter(|a| a.run).map(|a| a.index).collect();
-    let open = (0..workload.copies).filter(|index| !held.contains(index));
+    let occupied: BTreeSet<u32> = state.allocs_of(&workload.key).filter(|a| a.run).map(|a| a.index).collect();
+    let open = (0..workload.copies).filter(|index| !occupied.contains(index));
     open.filter_map(|index| Some((index, unplaced_reason(state, workload, index, now)?))).take(limit).collect()
 }
 
@@ -216,7 +231,7 @@ fn retry_at(failures: &SlotFailures, now: Timestamp) -> Timestamp {
 /// Working state of one reconcile pass.
 struct ReconcilePass<'a> {
     state: &'a State,
-    findings: &'a LeaderObservations,
+    observations: &'a LeaderObservations,
     now: Timestamp,
     new_id: &'a mut dyn FnMut() -> AllocId,
     /// Built at the first placement, because most passes place nothing.
@@ -230,11 +245,11 @@ impl<'a> ReconcilePass<'a> {
     /// Reconciles one workload. Returns `Some(until)` if nothing is to be done before `until`, unless the workload's
     /// rows, the nodes or the routers change.
     fn reconcile_and_check_idle(&mut self, workload: &'a Workload) -> Option<Option<Timestamp>> {
-        let (before, others) = (self.output_len(), self.outcome.wake_at.take());
+        let (before, earlier_wake_at) = (self.output_len(), self.outcome.wake_at.take());
         self.uncacheable = false;
         self.reconcile_workload(workload);
         let wake_at = self.outcome.wake_at;
-        others.into_iter().for_each(|at| self.wake(at));
+        earlier_wake_at.into_iter().for_each(|at| self.wake(at));
         (!self.uncacheable && self.output_len() == before).then_some(wake_at)
     }
 
@@ -248,9 +263,9 @@ impl<'a> ReconcilePass<'a> {
     fn reconcile_workload(&mut self, workload: &'a Workload) {
         if let Some(held) = self.state.held_deployment(workload) {
             self.uncacheable = true; // The deployment depends on a build or on the environment's rules.
-            let (step, again) = deployments::gates::evaluate(self.state, held, self.now);
+            let (step, recheck_at) = deployments::gates::evaluate(self.state, held, self.now);
             self.outcome.plan.deployments.extend(step);
-            again.into_iter().for_each(|at| self.wake(at));
+            recheck_at.into_iter().for_each(|at| self.wake(at));
         }
         let newest = workload.deployment.and_then(|id| self.state.deployments.get(&id)).filter(|d| !d.phase.is_final());
         if let Some(deployment) = newest.filter(|d| is_far_future(d.progress_at, self.now)) {
@@ -278,18 +293,18 @@ impl<'a> ReconcilePass<'a> {
         }
         let newest = workload.deployment.and_then(|id| self.state.deployments.get(&id));
         let deployment = newest.filter(|d| !d.phase.is_final());
-        let begins = deployment.filter(|d| !d.prepared && d.phase.is_forward());
+        let preparing = deployment.filter(|d| !d.prepared && d.phase.is_forward());
         let target = self.state.release(&workload.key, workload.release);
         // A deployment has started once its release command is placed.
-        let (lacks, unfetchable) = match begins.zip(target).filter(|(d, _)| d.release_step.is_none()) {
+        let (blocker, unfetchable) = match preparing.zip(target).filter(|(d, _)| d.release_step.is_none()) {
             Some((deployment, release)) => self.check_preconditions(workload, release, deployment),
             None => (None, false),
         };
         let gate = deployment
-            .filter(|_| lacks.is_none())
+            .filter(|_| blocker.is_none())
             .map_or(ReleaseCommandGate::Open, |d| release_command_gate(self.state, workload, d, self.now));
         let Some(rollout_target) =
-            RolloutTarget::new(self.state, workload, newest.map(|d| &**d), lacks.is_some() || gate != ReleaseCommandGate::Open)
+            RolloutTarget::new(self.state, workload, newest.map(|d| &**d), blocker.is_some() || gate != ReleaseCommandGate::Open)
         else {
             return;
         };
@@ -310,7 +325,7 @@ impl<'a> ReconcilePass<'a> {
             self.expire_unknown_allocs(slot);
         }
         self.reconcile_release_command(workload, deployment.map(|d| &**d), &gate);
-        let moves = SlotReconciler {
+        let slot_reconciler = SlotReconciler {
             pass: self,
             workload,
             goal: &rollout_target,
@@ -324,7 +339,7 @@ impl<'a> ReconcilePass<'a> {
             duplicates: vec![],
             unavailable: 0,
         };
-        let placed = moves.reconcile_slots(&slots, &beyond);
+        let placed = slot_reconciler.reconcile_slots(&slots, &beyond);
         let Some(deployment) = deployment else { return };
         let (state, now) = (self.state, self.now);
         let rollout = Rollout {
@@ -335,7 +350,7 @@ impl<'a> ReconcilePass<'a> {
             slots: &slots,
             beyond: &beyond,
             placed,
-            blocked_by: lacks,
+            blocked_by: blocker,
             unfetchable,
             gate: &gate,
             now,
@@ -352,27 +367,27 @@ impl<'a> ReconcilePass<'a> {
     /// failed for good.
     fn check_preconditions(&mut self, workload: &Workload, release: &Release, deployment: &Deployment) -> (Option<Reason>, bool) {
         self.uncacheable = true;
-        let PrefetchStatus { blocked_by: lacks, failed: hopeless, requests: ask } =
-            prefetch_status(self.state, deployment, release, self.findings);
-        self.outcome.fetch.extend(ask);
-        if let Some(reason) = lacks.clone().filter(|reason| deployment.lacks.as_ref() != Some(reason)) {
+        let PrefetchStatus { blocked_by: blocker, failed: is_fatal, requests: prefetches } =
+            prefetch_status(self.state, deployment, release, self.observations);
+        self.outcome.fetch.extend(prefetches);
+        if let Some(reason) = blocker.clone().filter(|reason| deployment.lacks.as_ref() != Some(reason)) {
             self.outcome.plan.deployments.push(DeploymentStep::Lack { id: deployment.id, reason });
         }
-        match hopeless {
-            true => (lacks, true),
-            false => (preflight(self.state, workload, release, self.now).or(lacks), false),
+        match is_fatal {
+            true => (blocker, true),
+            false => (preflight(self.state, workload, release, self.now).or(blocker), false),
         }
     }
 
     /// Keeps a blocked deployment waiting, and fails it at its deadline.
-    fn wait_for_precondition(&mut self, deployment: &Deployment, blocked_by: Reason, hopeless: bool) {
+    fn wait_for_precondition(&mut self, deployment: &Deployment, blocked_by: Reason, is_fatal: bool) {
         let (id, deadline) = (deployment.id, deployment.deadline);
         match deployments::deadline_at(self.state, deployment) {
             _ if deployment.paused.is_some() => {}
-            until if self.now < until && !hopeless => self.wake(until),
+            until if self.now < until && !is_fatal => self.wake(until),
             _ => {
                 let reason =
-                    if hopeless { blocked_by } else { Reason::DeadlinePassed { deadline, copy: None, last: Some(Box::new(blocked_by)) } };
+                    if is_fatal { blocked_by } else { Reason::DeadlinePassed { deadline, copy: None, last: Some(Box::new(blocked_by)) } };
                 self.outcome.plan.deployments.push(DeploymentStep::Fail { id, reason });
             }
         }
@@ -387,23 +402,23 @@ impl<'a> ReconcilePass<'a> {
         let Some(deployment) = deployment.filter(|d| *gate == ReleaseCommandGate::Place && d.paused.is_none()) else { return };
         let Some(spec) = self.state.release(&workload.key, deployment.release).and_then(|r| r.spec.release_step()) else { return };
         let alloc = (self.new_id)();
-        let ask = PlacementRequest { key: &workload.key, spec: &spec, alloc, avoid_nodes: &[] };
-        if let Some((node, ports)) = self.view().place(ask) {
+        let request = PlacementRequest { key: &workload.key, spec: &spec, alloc, avoid_nodes: &[] };
+        if let Some((node, ports)) = self.view().place(request) {
             let (key, release) = (workload.key.clone(), deployment.release);
             self.outcome.plan.place.push(Placement { alloc, key, index: RELEASE_SLOT, release, node, ports });
         }
     }
 
     fn stop_all(&mut self, workload: &Workload) {
-        let mut left = false;
+        let mut has_remaining = false;
         for alloc in self.state.allocs_of(&workload.key).filter(|a| !a.has_ended()) {
             // An unreachable node does not block the removal. It stops the allocation when it returns.
-            left |= is_node_reachable(self.state, alloc) || self.may_hold_lease(alloc);
+            has_remaining |= is_node_reachable(self.state, alloc) || self.may_hold_lease(alloc);
             if alloc.run {
                 self.stop(alloc, Reason::StopRequested);
             }
         }
-        if workload.removing && !left {
+        if workload.removing && !has_remaining {
             self.outcome.plan.remove.push(workload.key.clone());
         }
     }
@@ -412,9 +427,9 @@ impl<'a> ReconcilePass<'a> {
     /// dropped earlier, it could run alongside a replica of a new workload with the same name.
     fn may_hold_lease(&mut self, alloc: &Alloc) -> bool {
         let is_exclusive = self.state.release(&alloc.key, alloc.release).is_some_and(|r| r.spec.placement.exclusive);
-        let lives = is_exclusive && !self.findings.fenced.contains(&alloc.node);
-        self.uncacheable |= lives; // Fencing a node does not change the state, so it would not invalidate the cache.
-        lives
+        let may_hold = is_exclusive && !self.observations.fenced.contains(&alloc.node);
+        self.uncacheable |= may_hold; // Fencing a node does not change the state, so it would not invalidate the cache.
+        may_hold
     }
 
     /// Drops the records of ended allocations, except for the newest few of each slot.
@@ -424,8 +439,8 @@ impl<'a> ReconcilePass<'a> {
             ended.entry(alloc.index).or_default().push(alloc.id);
         }
         for (index, oldest_first) in ended {
-            let kept = if index < workload.copies || index == RELEASE_SLOT { ENDED_ALLOCS_KEPT } else { 0 };
-            self.outcome.plan.forget.extend(oldest_first.iter().rev().skip(kept));
+            let keep_count = if index < workload.copies || index == RELEASE_SLOT { ENDED_ALLOCS_KEPT } else { 0 };
+            self.outcome.plan.forget.extend(oldest_first.iter().rev().skip(keep_count));
         }
     }
 
@@ -434,13 +449,13 @@ impl<'a> ReconcilePass<'a> {
         let drain::DrainDecision { migrate, stop, commands, wake_at } = drain::decide(self.state, self.now);
         self.outcome.plan.migrate.extend(migrate);
         // The first reason given is kept, so put the drain's stops before all others.
-        let (state, others) = (self.state, std::mem::take(&mut self.outcome.plan.stop));
+        let (state, other_stops) = (self.state, std::mem::take(&mut self.outcome.plan.stop));
         for (id, reason) in stop {
             if let Some(alloc) = state.allocs.get(&id) {
                 self.stop(alloc, reason);
             }
         }
-        self.outcome.plan.stop.extend(others);
+        self.outcome.plan.stop.extend(other_stops);
         self.outcome.commands.extend(commands);
         self.outcome.commands.extend(drain::auto_rebalance(self.state, self.now));
         if let Some(at) = wake_at {
@@ -477,7 +492,7 @@ impl<'a> ReconcilePass<'a> {
     }
 
     fn wake(&mut self, at: Timestamp) {
-        self.outcome.wake_at = Some(self.outcome.wake_at.map_or(at, |before| before.min(at)));
+        self.outcome.wake_at = Some(self.outcome.wake_at.map_or(at, |current| current.min(at)));
     }
 
     /// Stops an allocation. A routed one is stopped only after routers have acknowledged its removal or timed out.

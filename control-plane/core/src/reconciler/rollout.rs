@@ -84,16 +84,16 @@ impl Rollout<'_> {
 
     /// Returns whether a replica that should be gone has not been asked to stop yet.
     fn surplus_running(&self) -> bool {
-        let kept = |stage: &SlotStage, alloc: &Alloc| matches!(stage, SlotStage::Settled { keep } if keep.id == alloc.id);
+        let is_kept = |stage: &SlotStage, alloc: &Alloc| matches!(stage, SlotStage::Settled { keep } if keep.id == alloc.id);
         let target = self.goal.target.number;
         let unknown = |stage: &SlotStage, a: &Alloc| {
             matches!(stage, SlotStage::Settled { .. }) && a.release == target && disconnected::is_unknown(self.state, a)
         };
         self.beyond.iter().any(|a| a.run)
             || self.slots.iter().any(|(slot, stage)| {
-                let mut here = slot.next.iter().chain(&slot.current).chain(&slot.draining);
+                let mut allocs = slot.next.iter().chain(&slot.current).chain(&slot.draining);
                 let leaving = self.healthy_migrating(slot).map(|a| a.id);
-                here.any(|a| (!kept(stage, a) && !unknown(stage, a) && leaving != Some(a.id)) || slot.index >= self.workload.copies)
+                allocs.any(|a| (!is_kept(stage, a) && !unknown(stage, a) && leaving != Some(a.id)) || slot.index >= self.workload.copies)
             })
     }
 
@@ -106,11 +106,12 @@ impl Rollout<'_> {
     }
 
     fn has_unhealthy_replica(&self) -> bool {
-        let here = |slot: &Slot| !slot.broken.is_empty() || slot.next.iter().any(|a| is_node_reachable(self.state, a));
+        let has_replica = |slot: &Slot| !slot.broken.is_empty() || slot.next.iter().any(|a| is_node_reachable(self.state, a));
         // A migrating replica serves until its replacement does.
         let target = self.goal.target.number;
-        let moves = |slot: &Slot| slot.current.iter().any(|a| a.release == target && a.is_ready() && is_node_reachable(self.state, a));
-        self.target_slots().any(|(slot, stage)| !matches!(stage, SlotStage::Settled { .. }) && here(slot) && !moves(slot))
+        let is_migrating =
+            |slot: &Slot| slot.current.iter().any(|a| a.release == target && a.is_ready() && is_node_reachable(self.state, a));
+        self.target_slots().any(|(slot, stage)| !matches!(stage, SlotStage::Settled { .. }) && has_replica(slot) && !is_migrating(slot))
     }
 
     fn is_failing_repeatedly(&self) -> bool {
@@ -127,8 +128,8 @@ impl Rollout<'_> {
         };
         // During a restart, the status does not show why the previous run ended.
         let starts = |s: &AllocStatus| s.phase == Phase::Starting || s.reason == Some(Reason::Starting);
-        let in_trouble = |s: &AllocStatus| !s.ready && s.restarts >= max_restarts && !starts(s);
-        let crashes = |a: &Arc<Alloc>| a.created_at >= self.deployment.created_at && a.status.as_deref().is_some_and(in_trouble);
+        let is_failing = |s: &AllocStatus| !s.ready && s.restarts >= max_restarts && !starts(s);
+        let crashes = |a: &Arc<Alloc>| a.created_at >= self.deployment.created_at && a.status.as_deref().is_some_and(is_failing);
         // The agent could not apply the new limits, for example because the replica already uses more.
         let unfit = |a: &Arc<Alloc>| {
             let refused = matches!(a.status.as_ref().and_then(|s| s.reason.as_ref()), Some(Reason::LimitNotEnforceable { .. }));
@@ -140,8 +141,8 @@ impl Rollout<'_> {
     /// Picks the slot that best explains the failure: one with an actual error over one that only waits, and one that
     /// has failed for good over others.
     fn diagnose(&self) -> RolloutDiagnosis {
-        if let Some(lacks) = self.blocked_by.clone().filter(|_| !self.deployment.prepared) {
-            return RolloutDiagnosis { replica: None, last: Some(lacks) };
+        if let Some(blocker) = self.blocked_by.clone().filter(|_| !self.deployment.prepared) {
+            return RolloutDiagnosis { replica: None, last: Some(blocker) };
         }
         let mut found = Vec::new();
         for (slot, stage) in self.target_slots().filter(|(_, stage)| !matches!(stage, SlotStage::Settled { .. })) {
@@ -156,8 +157,9 @@ impl Rollout<'_> {
             found.push((self.slot_has_failed(slot), RolloutDiagnosis { replica: Some(name), last: reason }));
         }
         // Ties go to the lowest slot.
-        let worst = found.into_iter().min_by_key(|(gave_up, trouble)| (trouble.last.as_ref().is_none_or(Reason::is_benign), !gave_up));
-        worst.map(|(_, trouble)| trouble).unwrap_or_default()
+        let worst =
+            found.into_iter().min_by_key(|(has_failed, candidate)| (candidate.last.as_ref().is_none_or(Reason::is_benign), !has_failed));
+        worst.map(|(_, candidate)| candidate).unwrap_or_default()
     }
 
     fn placement_failure(&self) -> Option<Reason> {
@@ -167,8 +169,8 @@ impl Rollout<'_> {
 
     /// Returns the failure reported by the slot's newest ended allocation.
     fn last_failure(&self, index: u32) -> Option<Reason> {
-        let of_this = |a: &&Arc<Alloc>| a.has_ended() && a.release == self.deployment.release;
-        let newest = self.state.allocs_in_slot(&self.workload.key, index).filter(of_this).last()?;
+        let is_ended_attempt = |a: &&Arc<Alloc>| a.has_ended() && a.release == self.deployment.release;
+        let newest = self.state.allocs_in_slot(&self.workload.key, index).filter(is_ended_attempt).last()?;
         newest.status.as_ref()?.diagnosis().filter(|r| !r.is_benign())
     }
 }

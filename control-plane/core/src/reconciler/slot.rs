@@ -67,20 +67,20 @@ impl Slot {
             Reconnected::NotYet(at) => return SlotStage::Starting { settles_at: Some(at) },
             Reconnected::No => {}
         }
-        let mut counts_at = None;
-        let mut on_its_way = false;
+        let mut earliest_healthy = None;
+        let mut is_starting = false;
         // Newest first, so that the replacement stays when a lost node returns.
         for alloc in self.next.iter().rev().filter(|a| is_node_reachable(state, a)) {
-            on_its_way = true;
+            is_starting = true;
             if let Some(at) = healthy_at(state, alloc, now, min_ready) {
                 if now >= at {
                     return SlotStage::Settled { keep: alloc.clone() };
                 }
-                counts_at = Some(counts_at.map_or(at, |earlier: Timestamp| earlier.min(at)));
+                earliest_healthy = Some(earliest_healthy.map_or(at, |earlier: Timestamp| earlier.min(at)));
             }
         }
-        match (on_its_way, self.current.is_empty()) {
-            (true, _) => SlotStage::Starting { settles_at: counts_at },
+        match (is_starting, self.current.is_empty()) {
+            (true, _) => SlotStage::Starting { settles_at: earliest_healthy },
             (false, false) => SlotStage::Old { serving: self.current.iter().any(|a| a.is_ready() && is_node_reachable(state, a)) },
             (false, true) => SlotStage::Empty { lost: !self.next.is_empty() },
         }
@@ -89,8 +89,8 @@ impl Slot {
     /// Returns a ready replica of `release` that is marked for migration and has no replacement yet, and the time at
     /// which it has been ready for long enough.
     pub fn migrating_replica(&self, state: &State, release: &Release, now: Timestamp) -> Option<(&Arc<Alloc>, Timestamp)> {
-        let of_it = self.current.iter().filter(|a| self.next.is_empty() && a.release == release.number && is_node_reachable(state, a));
-        of_it.filter_map(|a| Some((a, healthy_at(state, a, now, release.spec.update.min_ready)?))).min_by_key(|(_, at)| *at)
+        let candidates = self.current.iter().filter(|a| self.next.is_empty() && a.release == release.number && is_node_reachable(state, a));
+        candidates.filter_map(|a| Some((a, healthy_at(state, a, now, release.spec.update.min_ready)?))).min_by_key(|(_, at)| *at)
     }
 
     /// Counts the running allocations in excess of one.

@@ -68,7 +68,8 @@ impl SlotReconciler<'_, '_> {
             self.duplicates = self.find_duplicates(slots);
         }
         // Whether a replica of the previous release could be updated in place.
-        let updates_in_place = self.goal.previous.is_some_and(|before| can_update_in_place(self.pass.state, before, self.goal.target));
+        let updates_in_place =
+            self.goal.previous.is_some_and(|previous_release| can_update_in_place(self.pass.state, previous_release, self.goal.target));
         let mut old: Vec<(bool, &Slot)> = Vec::new();
         for (slot, stage) in slots {
             if self.pass.is_full() {
@@ -86,13 +87,13 @@ impl SlotReconciler<'_, '_> {
                         self.stop_settled(alloc);
                     }
                 }
-                SlotStage::Starting { settles_at: counts_at } => {
+                SlotStage::Starting { settles_at: wake_at } => {
                     self.stop_surplus(&slot.current);
                     if is_injected("successor-not-awaited") {
                         slot.current.iter().for_each(|alloc| self.stop_replaced(alloc));
                     }
                     self.moving += u32::from(!self.goal.updating);
-                    if let Some(at) = counts_at {
+                    if let Some(at) = wake_at {
                         self.pass.wake(*at);
                     }
                 }
@@ -133,51 +134,51 @@ impl SlotReconciler<'_, '_> {
         // Replicas that are not serving go first, then the rest in slot order.
         old.sort_by_key(|(serving, slot)| (*serving, slot.index));
         let budget = self.goal.budget;
-        let mut room_to_come = self.capacity_pending(slots, beyond);
+        let mut expects_capacity = self.capacity_pending(slots, beyond);
         let mut extra = self.count_draining(slots, beyond);
         for (slot, _) in slots.iter().filter(|(_, stage)| !matches!(stage, SlotStage::Settled { .. })) {
             // These were just asked to stop. Routed ones keep running for a moment.
             let surplus = self.surplus(&slot.current);
-            let gone = surplus.iter().filter(|a| !endpoints::is_routed(self.pass.state, a, self.pass.now)).count() as u32;
-            let beside = slot.extra(self.pass.state).saturating_sub(gone);
+            let stopping = surplus.iter().filter(|a| !endpoints::is_routed(self.pass.state, a, self.pass.now)).count() as u32;
+            let slot_extra = slot.extra(self.pass.state).saturating_sub(stopping);
             // A replacement needs two allocations. After a node returns, a slot may have more until it settles.
-            room_to_come |= !surplus.is_empty() || beside > 1;
-            extra += beside;
+            expects_capacity |= !surplus.is_empty() || slot_extra > 1;
+            extra += slot_extra;
         }
         // If one replica does not fit beside the old ones, later ones will not either.
-        let mut has_room = true;
+        let mut surge_fits = true;
         for (serving, slot) in old {
             if self.pass.is_full() {
                 return self.pass.wake(self.pass.now);
             }
             // During a rollback, a replica that is not serving can be replaced outside the budget.
-            let careful = serving || !self.goal.rolling_back;
-            if self.moving >= budget.parallel && careful {
+            let within_budget_only = serving || !self.goal.rolling_back;
+            if self.moving >= budget.parallel && within_budget_only {
                 break;
             }
             if !self.may_place(slot, self.goal.target) {
                 continue;
             }
-            let tries = has_room && extra < budget.surge;
-            if tries && self.place_one(slot, self.goal.target, 0, false) {
+            let try_surge = surge_fits && extra < budget.surge;
+            if try_surge && self.place_one(slot, self.goal.target, 0, false) {
                 self.placed += 1;
                 extra += 1;
                 self.moving += 1;
                 continue;
             }
-            has_room &= !tries;
+            surge_fits &= !try_surge;
             let allowed = match budget.unavailable {
-                _ if !careful => true,
+                _ if !within_budget_only => true,
                 // With an explicit limit, that many serving replicas may be unavailable, regardless of capacity.
-                Some(most) => !serving || self.unavailable < most,
+                Some(max_unavailable) => !serving || self.unavailable < max_unavailable,
                 // Without one, replace `parallel` at a time, or one at a time if that many are already unavailable, so
                 // that the rollout can finish.
-                None => !room_to_come && (!serving || self.unavailable < budget.parallel || self.moving == 0),
+                None => !expects_capacity && (!serving || self.unavailable < budget.parallel || self.moving == 0),
             };
-            if allowed && self.stop_first(slot, !careful || budget.unavailable.is_some()) {
+            if allowed && self.stop_first(slot, !within_budget_only || budget.unavailable.is_some()) {
                 self.unavailable += u32::from(serving);
                 self.moving += 1;
-            } else if tries && !room_to_come && (budget.unavailable == Some(0) || !self.fits_after_stop(slot)) {
+            } else if try_surge && !expects_capacity && (budget.unavailable == Some(0) || !self.fits_after_stop(slot)) {
                 self.place_target(slot); // Preempt other workloads, unless stopping the slot's own old replica will free enough capacity.
             }
         }
@@ -211,33 +212,34 @@ impl SlotReconciler<'_, '_> {
 
     /// Reconciles a slot while both releases are kept. Each release replaces its own missing replica.
     fn reconcile_both_releases(&mut self, slot: &Slot, stage: &SlotStage) {
-        let (state, aim) = (self.pass.state, self.goal);
+        let (state, rollout) = (self.pass.state, self.goal);
         if let SlotStage::Starting { settles_at: Some(at) } = stage {
             self.pass.wake(*at);
         }
         // A migrating replica of the target is in `current`, but belongs to neither side.
-        let (moved, before): (Vec<_>, Vec<_>) = slot.current.iter().cloned().partition(|a| a.release == aim.target.number);
-        let here = |list: &[Arc<Alloc>]| list.iter().any(|a| is_node_reachable(state, a));
-        let unproven = aim.drop_unproven && here(&before);
+        let (migrating, old_allocs): (Vec<_>, Vec<_>) = slot.current.iter().cloned().partition(|a| a.release == rollout.target.number);
+        let any_reachable = |list: &[Arc<Alloc>]| list.iter().any(|a| is_node_reachable(state, a));
+        let unproven = rollout.drop_unproven && any_reachable(&old_allocs);
         // A migration proceeds even while the update is held. The replacement has the same release, or the previous
         // release if the target failed or no surge is allowed.
-        let stands_in = aim.previous.is_some() && slot.index < aim.previous_slots;
-        let may_go = match (aim.budget.surge, aim.drop_unproven) {
-            (0, _) => stands_in,
-            (_, true) => !stands_in,
+        let has_fallback = rollout.previous.is_some() && slot.index < rollout.previous_slots;
+        let may_migrate = match (rollout.budget.surge, rollout.drop_unproven) {
+            (0, _) => has_fallback,
+            (_, true) => !has_fallback,
             _ => true,
         };
-        let goes = may_go && here(&moved) && !aim.awaits_release_command;
-        if slot.index >= aim.target_slots || unproven {
+        let migrates = may_migrate && any_reachable(&migrating) && !rollout.awaits_release_command;
+        if slot.index >= rollout.target_slots || unproven {
             // A slot's only serving replica stays until one of the previous release is serving.
-            let alone = slot.index < self.workload.copies && !before.iter().any(|a| a.is_ready() && is_node_reachable(state, a));
-            for alloc in slot.next.iter().chain(&moved).filter(|a| !(alone && a.is_ready())) {
+            let is_only_replica =
+                slot.index < self.workload.copies && !old_allocs.iter().any(|a| a.is_ready() && is_node_reachable(state, a));
+            for alloc in slot.next.iter().chain(&migrating).filter(|a| !(is_only_replica && a.is_ready())) {
                 self.stop_replaced(alloc);
             }
         } else {
             match stage {
                 SlotStage::Settled { keep } => {
-                    for alloc in slot.next.iter().chain(&moved).filter(|a| a.id != keep.id) {
+                    for alloc in slot.next.iter().chain(&migrating).filter(|a| a.id != keep.id) {
                         self.stop_settled(alloc);
                     }
                 }
@@ -245,34 +247,35 @@ impl SlotReconciler<'_, '_> {
                 // A lost replica is replaced even while the update is held: with the previous release, or with the
                 // target if there is none.
                 SlotStage::Empty { lost: true }
-                    if (aim.previous.is_none() || slot.index >= aim.previous_slots) && !aim.awaits_release_command =>
+                    if (rollout.previous.is_none() || slot.index >= rollout.previous_slots) && !rollout.awaits_release_command =>
                 {
                     self.place_target(slot);
                 }
-                _ if aim.hold && !goes || self.stop_before_migrating(slot, &moved, Some(aim.target)) => {}
+                _ if rollout.hold && !migrates || self.stop_before_migrating(slot, &migrating, Some(rollout.target)) => {}
                 _ => drop(self.place_target(slot)),
             }
         }
-        if slot.index >= aim.previous_slots {
+        if slot.index >= rollout.previous_slots {
             // A replica left by an interrupted deployment keeps serving until the target has settled in the slot.
             if slot.index >= self.workload.copies || matches!(stage, SlotStage::Settled { .. }) {
-                for alloc in &before {
+                for alloc in &old_allocs {
                     self.pass.stop(alloc, Reason::StopRequested);
                 }
             } else {
-                self.stop_surplus(&before);
+                self.stop_surplus(&old_allocs);
             }
             return;
         }
-        let (leaving, staying): (Vec<_>, Vec<_>) = before.into_iter().partition(|a| a.migrate);
+        let (leaving, staying): (Vec<_>, Vec<_>) = old_allocs.into_iter().partition(|a| a.migrate);
         let settled = matches!(stage, SlotStage::Settled { .. });
-        let needed =
-            aim.side_by_side || !settled && here(&leaving) || matches!(stage, SlotStage::Old { .. } | SlotStage::Empty { .. }) && !goes;
-        if needed && !here(&staying) && !self.stop_before_migrating(slot, &leaving, aim.previous) {
+        let needed = rollout.side_by_side
+            || !settled && any_reachable(&leaving)
+            || matches!(stage, SlotStage::Old { .. } | SlotStage::Empty { .. }) && !migrates;
+        if needed && !any_reachable(&staying) && !self.stop_before_migrating(slot, &leaving, rollout.previous) {
             self.place_previous(slot);
         }
         self.stop_surplus(&staying);
-        let has_successor = settled && !aim.side_by_side && !aim.drop_unproven;
+        let has_successor = settled && !rollout.side_by_side && !rollout.drop_unproven;
         if has_successor || staying.iter().any(|a| a.is_ready() && is_node_reachable(state, a)) {
             let lost = staying.iter().filter(|a| !is_node_reachable(state, a) && !is_unknown(state, a));
             for alloc in leaving.iter().chain(lost) {
@@ -286,20 +289,20 @@ impl SlotReconciler<'_, '_> {
     fn stop_before_migrating(&mut self, slot: &Slot, leaving: &[Arc<Alloc>], release: Option<&Arc<Release>>) -> bool {
         let state = self.pass.state;
         let Some(release) = release.filter(|_| self.goal.budget.surge == 0) else { return false };
-        let here: Vec<_> = leaving.iter().filter(|a| is_node_reachable(state, a)).cloned().collect();
-        if here.is_empty() || !self.may_place(slot, release) {
+        let reachable: Vec<_> = leaving.iter().filter(|a| is_node_reachable(state, a)).cloned().collect();
+        if reachable.is_empty() || !self.may_place(slot, release) {
             return false;
         }
         let request = PlacementRequest { key: &self.workload.key, spec: &release.spec, alloc: AllocId(Uuid::nil()), avoid_nodes: &[] };
         if !self.pass.view().could_place(request) {
             return true; // The replica stays until there is a node to move to.
         }
-        let serves = here.iter().any(|a| a.is_ready());
-        if serves && self.goal.budget.unavailable.is_some_and(|most| self.unavailable >= most) {
+        let serves = reachable.iter().any(|a| a.is_ready());
+        if serves && self.goal.budget.unavailable.is_some_and(|max_unavailable| self.unavailable >= max_unavailable) {
             return true;
         }
         self.unavailable += u32::from(serves);
-        for alloc in &here {
+        for alloc in &reachable {
             self.stop_replaced(alloc);
         }
         true
@@ -323,11 +326,11 @@ impl SlotReconciler<'_, '_> {
     /// A slot has several after a node returns with a replaced allocation, or after a newer release supersedes a
     /// canary. The extra ones would hold capacity that other slots need while this slot waits for its turn.
     fn surplus<'s>(&self, old: &'s [Arc<Alloc>]) -> Vec<&'s Arc<Alloc>> {
-        let mut answering: Vec<_> = old.iter().filter(|a| is_node_reachable(self.pass.state, a)).collect();
+        let mut reachable: Vec<_> = old.iter().filter(|a| is_node_reachable(self.pass.state, a)).collect();
         let proven = if self.goal.rolling_back { Some(self.goal.target) } else { self.goal.previous }.map(|release| release.number);
-        answering.sort_by_key(|a| (a.is_ready(), Some(a.release) == proven, a.release, a.id));
-        answering.pop();
-        answering
+        reachable.sort_by_key(|a| (a.is_ready(), Some(a.release) == proven, a.release, a.id));
+        reachable.pop();
+        reachable
     }
 
     /// Lists the allocations to stop when too many are running. The list is empty while one is draining, because that
@@ -336,26 +339,26 @@ impl SlotReconciler<'_, '_> {
         if slots.iter().any(|(slot, _)| !slot.draining.is_empty()) {
             return vec![];
         }
-        let beside = slots.iter().flat_map(|(slot, stage)| {
+        let candidates = slots.iter().flat_map(|(slot, stage)| {
             let all = slot.next.iter().chain(&slot.current).cloned();
             // While both releases are kept, each has its own replica in the slot.
             let (own, others): (Vec<_>, Vec<_>) = all.partition(|a| !self.goal.side_by_side || a.release == self.goal.target.number);
-            let mut beside: Vec<_> = match stage {
+            let mut candidates: Vec<_> = match stage {
                 SlotStage::Settled { keep } if !self.goal.drop_unproven => {
                     own.iter().filter(|a| a.id != keep.id && is_node_reachable(self.pass.state, a)).collect()
                 }
                 _ => self.surplus(&own),
             };
-            beside.extend(self.surplus(&others));
-            let double = |alloc: &Arc<Alloc>| {
+            candidates.extend(self.surplus(&others));
+            let duplicate = |alloc: &Arc<Alloc>| {
                 let waits = |a: &Arc<Alloc>| a.migrate && (!self.goal.hold || a.release == alloc.release);
                 Duplicate { is_successor: !alloc.migrate && slot.current.iter().any(waits), alloc: alloc.clone() }
             };
-            beside.into_iter().map(double).collect::<Vec<_>>()
+            candidates.into_iter().map(duplicate).collect::<Vec<_>>()
         });
-        let mut doubles: Vec<_> = beside.collect();
-        doubles.sort_by_key(|double| std::cmp::Reverse((double.is_successor, double.alloc.is_ready(), double.alloc.index)));
-        doubles
+        let mut sorted: Vec<_> = candidates.collect();
+        sorted.sort_by_key(|duplicate| std::cmp::Reverse((duplicate.is_successor, duplicate.alloc.is_ready(), duplicate.alloc.index)));
+        sorted
     }
 
     fn stop_surplus(&mut self, old: &[Arc<Alloc>]) {
@@ -368,11 +371,11 @@ impl SlotReconciler<'_, '_> {
     fn adopt(&mut self, slot: &Slot) -> bool {
         let (state, target) = (self.pass.state, self.goal.target);
         self.pass.uncacheable = true; // Whether it fits depends on the other allocations on its node.
-        let may = |a: &&Arc<Alloc>| {
+        let can_adopt = |a: &&Arc<Alloc>| {
             let release = state.release(&a.key, a.release).filter(|r| can_update_in_place(state, r, target));
             is_node_reachable(state, a) && release.is_some_and(|r| scheduler::fits_resized(state, a, &r.spec, &target.spec))
         };
-        let Some(alloc) = slot.current.iter().filter(may).max_by_key(|a| (a.is_ready(), a.id)) else { return false };
+        let Some(alloc) = slot.current.iter().filter(can_adopt).max_by_key(|a| (a.is_ready(), a.id)) else { return false };
         self.pass.outcome.plan.adopt.push((alloc.id, target.number));
         true
     }
@@ -414,8 +417,8 @@ impl SlotReconciler<'_, '_> {
 
     /// Places a replica of the previous release, which is still needed.
     fn place_previous(&mut self, slot: &Slot) {
-        if let Some(before) = self.goal.previous {
-            self.place_one(slot, before, 1, true);
+        if let Some(previous_release) = self.goal.previous {
+            self.place_one(slot, previous_release, 1, true);
         }
     }
 
@@ -435,8 +438,8 @@ impl SlotReconciler<'_, '_> {
             return false;
         }
         let alloc = (self.pass.new_id)();
-        let troubled = self.nodes_to_avoid(slot, release);
-        let request = PlacementRequest { key: &self.workload.key, spec: &release.spec, alloc, avoid_nodes: &troubled };
+        let avoided = self.nodes_to_avoid(slot, release);
+        let request = PlacementRequest { key: &self.workload.key, spec: &release.spec, alloc, avoid_nodes: &avoided };
         let view = self.pass.view();
         let Some((node, ports)) = view.place(request) else {
             if !may_preempt {
@@ -456,34 +459,34 @@ impl SlotReconciler<'_, '_> {
     /// Returns whether the replica limit allows one more allocation in this slot. A duplicate is stopped to make way if
     /// the slot is vacant, or if it has only migrating replicas while an update is held.
     fn admit_within_limit(&mut self, slot: &Slot, release: &Release) -> bool {
-        let bare = self.is_vacant(slot);
-        let reserved = if bare { 0 } else { self.vacant };
+        let is_slot_vacant = self.is_vacant(slot);
+        let reserved = if is_slot_vacant { 0 } else { self.vacant };
         if !self.is_at_limit(reserved) {
             return true;
         }
-        if !bare {
+        if !is_slot_vacant {
             // A serving replica that may stay is not stopped just for a migration.
-            let gives_way = |double: &Duplicate| !double.is_successor && (double.alloc.migrate || !double.alloc.is_ready());
+            let is_expendable = |duplicate: &Duplicate| !duplicate.is_successor && (duplicate.alloc.migrate || !duplicate.alloc.is_ready());
             let request = PlacementRequest { key: &self.workload.key, spec: &release.spec, alloc: AllocId(Uuid::nil()), avoid_nodes: &[] };
             if !self.replaces_migrating(slot, release)
-                || !self.duplicates.last().is_some_and(gives_way)
+                || !self.duplicates.last().is_some_and(is_expendable)
                 || !self.pass.view().could_place(request)
             {
                 return false;
             }
         }
-        let Some(double) = self.duplicates.pop() else { return false };
-        self.stop_replaced(&double.alloc);
+        let Some(duplicate) = self.duplicates.pop() else { return false };
+        self.stop_replaced(&duplicate.alloc);
         !self.is_at_limit(reserved)
     }
 
     /// Returns whether a replica of `release` would replace migrating ones while an update is held. All of the slot's
     /// replicas of that release must be migrating or, if it has none, all of its replicas.
     fn replaces_migrating(&self, slot: &Slot, release: &Release) -> bool {
-        let here: Vec<_> = slot.should_run().filter(|a| is_node_reachable(self.pass.state, a)).collect();
-        let has_own = here.iter().any(|a| a.release == release.number);
-        let leaves = here.iter().filter(|a| !has_own || a.release == release.number).all(|a| a.migrate);
-        self.goal.hold && leaves && !here.is_empty()
+        let reachable: Vec<_> = slot.should_run().filter(|a| is_node_reachable(self.pass.state, a)).collect();
+        let has_own = reachable.iter().any(|a| a.release == release.number);
+        let all_migrating = reachable.iter().filter(|a| !has_own || a.release == release.number).all(|a| a.migrate);
+        self.goal.hold && all_migrating && !reachable.is_empty()
     }
 
     /// Returns whether the slot has no allocation on a reachable node and none was just placed.
@@ -500,9 +503,10 @@ impl SlotReconciler<'_, '_> {
             return false;
         }
         let (state, key) = (self.pass.state, &self.workload.key);
-        let ours = |a: &&Arc<Alloc>| a.key == *key && !a.is_release_step() && is_node_reachable(state, a);
+        let is_own_replica = |a: &&Arc<Alloc>| a.key == *key && !a.is_release_step() && is_node_reachable(state, a);
         let stops = &self.pass.outcome.plan.stop;
-        self.stopped.extend(stops[self.stops_scanned..].iter().filter_map(|(id, _)| state.allocs.get(id)).filter(ours).map(|a| a.id));
+        self.stopped
+            .extend(stops[self.stops_scanned..].iter().filter_map(|(id, _)| state.allocs.get(id)).filter(is_own_replica).map(|a| a.id));
         self.stops_scanned = stops.len();
         running >= self.goal.max_running + self.stopped.len() as u32
     }
@@ -512,7 +516,7 @@ impl SlotReconciler<'_, '_> {
         let state = self.pass.state;
         let is_fenced = |a: &Alloc| {
             let exclusive = state.release(&a.key, a.release).is_some_and(|r| r.spec.placement.exclusive);
-            exclusive && !is_node_reachable(state, a) && self.pass.findings.fenced.contains(&a.node)
+            exclusive && !is_node_reachable(state, a) && self.pass.observations.fenced.contains(&a.node)
         };
         state.allocs_in_slot(&self.workload.key, slot.index).any(|a| !a.has_ended() && !is_fenced(a))
     }
@@ -533,7 +537,7 @@ impl SlotReconciler<'_, '_> {
         let view = self.pass.view();
         slot.current.iter().any(|old| {
             let old_release = state.release(&old.key, old.release);
-            old_release.is_some_and(|of_old| view.fits_instead(old, of_old, &release.spec))
+            old_release.is_some_and(|previous| view.fits_instead(old, previous, &release.spec))
         })
     }
 

@@ -17,6 +17,7 @@ const WAIT_MAX: Span = Span::secs(1);
 /// to the size of the state.
 #[derive(Debug, Clone, Default)]
 pub struct WorkloadTracker {
+    /// The workloads that are not in steady state.
     keys: BTreeSet<WorkloadKey>,
     /// Tracked workloads for which a pass found nothing to do. They are skipped until their rows, the nodes or the
     /// routers change.
@@ -27,7 +28,8 @@ pub struct WorkloadTracker {
     faulty: BTreeSet<WorkloadKey>,
     /// Reconciling the nodes panicked.
     pub(super) nodes_faulty: bool,
-    seen: Option<Arc<State>>,
+    /// The state of the previous pass, which the next pass diffs against.
+    last_state: Option<Arc<State>>,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -40,10 +42,10 @@ struct Wait {
 impl WorkloadTracker {
     /// Returns the workloads to reconcile now, in key order.
     pub(crate) fn due_workloads<'a>(&mut self, state: &'a Arc<State>, now: Timestamp) -> Vec<&'a Arc<Workload>> {
-        let changed: Vec<WorkloadKey> = match self.seen.replace(state.clone()) {
+        let changed: Vec<WorkloadKey> = match self.last_state.replace(state.clone()) {
             None => state.workloads.keys().cloned().collect(),
-            Some(before) => {
-                let State { nodes, routers, failures, .. } = &*before;
+            Some(previous) => {
+                let State { nodes, routers, failures, .. } = &*previous;
                 self.nodes_faulty &= nodes.ptr_eq(&state.nodes);
                 if !(nodes.ptr_eq(&state.nodes) && routers.ptr_eq(&state.routers) && failures.ptr_eq(&state.failures)) {
                     self.waiting.clear();
@@ -52,7 +54,7 @@ impl WorkloadTracker {
                     ChangedObject::Workload(key) => Some(key),
                     _ => None,
                 };
-                state_diff::between(&before, state).into_iter().filter_map(workload).collect()
+                state_diff::between(&previous, state).into_iter().filter_map(workload).collect()
             }
         };
         // The diff covers everything that `is_steady` depends on.
@@ -67,8 +69,8 @@ impl WorkloadTracker {
         #[cfg(test)]
         assert!(self.keys.iter().eq(state.workloads.values().filter(|w| !is_steady(state, w)).map(|w| &w.key)), "a change was missed");
         self.waiting.retain(|_, Wait { since, wake_at }| (*since..*since + WAIT_MAX).contains(&now) && wake_at.is_none_or(|at| now < at));
-        let is_left_alone = |key: &WorkloadKey| self.waiting.contains_key(key) || self.faulty.contains(key);
-        self.keys.iter().filter(|key| !is_left_alone(key)).filter_map(|key| state.workload(key)).collect()
+        let is_skipped = |key: &WorkloadKey| self.waiting.contains_key(key) || self.faulty.contains(key);
+        self.keys.iter().filter(|key| !is_skipped(key)).filter_map(|key| state.workload(key)).collect()
     }
 
     pub(crate) fn begin_workload(&mut self, key: &WorkloadKey) {
@@ -125,14 +127,14 @@ pub(super) fn is_steady(state: &State, workload: &Workload) -> bool {
             }
             continue;
         }
-        let good = alloc.run
+        let is_settled = alloc.run
             && alloc.index == next_slot
             && alloc.release == workload.release
             && !alloc.is_leaving()
             && !alloc.phase().is_terminal()
             && !super::slot::runs_after_stop_hook(alloc)
             && state.nodes.get(&alloc.node).is_some_and(|n| n.up);
-        if !good {
+        if !is_settled {
             return false;
         }
         next_slot += 1;

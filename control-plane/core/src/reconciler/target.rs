@@ -19,7 +19,7 @@ pub(super) struct UpdateBudget {
 }
 
 impl UpdateBudget {
-    fn new(spec: &WorkloadSpec, copies: u32) -> UpdateBudget {
+    fn new(spec: &WorkloadSpec, replicas: u32) -> UpdateBudget {
         let update = &spec.update;
         let parallel = update.parallel.max(1);
         if spec.placement.exclusive {
@@ -27,17 +27,17 @@ impl UpdateBudget {
             return UpdateBudget {
                 parallel,
                 surge: 0,
-                unavailable: Some(update.max_unavailable.map_or(parallel, |a| a.resolve_floor(copies).max(1))),
+                unavailable: Some(update.max_unavailable.map_or(parallel, |a| a.resolve_floor(replicas).max(1))),
             };
         }
-        let surge = update.max_surge.map_or(parallel, |a| a.resolve_ceil(copies));
+        let surge = update.max_surge.map_or(parallel, |a| a.resolve_ceil(replicas));
         // A percentage of few replicas may round to zero. If no surge is allowed either, replace one replica at a time.
-        let least = u32::from(surge == 0);
+        let min_unavailable = u32::from(surge == 0);
         let default_unavailable = (surge == 0).then_some(parallel);
         UpdateBudget {
             parallel,
             surge,
-            unavailable: update.max_unavailable.map(|a| a.resolve_floor(copies).max(least)).or(default_unavailable),
+            unavailable: update.max_unavailable.map(|a| a.resolve_floor(replicas).max(min_unavailable)).or(default_unavailable),
         }
     }
 }
@@ -76,11 +76,11 @@ impl<'a> RolloutTarget<'a> {
     /// release is no longer stored.
     pub fn new(state: &'a State, workload: &Workload, newest: Option<&Deployment>, is_blocked: bool) -> Option<RolloutTarget<'a>> {
         let target = state.release(&workload.key, workload.release)?;
-        let copies = workload.copies;
-        let mut aim = RolloutTarget {
+        let replicas = workload.copies;
+        let mut rollout = RolloutTarget {
             target,
             previous: None,
-            target_slots: copies,
+            target_slots: replicas,
             previous_slots: 0,
             keep_previous: false,
             side_by_side: false,
@@ -89,32 +89,32 @@ impl<'a> RolloutTarget<'a> {
             drop_unproven: false,
             rolling_back: false,
             updating: false,
-            budget: UpdateBudget::new(&target.spec, copies),
+            budget: UpdateBudget::new(&target.spec, replicas),
             max_running: max_running_replicas(state, &target.spec, workload, newest),
         };
-        let Some(deployment) = newest else { return Some(aim) };
-        aim.rolling_back = deployment.phase == DeploymentPhase::RollingBack;
+        let Some(deployment) = newest else { return Some(rollout) };
+        rollout.rolling_back = deployment.phase == DeploymentPhase::RollingBack;
         let failed = deployment.phase == DeploymentPhase::Failed;
         if keeps_previous_release(workload, deployment) {
-            aim.previous = deployment.from_release.and_then(|n| state.release(&workload.key, n));
+            rollout.previous = deployment.from_release.and_then(|n| state.release(&workload.key, n));
         }
         let forward = deployment.phase.is_forward();
-        aim.updating = forward && aim.previous.is_some();
-        aim.hold = forward && (is_blocked || deployment.paused.is_some()) || failed && aim.previous.is_some();
-        let begins = is_blocked && deployment.phase == DeploymentPhase::Preparing;
-        aim.side_by_side = aim.previous.is_some() && (deployment.keeps_old() || begins);
+        rollout.updating = forward && rollout.previous.is_some();
+        rollout.hold = forward && (is_blocked || deployment.paused.is_some()) || failed && rollout.previous.is_some();
+        let blocked_before_start = is_blocked && deployment.phase == DeploymentPhase::Preparing;
+        rollout.side_by_side = rollout.previous.is_some() && (deployment.keeps_old() || blocked_before_start);
         // Whatever the deployment's phase, no replica starts until the release command has succeeded.
-        aim.awaits_release_command = crate::deployments::awaits_release_command(state, workload, deployment);
-        aim.hold |= aim.awaits_release_command;
-        aim.keep_previous = aim.side_by_side || aim.hold;
-        aim.drop_unproven = failed && aim.previous.is_some();
-        if aim.keep_previous {
-            aim.previous_slots = if aim.side_by_side { deployment.from_copies.unwrap_or(copies) } else { copies };
+        rollout.awaits_release_command = crate::deployments::awaits_release_command(state, workload, deployment);
+        rollout.hold |= rollout.awaits_release_command;
+        rollout.keep_previous = rollout.side_by_side || rollout.hold;
+        rollout.drop_unproven = failed && rollout.previous.is_some();
+        if rollout.keep_previous {
+            rollout.previous_slots = if rollout.side_by_side { deployment.from_copies.unwrap_or(replicas) } else { replicas };
         }
         if forward {
-            aim.target_slots = replicas_for_step(state, workload, deployment);
+            rollout.target_slots = replicas_for_step(state, workload, deployment);
         }
-        Some(aim)
+        Some(rollout)
     }
 }
 
@@ -129,9 +129,9 @@ fn max_running_replicas(state: &State, spec: &WorkloadSpec, workload: &Workload,
         return all + surge;
     }
     // While both sets are kept, migrations get the usual surge.
-    let leaves = if state.allocs_of(&workload.key).any(|a| a.run && a.migrate) { surge } else { 0 };
-    let beside = if deployment.strategy == Strategy::BlueGreen { copies } else { spec.update.canary.resolve_ceil(copies) };
-    all + beside + leaves
+    let migration_surge = if state.allocs_of(&workload.key).any(|a| a.run && a.migrate) { surge } else { 0 };
+    let side_by_side = if deployment.strategy == Strategy::BlueGreen { copies } else { spec.update.canary.resolve_ceil(copies) };
+    all + side_by_side + migration_surge
 }
 
 /// Returns how many replicas of its release a deployment requires at its current step.

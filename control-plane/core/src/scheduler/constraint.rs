@@ -89,10 +89,10 @@ pub(crate) fn affinity_weight(node: &Node, affinities: &[Affinity]) -> i32 {
 /// Returns whether a spec uses attributes that differ between nodes of one class, such as the name.
 pub(crate) fn uses_unique_attributes(spec: &WorkloadSpec) -> bool {
     let Placement { constraints, affinity, spread, .. } = &spec.placement;
-    let own = |attribute: &Attribute| attribute.is_node_specific();
-    constraints.iter().any(|c| own(&c.attribute))
-        || affinity.iter().any(|a| own(&a.rule.attribute))
-        || spread.iter().any(|s| own(&s.attribute))
+    let is_unique = |attribute: &Attribute| attribute.is_node_specific();
+    constraints.iter().any(|c| is_unique(&c.attribute))
+        || affinity.iter().any(|a| is_unique(&a.rule.attribute))
+        || spread.iter().any(|s| is_unique(&s.attribute))
 }
 
 /// Returns the nodes that should run a daemon: those that match and are up. A cordoned node keeps its replica but gets

@@ -33,16 +33,16 @@ fn matches(group: &DeviceGroup, request: &DeviceRequest) -> bool {
 /// is served first, so that "any GPU" does not take the only device that satisfies "a GPU with 40G".
 pub(crate) fn select_devices(
     node: &Node,
-    held: &BTreeMap<Device, u32>,
+    in_use: &BTreeMap<Device, u32>,
     requests: &[DeviceRequest],
 ) -> Result<Vec<Device>, InfeasibleReason> {
-    select_or_report(node, held, requests, &mut Err)
+    select_or_report(node, in_use, requests, &mut Err)
 }
 
 /// Selects devices as [`select_devices`] does, and reports each request that has too few.
 pub(super) fn select_or_report(
     node: &Node,
-    held: &BTreeMap<Device, u32>,
+    in_use: &BTreeMap<Device, u32>,
     requests: &[DeviceRequest],
     report: &mut impl Report,
 ) -> Result<Vec<Device>, InfeasibleReason> {
@@ -60,7 +60,7 @@ pub(super) fn select_or_report(
             .iter()
             .filter(|group| matches(group, request))
             .flat_map(|group| group.ids.iter().map(|id| (kind_of(group), id.clone())))
-            .filter(|device| !held.contains_key(device) && !chosen.contains(device))
+            .filter(|device| !in_use.contains_key(device) && !chosen.contains(device))
             .take(request.count as usize)
             .collect();
         if free.len() < request.count as usize {
@@ -75,6 +75,6 @@ pub(super) fn select_or_report(
 /// are committed in plan order.
 pub fn assign_devices(state: &State, node: NodeId, spec: &WorkloadSpec) -> Vec<Device> {
     let Some(row) = state.nodes.get(&node).filter(|_| !spec.placement.devices.is_empty()) else { return vec![] };
-    let held: AllocatedResources = allocated_resources(state, node);
-    select_devices(row, &held.devices, &spec.placement.devices).unwrap_or_default()
+    let in_use: AllocatedResources = allocated_resources(state, node);
+    select_devices(row, &in_use.devices, &spec.placement.devices).unwrap_or_default()
 }

@@ -32,10 +32,10 @@ pub fn unschedulable_reason(state: &State, key: &WorkloadKey, spec: &WorkloadSpe
     view.batch(key, spec);
     let mut refusals = Vec::new();
     let mut counts: BTreeMap<String, InfeasibleNodeCount> = BTreeMap::new();
-    let few = view.rows.len() <= MAX_NODES_LISTED;
-    for (at, row) in view.rows.iter().enumerate() {
-        let refusal = view.infeasible_reason(at)?;
-        if few {
+    let lists_nodes = view.rows.len() <= MAX_NODES_LISTED;
+    for (index, row) in view.rows.iter().enumerate() {
+        let refusal = view.infeasible_reason(index)?;
+        if lists_nodes {
             refusals.push(InfeasibleNode { node: row.node.facts.name.clone(), refusal });
             continue;
         }
@@ -95,7 +95,7 @@ fn shortfall(refusal: &InfeasibleReason) -> u64 {
 
 impl SchedulerView<'_> {
     /// Returns why a node cannot take a replica of the current batch's workload.
-    fn infeasible_reason(&self, at: usize) -> Option<InfeasibleReason> {
-        self.current_batch()?.check(self.state, self.now, &self.rows[at], at).err()
+    fn infeasible_reason(&self, index: usize) -> Option<InfeasibleReason> {
+        self.current_batch()?.check(self.state, self.now, &self.rows[index], index).err()
     }
 }

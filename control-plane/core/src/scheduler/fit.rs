@@ -19,11 +19,11 @@ pub fn allocated_resources(state: &State, node: NodeId) -> AllocatedResources {
 
 /// Returns a node's allocatable CPU, memory and disk, excluding what is reserved for the host.
 pub(crate) fn capacity(node: &Node) -> (u64, u64, u64) {
-    let (facts, kept) = (&node.facts, &node.facts.reserved);
+    let (facts, host_reserved) = (&node.facts, &node.facts.reserved);
     (
-        u64::from(facts.cpu.0).saturating_sub(u64::from(kept.cpu.0)),
-        facts.memory.0.saturating_sub(kept.memory.0),
-        facts.disk.0.saturating_sub(kept.disk.0),
+        u64::from(facts.cpu.0).saturating_sub(u64::from(host_reserved.cpu.0)),
+        facts.memory.0.saturating_sub(host_reserved.memory.0),
+        facts.disk.0.saturating_sub(host_reserved.disk.0),
     )
 }
 
@@ -59,19 +59,20 @@ pub(super) fn report_node(
     if spec.placement.distinct_hosts && state.allocs_on(node.id).any(|a| a.key == *key && a.holds_resources()) {
         report(InfeasibleReason::DistinctHosts)?;
     }
-    let none = Arc::new(AllocatedResources::default());
-    report_resources(node, state.allocated_on(node.id).unwrap_or(&none), spec, ports, now, report)
+    let empty = Arc::new(AllocatedResources::default());
+    report_resources(node, state.allocated_on(node.id).unwrap_or(&empty), spec, ports, now, report)
 }
 
-/// Checks that the spec's volumes are on the node and not in exclusive use. The allocation `gone` is treated as ended.
+/// Checks that the spec's volumes are on the node and not in exclusive use. The allocation `ignored` is treated as
+/// ended.
 pub(crate) fn check_volumes(
     state: &State,
     node: NodeId,
     key: &WorkloadKey,
     spec: &WorkloadSpec,
-    gone: Option<AllocId>,
+    ignored: Option<AllocId>,
 ) -> Result<(), InfeasibleReason> {
-    report_volumes(state, node, key, spec, gone, &mut Err)
+    report_volumes(state, node, key, spec, ignored, &mut Err)
 }
 
 fn report_volumes(
@@ -79,7 +80,7 @@ fn report_volumes(
     node: NodeId,
     key: &WorkloadKey,
     spec: &WorkloadSpec,
-    gone: Option<AllocId>,
+    ignored: Option<AllocId>,
     report: &mut impl Report,
 ) -> Result<(), InfeasibleReason> {
     for name in &spec.placement.volumes {
@@ -92,13 +93,13 @@ fn report_volumes(
             }
             Some(_) => {
                 // Jobs may use a volume alongside its holder.
-                let has = |alloc: &&Arc<Alloc>| {
+                let conflicts = |alloc: &&Arc<Alloc>| {
                     let release = state.release(&alloc.key, alloc.release).filter(|r| r.spec.kind != Kind::Job && !alloc.is_release_step());
-                    let all_share = |theirs: &WorkloadSpec| [theirs, spec].iter().all(|of| of.placement.shared.contains(name));
-                    Some(alloc.id) != gone && release.is_some_and(|r| !all_share(&r.spec))
+                    let all_share = |holder_spec: &WorkloadSpec| [holder_spec, spec].iter().all(|of| of.placement.shared.contains(name));
+                    Some(alloc.id) != ignored && release.is_some_and(|r| !all_share(&r.spec))
                 };
                 if spec.kind != Kind::Job
-                    && let Some(holder) = state.volume_holders(&volume).find(has)
+                    && let Some(holder) = state.volume_holders(&volume).find(conflicts)
                 {
                     report(InfeasibleReason::VolumeInUse { volume: name.to_string(), by: holder.subject() })?;
                 }
@@ -119,14 +120,14 @@ pub(crate) fn volumes_held<'s>(key: &'s WorkloadKey, spec: &'s WorkloadSpec) -> 
 /// Runs the node-local checks of [`fits`] against the given resource totals.
 pub fn fits_with(
     node: &Node,
-    taken: &AllocatedResources,
+    allocated: &AllocatedResources,
     spec: &WorkloadSpec,
     ports: Option<&[(String, u16)]>,
     now: Timestamp,
 ) -> Result<(), InfeasibleReason> {
     check_schedulable(node)?;
     constraint::check_constraints(node, spec)?;
-    check_resources(node, taken, spec, ports, now)
+    check_resources(node, allocated, spec, ports, now)
 }
 
 /// Checks that the node is up and not cordoned.
@@ -147,41 +148,41 @@ fn report_schedulable(node: &Node, report: &mut impl Report) -> Result<(), Infea
 /// Checks the resources that each allocation uses up: CPU, memory, disk, devices and ports.
 pub(crate) fn check_resources(
     node: &Node,
-    taken: &AllocatedResources,
+    allocated: &AllocatedResources,
     spec: &WorkloadSpec,
     ports: Option<&[(String, u16)]>,
     now: Timestamp,
 ) -> Result<(), InfeasibleReason> {
-    report_resources(node, taken, spec, ports, now, &mut Err)
+    report_resources(node, allocated, spec, ports, now, &mut Err)
 }
 
 pub(super) fn report_resources(
     node: &Node,
-    taken: &AllocatedResources,
+    allocated: &AllocatedResources,
     spec: &WorkloadSpec,
     ports: Option<&[(String, u16)]>,
     now: Timestamp,
     report: &mut impl Report,
 ) -> Result<(), InfeasibleReason> {
     let (cpu, memory, disk) = capacity(node);
-    let free_cpu = cpu.saturating_sub(taken.cpu);
+    let free_cpu = cpu.saturating_sub(allocated.cpu);
     if u64::from(spec.resources.cpu.0) > free_cpu {
         report(InfeasibleReason::Cpu { asked: spec.resources.cpu, free: Millicores(u32::try_from(free_cpu).unwrap_or(u32::MAX)) })?;
     }
-    let free_memory = memory.saturating_sub(taken.memory);
+    let free_memory = memory.saturating_sub(allocated.memory);
     if spec.resources.memory_request.0 > free_memory {
         report(InfeasibleReason::Memory { asked: spec.resources.memory_request, free: Bytes(free_memory) })?;
     }
-    let free_disk = disk.saturating_sub(taken.disk);
+    let free_disk = disk.saturating_sub(allocated.disk);
     if spec.placement.disk.0 > free_disk {
         report(InfeasibleReason::Disk { asked: spec.placement.disk, free: Bytes(free_disk) })?;
     }
     if !spec.placement.devices.is_empty() {
-        device::select_or_report(node, &taken.devices, &spec.placement.devices, report)?;
+        device::select_or_report(node, &allocated.devices, &spec.placement.devices, report)?;
     }
     match ports {
-        None => report_ports(node, taken, spec, now, report),
-        Some(chosen) => check_chosen_ports(node, taken, spec, chosen, now).or_else(report),
+        None => report_ports(node, allocated, spec, now, report),
+        Some(chosen) => check_chosen_ports(node, allocated, spec, chosen, now).or_else(report),
     }
 }
 
@@ -189,10 +190,10 @@ pub(super) fn report_resources(
 /// quotas must allow the increase.
 pub fn fits_resized(state: &State, alloc: &Alloc, old: &WorkloadSpec, new: &WorkloadSpec) -> bool {
     let Some(node) = state.nodes.get(&alloc.node) else { return false };
-    let given_back = ReservedResources::for_replica(Some(old));
+    let released = ReservedResources::for_replica(Some(old));
     let used = |scope: &QuotaKey| {
         let mut used = quota::usage(state, scope);
-        used.subtract(&given_back);
+        used.subtract(&released);
         used
     };
     let rest = allocated_resources(state, alloc.node).without(alloc, old);
@@ -207,7 +208,7 @@ pub fn fits_resized(state: &State, alloc: &Alloc, old: &WorkloadSpec, new: &Work
 /// Checks that the fixed ports are free and that enough dynamic ports remain.
 fn report_ports(
     node: &Node,
-    taken: &AllocatedResources,
+    allocated: &AllocatedResources,
     spec: &WorkloadSpec,
     now: Timestamp,
     report: &mut impl Report,
@@ -216,29 +217,29 @@ fn report_ports(
     for (at, port) in spec.ports.iter().enumerate() {
         let Some(number) = port.fixed else { continue };
         fixed += 1;
-        if taken.ports.contains_key(&number) || spec.ports[..at].iter().any(|p| p.fixed == Some(number)) {
+        if allocated.ports.contains_key(&number) || spec.ports[..at].iter().any(|p| p.fixed == Some(number)) {
             report(InfeasibleReason::PortReserved { port: number })?;
         }
     }
-    let wanted = spec.ports.len() - fixed;
-    if wanted == 0 {
+    let dynamic = spec.ports.len() - fixed;
+    if dynamic == 0 {
         return Ok(());
     }
     let (first, last) = node.facts.ports;
     let range = (usize::from(last) + 1).saturating_sub(usize::from(first));
     // Most nodes have plenty of free ports, so skip the count.
-    if range >= taken.ports.len() + node.blocked_ports.len() + fixed + wanted {
+    if range >= allocated.ports.len() + node.blocked_ports.len() + fixed + dynamic {
         return Ok(());
     }
     let is_fixed = |port: u16| spec.ports.iter().any(|p| p.fixed == Some(port));
-    let free = (first..=last).filter(|p| is_free(node, taken, *p, now) && !is_fixed(*p)).take(wanted).count();
-    if free < wanted { report(InfeasibleReason::NoFreePort) } else { Ok(()) }
+    let free = (first..=last).filter(|p| is_free(node, allocated, *p, now) && !is_fixed(*p)).take(dynamic).count();
+    if free < dynamic { report(InfeasibleReason::NoFreePort) } else { Ok(()) }
 }
 
 /// Checks that the ports chosen during planning match the spec and are still free.
 fn check_chosen_ports(
     node: &Node,
-    taken: &AllocatedResources,
+    allocated: &AllocatedResources,
     spec: &WorkloadSpec,
     chosen: &[(String, u16)],
     now: Timestamp,
@@ -246,27 +247,27 @@ fn check_chosen_ports(
     let (first, last) = node.facts.ports;
     let mut used = std::collections::BTreeSet::new();
     for (name, number) in chosen {
-        let stands = match spec.ports.iter().find(|port| port.name.as_str() == name).map(|port| port.fixed) {
+        let is_available = match spec.ports.iter().find(|port| port.name.as_str() == name).map(|port| port.fixed) {
             None => false,
-            Some(Some(fixed)) => fixed == *number && !taken.ports.contains_key(number),
-            Some(None) => (first..=last).contains(number) && is_free(node, taken, *number, now),
+            Some(Some(fixed)) => fixed == *number && !allocated.ports.contains_key(number),
+            Some(None) => (first..=last).contains(number) && is_free(node, allocated, *number, now),
         };
-        if !stands || !used.insert(*number) {
+        if !is_available || !used.insert(*number) {
             return Err(InfeasibleReason::PortReserved { port: *number });
         }
     }
     Ok(())
 }
 
-fn is_free(node: &Node, taken: &AllocatedResources, port: u16, now: Timestamp) -> bool {
-    (!taken.ports.contains_key(&port) || is_injected("ports-double-booked")) && !node.is_port_blocked(port, now)
+fn is_free(node: &Node, allocated: &AllocatedResources, port: u16, now: Timestamp) -> bool {
+    (!allocated.ports.contains_key(&port) || is_injected("ports-double-booked")) && !node.is_port_blocked(port, now)
 }
 
 /// Chooses an allocation's host ports. Fixed ports are used as requested. The search for dynamic ports starts at an
 /// offset derived from the allocation ID, so that a port that was just released is not reused immediately.
 pub(crate) fn choose_ports(
     node: &Node,
-    taken: &AllocatedResources,
+    allocated: &AllocatedResources,
     spec: &WorkloadSpec,
     alloc: AllocId,
     now: Timestamp,
@@ -283,7 +284,7 @@ pub(crate) fn choose_ports(
                 let start = (alloc.0.as_u128() as u32) % range;
                 let free = (0..range)
                     .map(|n| first + ((start + n) % range) as u16)
-                    .find(|p| is_free(node, taken, *p, now) && !used.contains(p))?;
+                    .find(|p| is_free(node, allocated, *p, now) && !used.contains(p))?;
                 used.push(free);
                 free
             }

@@ -43,7 +43,7 @@ struct PreemptionOption {
     cost: (usize, u8, u32),
     victims: Vec<AllocId>,
     /// The node's totals after the victims have ended.
-    left: AllocatedResources,
+    remaining: AllocatedResources,
 }
 
 impl SchedulerView<'_> {
@@ -62,9 +62,9 @@ impl SchedulerView<'_> {
     /// stopped.
     pub fn fits_instead_with_preemption(&self, old: &Alloc, old_release: &Release, request: PlacementRequest<'_>) -> bool {
         let Some(row) = self.replacement_node(old, old_release, request.spec) else { return false };
-        let left = row.after_preemption.as_deref().unwrap_or(&row.allocated).without(old, &old_release.spec);
+        let totals = row.after_preemption.as_deref().unwrap_or(&row.allocated).without(old, &old_release.spec);
         self.fits_instead(old, old_release, request.spec)
-            || cheapest_option(self.state, self.now, row.node, &left, row.after_preemption.is_some(), &request).is_some()
+            || cheapest_option(self.state, self.now, row.node, &totals, row.after_preemption.is_some(), &request).is_some()
     }
 
     fn plan_preemption_among(&mut self, request: PlacementRequest<'_>, only: Option<NodeId>) -> PreemptionDecision {
@@ -77,7 +77,7 @@ impl SchedulerView<'_> {
         }
         self.batch(request.key, request.spec);
         let mut best: Option<(usize, PreemptionOption)> = None;
-        let mut looked_at = [0; 2];
+        let mut examined = [0; 2];
         for (at, row) in self.rows.iter().enumerate() {
             if only.is_some_and(|node| node != row.id)
                 || fit::check_schedulable(row.node).is_err()
@@ -86,28 +86,28 @@ impl SchedulerView<'_> {
                 continue;
             }
             let lowest = row.allocated.priorities.first_key_value().map(|(priority, _)| priority.saturating_add(PREEMPTION_DISTANCE));
-            let looked_at = &mut looked_at[usize::from(lowest.is_some_and(|low| low <= request.spec.placement.priority))];
-            if *looked_at >= MAX_NODES_EXAMINED {
+            let examined = &mut examined[usize::from(lowest.is_some_and(|low| low <= request.spec.placement.priority))];
+            if *examined >= MAX_NODES_EXAMINED {
                 continue;
             }
-            *looked_at += 1;
-            let (taken, promised) = (row.after_preemption.as_deref().unwrap_or(&row.allocated), row.after_preemption.is_some());
-            let Some(option) = cheapest_option(state, now, row.node, taken, promised, &request) else { continue };
-            if best.as_ref().is_none_or(|(_, least)| option.cost < least.cost) {
-                let nobody = option.victims.is_empty();
+            *examined += 1;
+            let (totals, has_reservation) = (row.after_preemption.as_deref().unwrap_or(&row.allocated), row.after_preemption.is_some());
+            let Some(option) = cheapest_option(state, now, row.node, totals, has_reservation, &request) else { continue };
+            if best.as_ref().is_none_or(|(_, cheapest)| option.cost < cheapest.cost) {
+                let has_no_victims = option.victims.is_empty();
                 best = Some((at, option));
-                if nobody {
+                if has_no_victims {
                     break;
                 }
             }
         }
-        let Some((at, PreemptionOption { cost: _, victims, mut left })) = best else { return PreemptionDecision::None };
+        let Some((at, PreemptionOption { cost: _, victims, remaining: mut freed_totals })) = best else { return PreemptionDecision::None };
         // Reserve for the replica itself. Its dynamic ports are chosen later.
         let node = self.rows[at].node;
         let ports: Vec<(String, u16)> = request.spec.ports.iter().filter_map(|p| Some((p.name.to_string(), p.fixed?))).collect();
-        let devices = device::select_devices(node, &left.devices, &request.spec.placement.devices).unwrap_or_default();
-        left.add(&ports, &devices, request.spec);
-        self.reserve_after_preemption(at, left);
+        let devices = device::select_devices(node, &freed_totals.devices, &request.spec.placement.devices).unwrap_or_default();
+        freed_totals.add(&ports, &devices, request.spec);
+        self.reserve_after_preemption(at, freed_totals);
         self.reserve(&request);
         if victims.is_empty() { PreemptionDecision::Pending } else { PreemptionDecision::Preempt(victims) }
     }
@@ -119,61 +119,61 @@ fn cheapest_option(
     state: &State,
     now: Timestamp,
     node: &Node,
-    taken: &AllocatedResources,
-    promised: bool,
+    allocated: &AllocatedResources,
+    has_reservation: bool,
     request: &PlacementRequest<'_>,
 ) -> Option<PreemptionOption> {
     fit::check_volumes(state, node.id, request.key, request.spec, Some(request.alloc)).ok()?;
-    let another = |a: &Alloc| a.id != request.alloc && a.run && a.holds_resources() && a.key == *request.key;
-    if request.spec.placement.distinct_hosts && state.allocs_on(node.id).any(|a| another(a)) {
+    let is_other_replica = |a: &Alloc| a.id != request.alloc && a.run && a.holds_resources() && a.key == *request.key;
+    if request.spec.placement.distinct_hosts && state.allocs_on(node.id).any(|a| is_other_replica(a)) {
         return None;
     }
-    let enough = |taken: &AllocatedResources| fit::check_resources(node, taken, request.spec, None, now).is_ok();
-    let mut left = taken.clone();
+    let enough = |allocated: &AllocatedResources| fit::check_resources(node, allocated, request.spec, None, now).is_ok();
+    let mut totals = allocated.clone();
     let mut candidates = Vec::new();
     for alloc in state.allocs_on(node.id).filter(|a| a.holds_resources()) {
         let Some(release) = state.release(&alloc.key, alloc.release) else { continue };
         let priority = release.spec.placement.priority;
         let is_lower = priority.saturating_add(PREEMPTION_DISTANCE) <= request.spec.placement.priority;
         if !alloc.run {
-            if !promised {
-                left.remove_alloc(alloc, Some(&release.spec)); // Already stopping. An existing reservation has accounted for that.
+            if !has_reservation {
+                totals.remove_alloc(alloc, Some(&release.spec)); // Already stopping. An existing reservation has accounted for that.
             }
         } else if is_lower && alloc.key != *request.key && !alloc.is_release_step() {
             // A release command is never rerun, so it must not be interrupted.
             candidates.push(Candidate { alloc, priority, spec: &release.spec });
         }
     }
-    if enough(&left) {
-        return Some(PreemptionOption { cost: (0, 0, 0), victims: vec![], left });
+    if enough(&totals) {
+        return Some(PreemptionOption { cost: (0, 0, 0), victims: vec![], remaining: totals });
     }
-    if promised {
+    if has_reservation {
         return None; // Only one preemption per node at a time.
     }
     candidates.sort_by_key(|c| (c.priority, c.alloc.id));
-    let victims = select_victims(&left, &candidates, &enough, node, request, now)?;
+    let victims = select_victims(&totals, &candidates, &enough, node, request, now)?;
     for &n in &victims {
-        left.remove_alloc(candidates[n].alloc, Some(candidates[n].spec));
+        totals.remove_alloc(candidates[n].alloc, Some(candidates[n].spec));
     }
     let highest = victims.iter().map(|&n| candidates[n].priority).max().unwrap_or(0);
     let sum = victims.iter().map(|&n| u32::from(candidates[n].priority)).sum();
     let cost = (victims.len(), highest, sum);
-    Some(PreemptionOption { cost, victims: victims.iter().map(|&n| candidates[n].alloc.id).collect(), left })
+    Some(PreemptionOption { cost, victims: victims.iter().map(|&n| candidates[n].alloc.id).collect(), remaining: totals })
 }
 
 /// Selects a minimal set of victims from `candidates`, which are sorted by ascending priority.
 fn select_victims(
-    taken: &AllocatedResources,
+    allocated: &AllocatedResources,
     candidates: &[Candidate<'_>],
     enough: &impl Fn(&AllocatedResources) -> bool,
     node: &Node,
     request: &PlacementRequest<'_>,
     now: Timestamp,
 ) -> Option<Vec<usize>> {
-    let without = |gone: &[usize]| {
-        let mut left = taken.clone();
-        gone.iter().for_each(|&n| left.remove_alloc(candidates[n].alloc, Some(candidates[n].spec)));
-        left
+    let without = |victims: &[usize]| {
+        let mut totals = allocated.clone();
+        victims.iter().for_each(|&n| totals.remove_alloc(candidates[n].alloc, Some(candidates[n].spec)));
+        totals
     };
     let all: Vec<usize> = (0..candidates.len()).collect();
     if !enough(&without(&all)) {
@@ -191,20 +191,20 @@ fn select_victims(
     }
     // Greedily take the candidates that free most of the scarce resource. Then spare any that are not needed, highest
     // priority first.
-    let mut gone: Vec<usize> = Vec::new();
-    while let Err(refusal) = fit::check_resources(node, &without(&gone), request.spec, None, now) {
-        let staying = all.iter().filter(|n| !gone.contains(n));
+    let mut victims: Vec<usize> = Vec::new();
+    while let Err(refusal) = fit::check_resources(node, &without(&victims), request.spec, None, now) {
+        let staying = all.iter().filter(|n| !victims.contains(n));
         let next = staying.max_by_key(|&&n| (amount_freed(&candidates[n], &refusal), std::cmp::Reverse(n)))?;
-        gone.push(*next);
+        victims.push(*next);
     }
-    gone.sort_unstable();
-    for n in gone.clone().into_iter().rev() {
-        let fewer: Vec<usize> = gone.iter().copied().filter(|&other| other != n).collect();
+    victims.sort_unstable();
+    for n in victims.clone().into_iter().rev() {
+        let fewer: Vec<usize> = victims.iter().copied().filter(|&other| other != n).collect();
         if enough(&without(&fewer)) {
-            gone = fewer;
+            victims = fewer;
         }
     }
-    Some(gone)
+    Some(victims)
 }
 
 /// Returns how much of the scarce resource a candidate would free.

@@ -49,21 +49,21 @@ pub(super) fn report_quotas(
     if state.quotas.is_empty() {
         return Ok(());
     }
-    let asked = ReservedResources::for_replica(Some(spec));
+    let requested = ReservedResources::for_replica(Some(spec));
     for (key, quota) in quotas_of(state, key) {
         let used = used(&key);
         let limits = [
-            ("cpu", quota.cpu.map(|c| u64::from(c.0)), used.cpu, asked.cpu),
-            ("memory", quota.memory.map(|b| b.0), used.memory, asked.memory),
-            ("disk", quota.disk.map(|b| b.0), used.disk, asked.disk),
-            ("copies", quota.copies.map(u64::from), used.copies, asked.copies),
-            ("devices", quota.devices.map(u64::from), used.devices, asked.devices),
+            ("cpu", quota.cpu.map(|c| u64::from(c.0)), used.cpu, requested.cpu),
+            ("memory", quota.memory.map(|b| b.0), used.memory, requested.memory),
+            ("disk", quota.disk.map(|b| b.0), used.disk, requested.disk),
+            ("copies", quota.copies.map(u64::from), used.replicas, requested.replicas),
+            ("devices", quota.devices.map(u64::from), used.devices, requested.devices),
         ];
-        for (what, limit, used, asked) in limits {
+        for (what, limit, used, requested) in limits {
             let Some(limit) = limit else { continue };
             let left = limit.saturating_sub(used);
-            if asked > left {
-                report(InfeasibleReason::Quota { scope: key.to_string(), what: what.into(), asked, left })?;
+            if requested > left {
+                report(InfeasibleReason::Quota { scope: key.to_string(), what: what.into(), asked: requested, left })?;
             }
         }
     }

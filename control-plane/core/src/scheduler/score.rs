@@ -73,8 +73,8 @@ impl Score {
 }
 
 /// Returns a spread term's contribution to the total.
-pub(crate) fn spread_bonus(even: u32) -> u64 {
-    u64::from(even) * SPREAD_WEIGHT
+pub(crate) fn spread_bonus(spread_score: u32) -> u64 {
+    u64::from(spread_score) * SPREAD_WEIGHT
 }
 
 /// Penalty for a node on which an allocation of the slot has failed.
@@ -94,21 +94,21 @@ pub(crate) struct ScoreInputs {
 impl Score {
     pub(crate) fn compute(
         node: &Node,
-        taken: &AllocatedResources,
+        allocated: &AllocatedResources,
         spec: &WorkloadSpec,
         inputs: &ScoreInputs,
-        even: u32,
-        troubled: bool,
+        spread_score: u32,
+        failed_recently: bool,
     ) -> Score {
         let share =
             |capacity: u64, used: u64| (capacity.saturating_sub(used) * u64::from(MAX_TERM)).checked_div(capacity).unwrap_or(0) as u32;
         let (cpu, memory, _) = capacity(node);
-        let cpu = share(cpu, taken.cpu + u64::from(spec.resources.cpu.0));
-        let memory = share(memory, taken.memory + spec.resources.memory_request.0);
+        let cpu = share(cpu, allocated.cpu + u64::from(spec.resources.cpu.0));
+        let memory = share(memory, allocated.memory + spec.resources.memory_request.0);
         let free = cpu.min(memory);
         Score {
-            no_failures: if troubled { 0 } else { MAX_TERM },
-            spread: even,
+            no_failures: if failed_recently { 0 } else { MAX_TERM },
+            spread: spread_score,
             affinity: (500 + 5 * inputs.affinity.clamp(-100, 100)) as u32,
             alone: MAX_TERM / (1 + inputs.same),
             anti_affinity: MAX_TERM / (1 + inputs.anti_affine),

@@ -51,7 +51,7 @@ pub(crate) fn spread_scores(spreads: &[Spread], counts: &SpreadCounts, live: &[&
     }
     let mut sums = vec![0u32; live.len()];
     for (n, (spread, counts)) in spreads.iter().zip(&counts.0).enumerate() {
-        let named: u64 = spread.targets.iter().map(|(_, share)| u64::from(*share)).sum();
+        let targeted_share: u64 = spread.targets.iter().map(|(_, share)| u64::from(*share)).sum();
         let target = |value: &str| spread.targets.iter().find(|(known, _)| known == value).map(|(_, share)| u64::from(*share));
         // Values without an explicit target split the remaining share.
         let mut others: Vec<&str> = live.iter().filter_map(|v| v[n].as_deref()).filter(|v| target(v).is_none()).collect();
@@ -61,14 +61,14 @@ pub(crate) fn spread_scores(spreads: &[Spread], counts: &SpreadCounts, live: &[&
             let count = counts.get(value).copied().unwrap_or(0);
             match target(value) {
                 Some(share) => count * SCALE * 100 / share,
-                None if named >= 100 => NEVER,
-                None => count * SCALE * 100 * others.len() as u64 / (100 - named),
+                None if targeted_share >= 100 => NEVER,
+                None => count * SCALE * 100 * others.len() as u64 / (100 - targeted_share),
             }
         };
         let loads: Vec<Option<u64>> = live.iter().map(|values| values[n].as_deref().map(load).filter(|l| *l != NEVER)).collect();
-        let least = loads.iter().flatten().min().copied().unwrap_or(0);
+        let min_load = loads.iter().flatten().min().copied().unwrap_or(0);
         for (sum, load) in sums.iter_mut().zip(loads) {
-            *sum += load.map_or(0, |load| (u64::from(MAX_TERM) * (SCALE + least) / (SCALE + load)) as u32);
+            *sum += load.map_or(0, |load| (u64::from(MAX_TERM) * (SCALE + min_load) / (SCALE + load)) as u32);
         }
     }
     sums.into_iter().map(|sum| sum / spreads.len() as u32).collect()

@@ -61,19 +61,19 @@ pub struct SchedulerView<'a> {
 
 impl<'a> SchedulerView<'a> {
     pub fn new(state: &'a State, now: Timestamp) -> Self {
-        let none = Arc::new(AllocatedResources::default());
-        let mut known: BTreeMap<u128, usize> = BTreeMap::new();
+        let empty = Arc::new(AllocatedResources::default());
+        let mut class_indexes: BTreeMap<u128, usize> = BTreeMap::new();
         let rows = state
             .nodes
             .iter()
             .map(|(id, node)| {
-                let next = known.len();
-                let class = *known.entry(state.class_of(node)).or_insert(next);
-                NodeEntry { id: *id, node, allocated: state.allocated_on(*id).unwrap_or(&none).clone(), class, after_preemption: None }
+                let next = class_indexes.len();
+                let class = *class_indexes.entry(state.class_of(node)).or_insert(next);
+                NodeEntry { id: *id, node, allocated: state.allocated_on(*id).unwrap_or(&empty).clone(), class, after_preemption: None }
             })
             .collect();
         let (placed, reserved, volumes) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
-        SchedulerView { state, now, rows, classes: known.len(), batch: None, placed, reserved, volumes }
+        SchedulerView { state, now, rows, classes: class_indexes.len(), batch: None, placed, reserved, volumes }
     }
 
     pub(super) fn batch(&mut self, key: &WorkloadKey, spec: &WorkloadSpec) -> &mut PlacementBatch {
@@ -126,9 +126,9 @@ impl<'a> SchedulerView<'a> {
     pub fn place(&mut self, request: PlacementRequest<'_>) -> Option<(NodeId, Vec<(String, u16)>)> {
         self.check_quota_and_volumes(request.key, request.spec).ok()?;
         self.batch(request.key, request.spec);
-        let at = self.batch.as_mut()?.best(&self.rows, request.avoid_nodes)?;
-        let ports = self.allocate_on(&request, at)?;
-        Some((self.rows[at].id, ports))
+        let index = self.batch.as_mut()?.best(&self.rows, request.avoid_nodes)?;
+        let ports = self.allocate_on(&request, index)?;
+        Some((self.rows[index].id, ports))
     }
 
     /// Returns whether one more replica could be placed.
@@ -139,50 +139,50 @@ impl<'a> SchedulerView<'a> {
     /// Places a replica on a specific node and returns its ports. Used for daemons.
     pub fn place_on(&mut self, node: NodeId, request: PlacementRequest<'_>) -> Result<Vec<(String, u16)>, InfeasibleReason> {
         self.check_quota_and_volumes(request.key, request.spec)?;
-        let at = self.rows.binary_search_by_key(&node, |row| row.id).map_err(|_| InfeasibleReason::NodeDown)?;
+        let index = self.rows.binary_search_by_key(&node, |row| row.id).map_err(|_| InfeasibleReason::NodeDown)?;
         let (state, now) = (self.state, self.now);
         self.batch(request.key, request.spec);
         if let Some(batch) = &self.batch {
-            batch.check(state, now, &self.rows[at], at)?;
+            batch.check(state, now, &self.rows[index], index)?;
         }
-        self.allocate_on(&request, at).ok_or(InfeasibleReason::NoFreePort)
+        self.allocate_on(&request, index).ok_or(InfeasibleReason::NoFreePort)
     }
 
-    fn allocate_on(&mut self, request: &PlacementRequest<'_>, at: usize) -> Option<Vec<(String, u16)>> {
-        let row = &mut self.rows[at];
+    fn allocate_on(&mut self, request: &PlacementRequest<'_>, index: usize) -> Option<Vec<(String, u16)>> {
+        let row = &mut self.rows[index];
         let ports = fit::choose_ports(row.node, &row.allocated, request.spec, request.alloc, self.now)?;
         let devices = device::select_devices(row.node, &row.allocated.devices, &request.spec.placement.devices).ok()?;
         Arc::make_mut(&mut row.allocated).add(&ports, &devices, request.spec);
-        if let Some(promised) = &mut row.after_preemption {
-            promised.add(&ports, &devices, request.spec);
+        if let Some(after) = &mut row.after_preemption {
+            after.add(&ports, &devices, request.spec);
         }
-        self.placed.entry(request.key.clone()).or_default().push(at);
+        self.placed.entry(request.key.clone()).or_default().push(index);
         self.reserve(request);
         if let Some(batch) = &mut self.batch {
-            batch.record_placement(self.state, self.now, &self.rows[at], at);
+            batch.record_placement(self.state, self.now, &self.rows[index], index);
         }
         Some(ports)
     }
 
     /// Sets a node's totals after a pending preemption.
-    pub(super) fn reserve_after_preemption(&mut self, at: usize, taken: AllocatedResources) {
-        self.rows[at].after_preemption = Some(Box::new(taken));
+    pub(super) fn reserve_after_preemption(&mut self, index: usize, totals: AllocatedResources) {
+        self.rows[index].after_preemption = Some(Box::new(totals));
         if let Some(batch) = &mut self.batch {
-            batch.rescore(self.state, self.now, &self.rows[at], at);
+            batch.rescore(self.state, self.now, &self.rows[index], index);
         }
     }
 
     /// Returns whether `spec` would fit once `old` has stopped. Normally this checks the node of `old`. If `old` is
     /// migrating and only a full quota blocks its replacement, it checks the other nodes.
     pub fn fits_instead(&self, old: &Alloc, old_release: &Release, spec: &WorkloadSpec) -> bool {
-        let has_room =
-            |row: &NodeEntry<'_>, taken: &AllocatedResources| fit::check_resources(row.node, taken, spec, None, self.now).is_ok();
+        let has_capacity =
+            |row: &NodeEntry<'_>, totals: &AllocatedResources| fit::check_resources(row.node, totals, spec, None, self.now).is_ok();
         if old.migrate && self.check_quota_and_volumes(&old.key, spec).is_err() {
             let elsewhere =
-                |row: &NodeEntry<'_>| row.id != old.node && self.is_eligible_without(row, old, spec) && has_room(row, &row.allocated);
+                |row: &NodeEntry<'_>| row.id != old.node && self.is_eligible_without(row, old, spec) && has_capacity(row, &row.allocated);
             return self.quota_allows_replacement(old, old_release, spec) && self.rows.iter().any(elsewhere);
         }
-        self.replacement_node(old, old_release, spec).is_some_and(|row| has_room(row, &row.allocated.without(old, &old_release.spec)))
+        self.replacement_node(old, old_release, spec).is_some_and(|row| has_capacity(row, &row.allocated.without(old, &old_release.spec)))
     }
 
     /// Returns the node of `old` if `spec` passes every check there except capacity once `old` has stopped.
@@ -193,10 +193,10 @@ impl<'a> SchedulerView<'a> {
 
     /// Returns whether the quotas allow `spec` once `old` has stopped.
     fn quota_allows_replacement(&self, old: &Alloc, old_release: &Release, spec: &WorkloadSpec) -> bool {
-        let given_back = ReservedResources::for_replica(Some(&old_release.spec));
+        let released = ReservedResources::for_replica(Some(&old_release.spec));
         let used = |scope: &QuotaKey| {
             let mut used = self.used(scope);
-            used.subtract(&given_back);
+            used.subtract(&released);
             used
         };
         quota::check_quotas(self.state, &old.key, spec, used).is_ok()
@@ -204,9 +204,9 @@ impl<'a> SchedulerView<'a> {
 
     /// Returns whether `spec` passes every check on a node except capacity, ignoring `old`.
     fn is_eligible_without(&self, row: &NodeEntry<'_>, old: &Alloc, spec: &WorkloadSpec) -> bool {
-        let another = |a: &&Arc<Alloc>| a.key == old.key && a.id != old.id && a.holds_resources();
+        let is_other_replica = |a: &&Arc<Alloc>| a.key == old.key && a.id != old.id && a.holds_resources();
         fit::check_volumes(self.state, row.id, &old.key, spec, Some(old.id)).is_ok()
-            && !(spec.placement.distinct_hosts && self.state.allocs_on(row.id).any(|a| another(&a)))
+            && !(spec.placement.distinct_hosts && self.state.allocs_on(row.id).any(|a| is_other_replica(&a)))
             && fit::check_schedulable(row.node).is_ok()
             && constraint::check_constraints(row.node, spec).is_ok()
     }
@@ -217,15 +217,15 @@ impl<'a> SchedulerView<'a> {
         let (state, now) = (self.state, self.now);
         self.batch(request.key, request.spec);
         let Some(batch) = &self.batch else { return vec![] };
-        let verdict = |at: usize, row: &NodeEntry<'_>| {
+        let verdict = |index: usize, row: &NodeEntry<'_>| {
             allowed.clone()?;
-            batch.explain(state, now, row, at, request.avoid_nodes)
+            batch.explain(state, now, row, index, request.avoid_nodes)
         };
         let mut evaluations: Vec<NodeEvaluation> = self
             .rows
             .iter()
             .enumerate()
-            .map(|(at, row)| NodeEvaluation { node: row.id, name: row.node.facts.name.clone(), result: verdict(at, row) })
+            .map(|(index, row)| NodeEvaluation { node: row.id, name: row.node.facts.name.clone(), result: verdict(index, row) })
             .collect();
         evaluations.sort_by_key(|j| std::cmp::Reverse(j.result.as_ref().ok().map(|score| score.total())));
         evaluations

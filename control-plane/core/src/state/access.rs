@@ -201,7 +201,7 @@ pub struct Session {
     pub client: String,
 }
 
-/// An Ed25519 key.
+/// A token signing key: Ed25519 for access tokens, P-256 for workload identity tokens.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SigningKey {
     /// Key ID, as named in tokens.
@@ -382,6 +382,7 @@ pub enum AccessChangeError {
     NoSuchProvider(Name),
     #[error("the login was not approved, or the approval has expired")]
     NotAdmitted,
+    /// A federated login named a user that is local or linked to another identity.
     #[error("user {0} was created manually, or belongs to a different account at the identity provider")]
     Another(UserName),
 }

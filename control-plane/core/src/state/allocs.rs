@@ -15,6 +15,7 @@ use super::tables::is_false;
 pub struct Alloc {
     pub id: AllocId,
     pub key: WorkloadKey,
+    /// The slot number, or [`RELEASE_SLOT`] for a release command.
     pub index: u32,
     pub release: u64,
     pub node: NodeId,

@@ -68,8 +68,8 @@ impl State {
     /// Returns whether a majority of the servers hold the artifact, so that it survives the loss of any minority.
     pub fn is_stored(&self, artifact: &Artifact) -> bool {
         // A new cluster has not recorded its only server yet.
-        let counts = |id: &&u64| self.servers.is_empty() || self.servers.get(*id).is_some_and(|server| !server.leaving);
-        artifact.holders.iter().filter(counts).count() >= self.holders_needed()
+        let is_active_server = |id: &&u64| self.servers.is_empty() || self.servers.get(*id).is_some_and(|server| !server.leaving);
+        artifact.holders.iter().filter(is_active_server).count() >= self.holders_needed()
     }
 
     /// Returns the digests that releases refer to.
@@ -88,15 +88,15 @@ pub fn collectable_artifacts(state: &State, now: Timestamp) -> Vec<Digest> {
         false => now.since(artifact.used_at),
     };
     unreferenced.sort_by_key(|(digest, artifact)| (unused(artifact), **digest));
-    let mut kept = 0u64;
-    let spare = |(digest, artifact): (&Digest, &std::sync::Arc<Artifact>)| {
+    let mut total_bytes = 0u64;
+    let collectable = |(digest, artifact): (&Digest, &std::sync::Arc<Artifact>)| {
         let unused = unused(artifact);
-        kept = kept.saturating_add(artifact.size.0);
-        let over = kept > UNREFERENCED_BYTES_MAX.0 && unused >= UNREFERENCED_MIN_AGE;
-        (over || unused >= UNREFERENCED_MAX_AGE).then_some(*digest)
+        total_bytes = total_bytes.saturating_add(artifact.size.0);
+        let over_budget = total_bytes > UNREFERENCED_BYTES_MAX.0 && unused >= UNREFERENCED_MIN_AGE;
+        (over_budget || unused >= UNREFERENCED_MAX_AGE).then_some(*digest)
     };
-    let mut spare: Vec<Digest> = unreferenced.into_iter().filter_map(spare).collect();
-    spare.reverse();
-    spare.truncate(DROPPED_MAX);
-    spare
+    let mut collectable: Vec<Digest> = unreferenced.into_iter().filter_map(collectable).collect();
+    collectable.reverse();
+    collectable.truncate(DROPPED_MAX);
+    collectable
 }

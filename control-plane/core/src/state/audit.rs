@@ -39,6 +39,7 @@ pub struct Actor {
     pub verb: String,
     /// The request path.
     pub object: String,
+    /// The request ID.
     pub request: String,
     /// The request's W3C trace.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -79,9 +80,9 @@ impl AuditResult {
         match (self, wording) {
             (AuditResult::Done, _) => "done".into(),
             (AuditResult::Unchanged, _) => "unchanged".into(),
-            (AuditResult::Refused(why), Wording::Export) => format!("refused: {}", super::audit_export::refusal(why)),
-            (AuditResult::Refused(why), Wording::Display) => format!("refused: {why}"),
-            (AuditResult::Denied(why), _) => format!("denied: {why}"),
+            (AuditResult::Refused(reason), Wording::Export) => format!("refused: {}", super::audit_export::refusal(reason)),
+            (AuditResult::Refused(reason), Wording::Display) => format!("refused: {reason}"),
+            (AuditResult::Denied(reason), _) => format!("denied: {reason}"),
             (AuditResult::Answered(status), _) => format!("answered {status}"),
         }
     }
@@ -95,10 +96,14 @@ pub struct AuditRow {
 }
 
 /// Computes a row's hash from the previous hash, the row's number and its entry.
-pub fn chain_hash(before: &[u8], number: u64, entry: &AuditEntry) -> Vec<u8> {
+pub fn chain_hash(previous_hash: &[u8], number: u64, entry: &AuditEntry) -> Vec<u8> {
     let mut hasher = blake3::Hasher::new_derive_key("optimus 2026-12-17 audit row");
     // The length prefix keeps the boundaries between the parts unambiguous.
-    hasher.update(&(before.len() as u64).to_be_bytes()).update(before).update(&number.to_be_bytes()).update(&codec::to_msgpack(entry));
+    hasher
+        .update(&(previous_hash.len() as u64).to_be_bytes())
+        .update(previous_hash)
+        .update(&number.to_be_bytes())
+        .update(&codec::to_msgpack(entry));
     hasher.finalize().as_bytes().to_vec()
 }
 
@@ -112,8 +117,8 @@ impl Audit {
         for text in [who, address, verb, object, request].into_iter().chain(by).chain(trace) {
             truncate_utf8(text, TEXT_MAX);
         }
-        if let AuditResult::Denied(why) = &mut entry.result {
-            truncate_utf8(why, TEXT_MAX);
+        if let AuditResult::Denied(reason) = &mut entry.result {
+            truncate_utf8(reason, TEXT_MAX);
         }
         self.newest += 1;
         self.head = chain_hash(&self.head, self.newest, &entry);
@@ -126,16 +131,16 @@ impl Audit {
 
     /// Returns the first row that breaks the chain. The oldest stored row cannot be verified and is trusted.
     pub fn broken_at(&self) -> Option<u64> {
-        let mut before: Option<(u64, &[u8])> = None;
+        let mut previous: Option<(u64, &[u8])> = None;
         for (number, row) in &self.rows {
-            if let Some((last, hash)) = before
+            if let Some((last, hash)) = previous
                 && (*number != last + 1 || chain_hash(hash, *number, &row.entry) != row.hash)
             {
                 return Some(*number);
             }
-            before = Some((*number, row.hash.as_slice()));
+            previous = Some((*number, row.hash.as_slice()));
         }
-        (before.map_or((0, &[][..]), |b| b) != (self.newest, self.head.as_slice())).then_some(self.newest)
+        (previous.map_or((0, &[][..]), |b| b) != (self.newest, self.head.as_slice())).then_some(self.newest)
     }
 }
 
@@ -174,9 +179,9 @@ mod tests {
         }
         assert_eq!((audit.rows.len(), audit.broken_at()), (AUDIT_KEPT, None));
         let edit = |edit: &dyn Fn(&mut Audit)| {
-            let mut other = audit.clone();
-            edit(&mut other);
-            other.broken_at()
+            let mut tampered = audit.clone();
+            edit(&mut tampered);
+            tampered.broken_at()
         };
         assert_eq!(edit(&|a| drop(a.rows.remove(&100))), Some(101));
         assert_eq!(edit(&|a| Arc::make_mut(a.rows.get_mut(&100).unwrap()).entry.actor.who = "user eve".into()), Some(100));

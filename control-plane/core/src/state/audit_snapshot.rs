@@ -161,18 +161,18 @@ impl AuditSnapshot {
                 labelled("devices", devices),
             ]),
             AuditSnapshot::Node { cordoned, drained, pool, labels } => {
-                let word = match (drained, cordoned) {
+                let status = match (drained, cordoned) {
                     (true, _) => "drained",
                     (false, true) => "cordoned",
                     (false, false) => "open",
                 };
                 let labels = labels.iter().map(|(name, value)| Some(format!("{name}={value}")));
-                joined(labels.chain([labelled("pool", pool), Some(word.to_owned())]))
+                joined(labels.chain([labelled("pool", pool), Some(status.to_owned())]))
             }
             AuditSnapshot::User { disabled, roles } => {
-                let word = if *disabled { "disabled" } else { "enabled" };
+                let status = if *disabled { "disabled" } else { "enabled" };
                 let roles = roles.iter().map(|(role, scope)| Some(format!("{role} in {scope}")));
-                joined([Some(word.to_owned())].into_iter().chain(roles))
+                joined([Some(status.to_owned())].into_iter().chain(roles))
             }
             AuditSnapshot::Role(permissions) => joined(permissions.iter().cloned().map(Some)),
             AuditSnapshot::Has { role, scope } => format!("has {role} in {scope}"),
@@ -212,9 +212,9 @@ impl AuditSnapshot {
 }
 
 /// Formats labelled values, such as `from a and b`. Returns `None` if there are no values.
-fn labelled<T: ToString>(what: &str, values: impl IntoIterator<Item = T>) -> Option<String> {
+fn labelled<T: ToString>(label: &str, values: impl IntoIterator<Item = T>) -> Option<String> {
     let values: Vec<String> = values.into_iter().map(|value| value.to_string()).collect();
-    (!values.is_empty()).then(|| format!("{what} {}", values.join(" and ")))
+    (!values.is_empty()).then(|| format!("{label} {}", values.join(" and ")))
 }
 
 fn joined(parts: impl IntoIterator<Item = Option<String>>) -> String {
@@ -263,22 +263,22 @@ fn format_provider(row: &AuditedProvider, wording: Wording) -> String {
 fn format_rules(rules: &EnvironmentRules, wording: Wording) -> String {
     let EnvironmentRules { description, defaults, maximum, protected, approve_within, windows, frozen } = rules;
     let ResourceDefaults { cpu, memory_request, memory_limit } = defaults;
-    let ResourceMaximum { cpu: cpu_most, memory, copies } = maximum;
-    let because = |what: String, why: &Option<String>| match why {
-        Some(why) => format!("{what} ({why})"),
-        None => what,
+    let ResourceMaximum { cpu: max_cpu, memory, copies } = maximum;
+    let with_reason = |subject: String, why: &Option<String>| match why {
+        Some(why) => format!("{subject} ({why})"),
+        None => subject,
     };
     joined([
         labelled(wording.pick("described as", "description"), Some(description).filter(|text| !text.is_empty())),
         labelled("default cpu", cpu),
         labelled("default memory request", memory_request.map(Bytes::human)),
         labelled("default memory limit", memory_limit.map(Bytes::human)),
-        labelled(wording.pick("at most cpu", "max cpu"), cpu_most),
+        labelled(wording.pick("at most cpu", "max cpu"), max_cpu),
         labelled(wording.pick("at most memory", "max memory"), memory.map(Bytes::human)),
         labelled(wording.pick("at most copies", "max replicas"), copies),
         Some(if *protected { "protected" } else { "open" }.to_owned()),
         labelled(wording.pick("approved within", "approval timeout"), [approve_within]),
-        labelled(wording.pick("frozen at", "freeze windows"), windows.iter().map(|window| because(window.to_string(), &window.why))),
-        labelled("frozen until", frozen.as_ref().map(|frozen| because(frozen.until.to_string(), &frozen.why))),
+        labelled(wording.pick("frozen at", "freeze windows"), windows.iter().map(|window| with_reason(window.to_string(), &window.why))),
+        labelled("frozen until", frozen.as_ref().map(|frozen| with_reason(frozen.until.to_string(), &frozen.why))),
     ])
 }

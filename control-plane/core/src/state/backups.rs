@@ -39,12 +39,13 @@ pub struct BackupRow {
     /// All scheduled times up to this one have been decided and are never started again.
     #[serde(default)]
     pub decided: Timestamp,
+    /// The next scheduled backup time.
     #[serde(default)]
     pub next: Option<Timestamp>,
-    /// Oldest first.
+    /// Backup runs, oldest first.
     #[serde(default)]
     pub runs: Vec<Arc<BackupRun>>,
-    /// Oldest first, ordered by when they were reported because node clocks differ.
+    /// Recovery points, oldest first. They are ordered by when they were reported, because node clocks differ.
     #[serde(default)]
     pub points: Vec<Arc<RecoveryPoint>>,
     /// Deleted backups whose data has not been freed yet; at most [`POINTS_MAX`].
@@ -87,6 +88,7 @@ pub struct DeletedBackup {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct RepositoryUsageRecord {
     pub node: NodeId,
+    /// The destination. `None` means the agent's own directory.
     #[serde(default)]
     pub to: Option<String>,
     pub usage: RepositoryUsage,
@@ -107,6 +109,7 @@ pub struct DrillRecord {
     pub snapshot: String,
     /// The point in time that the backup captured.
     pub of: Timestamp,
+    /// Time at which the drill ended.
     pub at: Timestamp,
     /// How long the restore took.
     pub took: Span,
@@ -121,6 +124,7 @@ pub struct VerificationRecord {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub copies_in: Option<String>,
     pub at: Timestamp,
+    /// The part of the data that the check read. Always 0 for a drill.
     #[serde(default)]
     pub part: u32,
 }
@@ -248,6 +252,7 @@ pub enum BackupTask {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         copies_in: Option<String>,
     },
+    /// Removes snapshots from a repository.
     Forget {
         snapshots: Vec<String>,
         /// The secondary destination, if the snapshots are copies.
@@ -342,6 +347,7 @@ pub enum BackupStep {
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct BackupOutcome {
+    /// Human-readable result.
     pub said: String,
     #[serde(default)]
     pub point: Option<RecoveryPoint>,
@@ -350,6 +356,7 @@ pub struct BackupOutcome {
     pub copies: Vec<RecoveryPoint>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub repository: Option<RepositoryUsageRecord>,
+    /// The result of a successful restore drill.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub proof: Option<DrillRecord>,
 }
@@ -385,8 +392,8 @@ impl BackupRow {
     }
     /// Finds a point by its full ID, including deleted points.
     pub fn known_point(&self, snapshot: &str) -> Option<&Arc<RecoveryPoint>> {
-        let let_go = self.let_go.iter().map(|gone| &gone.point);
-        self.points.iter().chain(let_go).find(|point| point.snapshot == snapshot)
+        let deleted_points = self.let_go.iter().map(|deleted| &deleted.point);
+        self.points.iter().chain(deleted_points).find(|point| point.snapshot == snapshot)
     }
     /// Returns the points that are not copies, oldest first.
     pub fn originals(&self) -> impl DoubleEndedIterator<Item = &Arc<RecoveryPoint>> {
@@ -395,8 +402,8 @@ impl BackupRow {
     /// Returns the newest point at or before `at` that is in the history of the data at that time. An original is
     /// preferred over its copies.
     pub fn point_before(&self, at: Timestamp) -> Option<&Arc<RecoveryPoint>> {
-        let left = |point: &RecoveryPoint| self.rewinds.iter().any(|r| r.at <= at && point.at > r.to && point.known_at <= r.at);
-        let before = self.points.iter().filter(|point| point.at <= at && !left(point));
+        let is_rewound = |point: &RecoveryPoint| self.rewinds.iter().any(|r| r.at <= at && point.at > r.to && point.known_at <= r.at);
+        let before = self.points.iter().filter(|point| point.at <= at && !is_rewound(point));
         before.max_by_key(|point| (point.at, point.copy_of.is_none()))
     }
     /// Returns the newest original, or the newest copy in the given destination.

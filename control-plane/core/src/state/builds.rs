@@ -57,6 +57,7 @@ pub struct Build {
     /// The reason why the build is waiting or has failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<Reason>,
+    /// The output, once the build has succeeded.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub made: Option<BuildOutputRecord>,
     /// Workloads whose newest deployment waits or waited for this build.
@@ -177,12 +178,12 @@ impl State {
 
     /// Returns why a build is unfinished or has failed.
     pub fn build_reason(&self, build: &Build) -> Option<Reason> {
-        let of = build.plan.display_steps();
+        let steps = build.plan.display_steps();
         let working = |node: Option<NodeId>| Reason::Building {
             node: node.map(|id| self.nodes.get(&id).map_or_else(|| id.to_string(), |node| node.facts.name.clone())),
             step: build.step,
-            of: of.len() as u32,
-            what: of.get((build.step as usize).wrapping_sub(1)).cloned().unwrap_or_default(),
+            of: steps.len() as u32,
+            what: steps.get((build.step as usize).wrapping_sub(1)).cloned().unwrap_or_default(),
         };
         match build.phase {
             BuildPhase::Waiting => Some(build.reason.clone().unwrap_or_else(|| working(None))),

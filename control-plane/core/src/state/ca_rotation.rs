@@ -142,12 +142,12 @@ impl Cluster {
     }
 
     /// Returns the number of the trusted CA whose certificate matches, if any.
-    pub fn number_of(&self, same: impl Fn(&[u8]) -> bool) -> Option<u32> {
+    pub fn number_of(&self, is_match: impl Fn(&[u8]) -> bool) -> Option<u32> {
         let CaRotationState { signing, rotation, .. } = &self.authorities;
-        if same(&self.ca_certificate) {
+        if is_match(&self.ca_certificate) {
             return Some(*signing);
         }
-        let rotation = rotation.as_ref().filter(|r| same(&r.certificate))?;
+        let rotation = rotation.as_ref().filter(|r| is_match(&r.certificate))?;
         Some(match rotation.phase {
             RotationPhase::Announce => rotation.number,
             RotationPhase::Sign => rotation.from,

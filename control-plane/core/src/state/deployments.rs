@@ -99,9 +99,9 @@ const PHASE_HISTORY_MAX: usize = 64;
 impl Deployment {
     /// Appends the current phase and weight to the history if they have changed.
     pub(crate) fn record_phase(&mut self, at: Timestamp) {
-        let now = (self.phase, self.weight);
-        if self.way.len() < PHASE_HISTORY_MAX && self.way.last().is_none_or(|last| (last.phase, last.weight) != now) {
-            self.way.push(PhaseHistoryEntry { at, phase: now.0, weight: now.1, counted: None });
+        let current = (self.phase, self.weight);
+        if self.way.len() < PHASE_HISTORY_MAX && self.way.last().is_none_or(|last| (last.phase, last.weight) != current) {
+            self.way.push(PhaseHistoryEntry { at, phase: current.0, weight: current.1, counted: None });
         }
     }
 
@@ -129,6 +129,7 @@ fn rolling() -> Strategy {
 pub struct RouterRow {
     /// The router has acknowledged all endpoints up to this index.
     pub generation: u64,
+    /// Time of the router's last recorded acknowledgement.
     pub heard_at: Timestamp,
 }
 
@@ -142,8 +143,8 @@ pub struct Pause {
 
 /// Returns whether replicas of the previous release may still be placed.
 pub(crate) fn keeps_previous_release(workload: &Workload, newest: &Deployment) -> bool {
-    let held = newest.phase == DeploymentPhase::Failed && workload.release == newest.release;
-    newest.from_release.is_some() && (newest.phase.is_forward() || held)
+    let left_in_place = newest.phase == DeploymentPhase::Failed && workload.release == newest.release;
+    newest.from_release.is_some() && (newest.phase.is_forward() || left_in_place)
 }
 
 impl Deployment {

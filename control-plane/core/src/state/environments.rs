@@ -47,11 +47,11 @@ impl State {
     /// Returns the most recently requested deployment, started or not. If none has ever started, returns the last
     /// cancelled one.
     pub fn newest_deployment<'s>(&'s self, workload: &'s Workload) -> Option<&'s Arc<Deployment>> {
-        let begun = || match workload.deployment {
+        let last_started = || match workload.deployment {
             Some(id) => self.deployments.get(&id),
             None => self.deployments_of(&workload.key).next_back(),
         };
-        self.held_deployment(workload).or_else(begun)
+        self.held_deployment(workload).or_else(last_started)
     }
 
     /// Returns the workload's deployment that has not started yet.

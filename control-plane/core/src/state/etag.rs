@@ -68,7 +68,7 @@ impl State {
             // cannot be used to guess passwords.
             ObjectRef::User(name) => self.access.users.get(name).map(|row| hash(&(&row.password, row.disabled, row.created_at))),
             ObjectRef::Role(name) => match BuiltinRole::from_name(name.as_str()) {
-                Some(rank) => Some(hash(&rank.as_str())),
+                Some(role) => Some(hash(&role.as_str())),
                 None => self.access.roles.get(name).map(|row| hash(&**row)),
             },
             ObjectRef::IdentityProvider(name) => self.access.providers.get(name).map(|row| hash(&**row)),

@@ -15,6 +15,7 @@ pub const EVENTS_KEPT: usize = 10_000;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Event {
     pub index: u64,
+    /// Position among the events of the same state index.
     pub n: u32,
     pub at: Timestamp,
     pub kind: EventKind,
@@ -24,6 +25,7 @@ pub struct Event {
     pub message: String,
     #[serde(default)]
     pub reason: Option<Reason>,
+    /// The structured details, from which the message is rendered.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub what: Option<EventDetail>,
 }
@@ -223,9 +225,11 @@ pub enum EventDetail {
     BackupEnded {
         task: BackupTask,
         failed: bool,
+        /// The run's result or error message.
         said: String,
     },
     BackupCalledOff {
+        /// The cancelled run's final message.
         said: String,
     },
     /// WAL archiving is lagging. `None` means that it has caught up.
@@ -274,8 +278,8 @@ pub enum EventDetail {
 }
 
 impl<S: AsRef<str> + ?Sized> From<&S> for EventDetail {
-    fn from(words: &S) -> Self {
-        EventDetail::Words(words.as_ref().to_owned())
+    fn from(text: &S) -> Self {
+        EventDetail::Words(text.as_ref().to_owned())
     }
 }
 
@@ -289,13 +293,13 @@ impl EventDetail {
 impl Event {
     /// Returns the event's human-readable message.
     pub fn render_message(&self) -> String {
-        let Some(what) = &self.what else { return self.message.clone() };
-        let reason = self.reason.as_ref().and_then(|reason| match what {
+        let Some(detail) = &self.what else { return self.message.clone() };
+        let reason = self.reason.as_ref().and_then(|reason| match detail {
             EventDetail::CopyExited | EventDetail::CopyFailed => Some(reason),
             EventDetail::CopyWaits => Some(reason.root_cause()),
             _ => None,
         });
-        reason.map_or_else(|| what.to_string(), Reason::to_string)
+        reason.map_or_else(|| detail.to_string(), Reason::to_string)
     }
 }
 
@@ -303,7 +307,7 @@ impl fmt::Display for EventDetail {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         use EventDetail::*;
         let fixed: &str = match self {
-            Words(words) => words,
+            Words(text) => text,
             ClusterCreated => "cluster created",
             ClusterResumed => "restored cluster resumed",
             ClusterUpgraded(version) => return write!(f, "cluster upgraded to version {version}"),
@@ -327,7 +331,7 @@ impl fmt::Display for EventDetail {
             NodeUp => "node is up",
             NodeDown => "node is not responding",
             NodeRemoved { copies } => return write!(f, "node removed; {copies} of its replicas are considered lost"),
-            NoLonger(what) => return write!(f, "resolved: {what}"),
+            NoLonger(description) => return write!(f, "resolved: {description}"),
             NodeLabelled => "node labels set",
             NodePooled(pool) => return write!(f, "node assigned to pool {pool}"),
             NodeCordoned => "cordoned: no new replicas will be scheduled",
@@ -410,7 +414,7 @@ impl fmt::Display for EventDetail {
             BackupSkipped { another: true } => "scheduled backup skipped: another backup run is in progress",
             BackupSkipped { another: false } => "scheduled backup skipped: it could not start in time",
             BackupEnded { task, failed, said } => {
-                let what = match (task, failed) {
+                let description = match (task, failed) {
                     (BackupTask::Backup, true) => "a backup failed",
                     (BackupTask::Backup, false) => "backed up",
                     (BackupTask::Restore, true) => "a restore failed",
@@ -424,7 +428,7 @@ impl fmt::Display for EventDetail {
                     (BackupTask::Drill, true) => "restore test failed",
                     (BackupTask::Drill, false) => "restore test passed",
                 };
-                return write!(f, "{what}: {said}");
+                return write!(f, "{description}: {said}");
             }
             BackupCalledOff { said } => return write!(f, "backup operation cancelled: {said}"),
             BackupUnsaved(Some(UnarchivedChanges { since, why })) => {
@@ -464,8 +468,8 @@ impl fmt::Display for EventDetail {
             ProviderRemoved => "identity provider removed",
             SigningKeysReplaced => "signing keys rotated: previously issued access tokens are rejected",
             TokenCopied { address } => {
-                let what = "was reused, which means it was copied; the session was revoked";
-                return write!(f, "a refresh token of the session from {address} {what}");
+                let description = "was reused, which means it was copied; the session was revoked";
+                return write!(f, "a refresh token of the session from {address} {description}");
             }
         };
         f.write_str(fixed)

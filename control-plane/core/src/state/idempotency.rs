@@ -19,6 +19,7 @@ pub struct IdempotencyRecord {
     pub index: u64,
     /// Digest of the request body, to detect a different body under the same key.
     pub digest: Vec<u8>,
+    /// The result of the first attempt.
     pub answer: ApplyResult,
 }
 
@@ -50,8 +51,8 @@ pub(super) fn sender(id: RequestId) -> Option<SenderPrefix> {
 }
 
 /// Returns how much a result counts toward its sender's limit.
-pub(super) fn weight(answer: &ApplyResult) -> u64 {
-    match answer {
+pub(super) fn weight(result: &ApplyResult) -> u64 {
+    match result {
         ApplyResult::Deployed { deployments, unchanged, .. } => 1 + (deployments.len() + unchanged.len()) as u64,
         _ => 1,
     }
@@ -60,13 +61,13 @@ pub(super) fn weight(answer: &ApplyResult) -> u64 {
 impl State {
     /// Returns whether one more result can be kept for the guaranteed time.
     pub(crate) fn can_store_result(&self, id: RequestId) -> bool {
-        let held = sender(id).map(|sender| self.indexes.keyed_weight.get(&sender).copied().unwrap_or_default());
-        held.is_none_or(|held| held < IDEMPOTENCY_KEYS_PER_SENDER_MAX && self.indexes.keyed.len() < IDEMPOTENCY_KEYS_MAX)
+        let used = sender(id).map(|sender| self.indexes.keyed_weight.get(&sender).copied().unwrap_or_default());
+        used.is_none_or(|used| used < IDEMPOTENCY_KEYS_PER_SENDER_MAX && self.indexes.keyed.len() < IDEMPOTENCY_KEYS_MAX)
     }
 
-    pub(crate) fn store_result(&mut self, id: RequestId, answered: IdempotencyRecord) {
-        self.indexes.index_result(id, &answered);
-        self.requests.insert(id, Arc::new(answered));
+    pub(crate) fn store_result(&mut self, id: RequestId, record: IdempotencyRecord) {
+        self.indexes.index_result(id, &record);
+        self.requests.insert(id, Arc::new(record));
     }
 
     /// Evicts expired results, and the oldest unkeyed ones over the limit. The expiry of a result with a far-future
@@ -76,15 +77,15 @@ impl State {
             loop {
                 let rows = if keyed { &self.indexes.keyed } else { &self.indexes.requests };
                 let Some(&(index, id)) = rows.get_min() else { break };
-                let held = self.requests.get(&id).cloned();
-                let is_over = held.as_ref().is_none_or(|answered| match is_far_future(answered.at, at) {
+                let stored = self.requests.get(&id).cloned();
+                let is_expired = stored.as_ref().is_none_or(|record| match is_far_future(record.at, at) {
                     true => keyed && next.is_some_and(|next| !self.can_store_result(next)),
-                    false => at.since(answered.at) >= REQUEST_KEPT_FOR,
+                    false => at.since(record.at) >= REQUEST_KEPT_FOR,
                 });
-                if !is_over && (keyed || rows.len() <= REQUESTS_KEPT) {
+                if !is_expired && (keyed || rows.len() <= REQUESTS_KEPT) {
                     break;
                 }
-                self.indexes.unindex_result((index, id), held.as_deref());
+                self.indexes.unindex_result((index, id), stored.as_deref());
                 self.requests.remove(&id);
             }
         }

@@ -60,9 +60,9 @@ impl Indexes {
             return;
         };
         self.keyed.remove(&at);
-        if let (Some(row), Some(held)) = (row, self.keyed_weight.get_mut(&sender)) {
-            *held = held.saturating_sub(idempotency::weight(&row.answer));
-            if *held == 0 {
+        if let (Some(row), Some(total_weight)) = (row, self.keyed_weight.get_mut(&sender)) {
+            *total_weight = total_weight.saturating_sub(idempotency::weight(&row.answer));
+            if *total_weight == 0 {
                 self.keyed_weight.remove(&sender);
             }
         }
@@ -76,10 +76,10 @@ impl Indexes {
     }
 
     fn release_resources(&mut self, alloc: &Alloc, spec: Option<&WorkloadSpec>) {
-        if let Some(taken) = self.taken.get_mut(&alloc.node) {
-            let taken = Arc::make_mut(taken);
-            taken.remove_alloc(alloc, spec);
-            if *taken == AllocatedResources::default() {
+        if let Some(node_resources) = self.taken.get_mut(&alloc.node) {
+            let node_resources = Arc::make_mut(node_resources);
+            node_resources.remove_alloc(alloc, spec);
+            if *node_resources == AllocatedResources::default() {
                 self.taken.remove(&alloc.node);
             }
         }
@@ -97,17 +97,17 @@ impl Indexes {
     fn update_usage(&mut self, alloc: &Alloc, spec: Option<&WorkloadSpec>, counts: bool) {
         let (project, environment) = (&alloc.key.project, &alloc.key.environment);
         if counts {
-            let of_project = self.usage.entry(project.clone()).or_default();
-            return of_project.entry(environment.clone()).or_default().add(&ReservedResources::for_replica(spec));
+            let project_usage = self.usage.entry(project.clone()).or_default();
+            return project_usage.entry(environment.clone()).or_default().add(&ReservedResources::for_replica(spec));
         }
-        let Some(of_project) = self.usage.get_mut(project) else { return };
-        if let Some(usage) = of_project.get_mut(environment) {
+        let Some(project_usage) = self.usage.get_mut(project) else { return };
+        if let Some(usage) = project_usage.get_mut(environment) {
             usage.subtract(&ReservedResources::for_replica(spec));
             if *usage == ReservedResources::default() {
-                of_project.remove(environment);
+                project_usage.remove(environment);
             }
         }
-        if of_project.is_empty() {
+        if project_usage.is_empty() {
             self.usage.remove(project);
         }
     }
@@ -242,8 +242,8 @@ impl State {
         if is_up == was_up {
             return;
         }
-        let held: Vec<Arc<Alloc>> = self.allocs_on(id).filter(|a| a.holds_resources()).cloned().collect();
-        for alloc in held {
+        let active_allocs: Vec<Arc<Alloc>> = self.allocs_on(id).filter(|a| a.holds_resources()).cloned().collect();
+        for alloc in active_allocs {
             let spec = self.release(&alloc.key, alloc.release).map(|r| r.spec.clone());
             self.indexes.update_usage(&alloc, spec.as_deref(), is_up);
         }
@@ -310,28 +310,28 @@ impl State {
 
     /// Rebuilds all indexes. Call this after filling the tables without `apply`.
     pub fn reindex(&mut self) {
-        let mut fresh = Indexes::default();
+        let mut rebuilt = Indexes::default();
         for key in self.workloads.keys() {
-            *fresh.workloads.entry(EnvironmentKey::for_workload(key)).or_default() += 1;
+            *rebuilt.workloads.entry(EnvironmentKey::for_workload(key)).or_default() += 1;
         }
         for alloc in self.allocs.values() {
-            insert(&mut fresh.copies, alloc.key.clone(), (alloc.index, alloc.id));
-            insert(&mut fresh.on_node, alloc.node, alloc.id);
+            insert(&mut rebuilt.copies, alloc.key.clone(), (alloc.index, alloc.id));
+            insert(&mut rebuilt.on_node, alloc.node, alloc.id);
             if alloc.holds_resources() {
                 let spec = self.release(&alloc.key, alloc.release).map(|r| &*r.spec);
-                fresh.add_resources(alloc, spec);
+                rebuilt.add_resources(alloc, spec);
                 if self.is_node_up(alloc.node) {
-                    fresh.update_usage(alloc, spec, true);
+                    rebuilt.update_usage(alloc, spec, true);
                 }
             }
         }
-        fresh.classes = self.nodes.iter().map(|(id, node)| (*id, class_of(node))).collect();
+        rebuilt.classes = self.nodes.iter().map(|(id, node)| (*id, class_of(node))).collect();
         for deployment in self.deployments.values() {
-            insert(&mut fresh.deployments, deployment.key.clone(), deployment.id);
+            insert(&mut rebuilt.deployments, deployment.key.clone(), deployment.id);
         }
-        fresh.live_runs = self.runs.iter().filter(|(_, run)| !run.phase.is_final()).map(|(row, _)| row.clone()).collect();
-        self.requests.iter().for_each(|(id, row)| fresh.index_result(*id, row));
-        self.indexes = fresh;
+        rebuilt.live_runs = self.runs.iter().filter(|(_, run)| !run.phase.is_final()).map(|(row, _)| row.clone()).collect();
+        self.requests.iter().for_each(|(id, row)| rebuilt.index_result(*id, row));
+        self.indexes = rebuilt;
     }
 }
 

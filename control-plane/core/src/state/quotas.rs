@@ -5,7 +5,7 @@ use std::fmt;
 use optimus_common::{Bytes, Millicores, Name};
 use serde::{Deserialize, Serialize};
 
-/// Maximum number of rows of each kind.
+/// Maximum number of quotas in the cluster.
 pub const QUOTAS_MAX: usize = 10_000;
 
 /// A project, or one of its environments.
@@ -35,6 +35,7 @@ pub struct Quota {
     pub memory: Option<Bytes>,
     #[serde(default)]
     pub disk: Option<Bytes>,
+    /// Maximum number of replicas.
     #[serde(default)]
     pub copies: Option<u32>,
     #[serde(default)]

@@ -27,15 +27,15 @@ pub struct AllocatedResources {
     pub allocs: u32,
 }
 
-fn increment<K: Ord>(held: &mut BTreeMap<K, u32>, key: K) {
-    *held.entry(key).or_default() += 1;
+fn increment<K: Ord>(counts: &mut BTreeMap<K, u32>, key: K) {
+    *counts.entry(key).or_default() += 1;
 }
 
-fn decrement<K: Ord>(held: &mut BTreeMap<K, u32>, key: &K) {
-    if let Some(n) = held.get_mut(key) {
+fn decrement<K: Ord>(counts: &mut BTreeMap<K, u32>, key: &K) {
+    if let Some(n) = counts.get_mut(key) {
         *n -= 1;
         if *n == 0 {
-            held.remove(key);
+            counts.remove(key);
         }
     }
 }
@@ -89,38 +89,38 @@ pub struct ReservedResources {
     pub memory: u64,
     /// Bytes.
     pub disk: u64,
-    pub copies: u64,
+    pub replicas: u64,
     pub devices: u64,
 }
 
 impl ReservedResources {
     /// Returns the reservation of one replica. If its release is gone, only the replica is counted.
     pub fn for_replica(spec: Option<&WorkloadSpec>) -> ReservedResources {
-        let Some(spec) = spec else { return ReservedResources { copies: 1, ..ReservedResources::default() } };
+        let Some(spec) = spec else { return ReservedResources { replicas: 1, ..ReservedResources::default() } };
         ReservedResources {
             cpu: u64::from(spec.resources.cpu.0),
             memory: spec.resources.memory_request.0,
             disk: spec.placement.disk.0,
-            copies: 1,
+            replicas: 1,
             devices: spec.placement.devices.iter().map(|d| u64::from(d.count)).sum(),
         }
     }
 
     pub fn add(&mut self, other: &ReservedResources) {
-        let ReservedResources { cpu, memory, disk, copies, devices } = other;
+        let ReservedResources { cpu, memory, disk, replicas: copies, devices } = other;
         self.cpu = self.cpu.saturating_add(*cpu);
         self.memory = self.memory.saturating_add(*memory);
         self.disk = self.disk.saturating_add(*disk);
-        self.copies = self.copies.saturating_add(*copies);
+        self.replicas = self.replicas.saturating_add(*copies);
         self.devices = self.devices.saturating_add(*devices);
     }
 
     pub fn subtract(&mut self, other: &ReservedResources) {
-        let ReservedResources { cpu, memory, disk, copies, devices } = other;
+        let ReservedResources { cpu, memory, disk, replicas: copies, devices } = other;
         self.cpu = self.cpu.saturating_sub(*cpu);
         self.memory = self.memory.saturating_sub(*memory);
         self.disk = self.disk.saturating_sub(*disk);
-        self.copies = self.copies.saturating_sub(*copies);
+        self.replicas = self.replicas.saturating_sub(*copies);
         self.devices = self.devices.saturating_sub(*devices);
     }
 }

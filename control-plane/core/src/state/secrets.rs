@@ -62,6 +62,7 @@ pub struct WrappedDataKey {
 /// Identifies a secret. Its name is unique within its environment and is a valid variable name.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct SecretKey {
+    /// The environment that owns the secret.
     pub vault: SecretScope,
     pub name: String,
 }
@@ -116,9 +117,9 @@ impl State {
             backup_credentials
                 .extend(self.release(&row.key, row.release).into_iter().flat_map(|release| backup_credential_names(&release.spec)));
         }
-        let is_fresh =
+        let should_add =
             |name: &&String| !spec.secrets.contains(name) && !spec.env.contains_key(*name) && !backup_credentials.contains(*name);
-        spec.secrets.iter().chain(self.secrets_in(vault).map(|(name, _)| name).filter(is_fresh)).cloned().collect()
+        spec.secrets.iter().chain(self.secrets_in(vault).map(|(name, _)| name).filter(should_add)).cloned().collect()
     }
 
     /// Returns the version of a secret that a release's replicas receive.
@@ -151,8 +152,8 @@ impl State {
 
 /// Returns the names of the secrets that hold the credentials of a workload's backup buckets.
 fn backup_credential_names(spec: &WorkloadSpec) -> BTreeSet<String> {
-    let places = spec.backup.iter().flat_map(|policy| policy.to.iter().chain(&policy.copies_to));
-    let keys = places.filter_map(|to| match BackupDestination::parse(to) {
+    let destinations = spec.backup.iter().flat_map(|policy| policy.to.iter().chain(&policy.copies_to));
+    let keys = destinations.filter_map(|to| match BackupDestination::parse(to) {
         Ok(BackupDestination::S3(bucket)) => Some(bucket.secret_names()),
         _ => None,
     });

@@ -31,15 +31,15 @@ impl State {
         *blake3::hash(&codec::to_msgpack(self)).as_bytes()
     }
 
-    /// Returns the state without the messages that `apply` words itself: those of events and of reverted restores. No
-    /// decision depends on their text, and versions may word them differently. The [`digest`](State::digest) of the
+    /// Returns the state without the messages that `apply` generates itself: those of events and of reverted restores.
+    /// No decision depends on their text, and it may differ between versions. The [`digest`](State::digest) of the
     /// result is therefore comparable across versions.
     pub fn without_messages(&self) -> State {
-        let wordless = |event: &Arc<Event>| {
-            let what = event.what.clone().filter(|what| !matches!(what, EventDetail::Words(_)));
-            Arc::new(Event { message: String::new(), what, ..Event::clone(event) })
+        let without_message = |event: &Arc<Event>| {
+            let detail = event.what.clone().filter(|detail| !matches!(detail, EventDetail::Words(_)));
+            Arc::new(Event { message: String::new(), what: detail, ..Event::clone(event) })
         };
-        let events = self.events.iter().map(|(key, event)| (*key, wordless(event))).collect();
+        let events = self.events.iter().map(|(key, event)| (*key, without_message(event))).collect();
         let without_revert_reasons = |row: &BackupRow| {
             let runs = row.runs.iter().map(|run| BackupRun { undo: run.undo.as_ref().map(|_| String::new()), ..BackupRun::clone(run) });
             Arc::new(BackupRow { runs: runs.map(Arc::new).collect(), ..row.clone() })

@@ -106,6 +106,6 @@ pub struct State {
     pub(crate) indexes: super::indexes::Indexes,
 }
 
-pub(super) fn is_false(given: &bool) -> bool {
-    !given
+pub(super) fn is_false(value: &bool) -> bool {
+    !value
 }

@@ -46,10 +46,10 @@ impl State {
 
     /// Returns the workloads whose current release uses a volume.
     pub fn volume_workloads<'s>(&'s self, key: &'s VolumeKey) -> impl Iterator<Item = &'s Arc<Workload>> + 's {
-        let asks = |row: &&Arc<Workload>| {
+        let uses_volume = |row: &&Arc<Workload>| {
             !row.removing && self.release(&row.key, row.release).is_some_and(|r| r.spec.placement.volumes.contains(&key.name))
         };
-        self.workloads_in_volume_environment(key).filter(asks)
+        self.workloads_in_volume_environment(key).filter(uses_volume)
     }
 
     /// Names one user of a volume, preferring a live allocation over a workload that merely refers to it.

@@ -30,6 +30,7 @@ pub struct Webhook {
     /// Delivery cursor: all matching events up to this one have been delivered.
     #[serde(default)]
     pub told: (u64, u32),
+    /// Time of the last successful delivery.
     #[serde(default)]
     pub last_told_at: Option<Timestamp>,
     /// Time since which all deliveries have failed, and the last error.
@@ -61,6 +62,7 @@ pub enum WebhookChange {
     Told {
         name: Name,
         revision: u64,
+        /// The new delivery cursor.
         told: (u64, u32),
         /// The error, if the delivery failed.
         failed: Option<String>,

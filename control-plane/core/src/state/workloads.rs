@@ -26,6 +26,7 @@ pub struct Workload {
     /// The last release that was deployed successfully.
     #[serde(default)]
     pub stable: Option<u64>,
+    /// The desired number of replicas.
     pub copies: u32,
     pub stopped: bool,
     /// The workload is removed once its last replica is gone.
@@ -82,8 +83,8 @@ impl Release {
 
     /// Returns whether a replica of this release must restart to get the secret versions `secrets` of `spec`.
     pub fn secrets_require_restart(&self, spec: &WorkloadSpec, secrets: &BTreeMap<String, u64>) -> bool {
-        let needs = |name: &String| self.spec.restarts_for_secret(name) || spec.restarts_for_secret(name);
-        self.secrets.keys().chain(secrets.keys()).any(|name| self.secrets.get(name) != secrets.get(name) && needs(name))
+        let needs_restart = |name: &String| self.spec.restarts_for_secret(name) || spec.restarts_for_secret(name);
+        self.secrets.keys().chain(secrets.keys()).any(|name| self.secrets.get(name) != secrets.get(name) && needs_restart(name))
     }
 }
 
@@ -114,9 +115,9 @@ impl State {
 
 /// Returns whether a replica of release `from` can be updated in place to `to`, without a restart.
 pub fn can_update_in_place(state: &State, from: &Release, to: &Release) -> bool {
-    let fresh = |number: u64| state.release(&to.key, number).is_none_or(|r| r.fresh);
+    let forces_restart = |number: u64| state.release(&to.key, number).is_none_or(|r| r.fresh);
     from.number != to.number
         && !from.secrets_require_restart(&to.spec, &to.secrets)
-        && !(from.number + 1..=to.number).any(fresh)
+        && !(from.number + 1..=to.number).any(forces_restart)
         && !from.spec.must_restart_for(&to.spec)
 }

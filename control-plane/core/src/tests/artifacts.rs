@@ -9,7 +9,7 @@ use crate::state::{
     ArtifactChange, CommandError, UNREFERENCED_BYTES_MAX, UNREFERENCED_MAX_AGE, UNREFERENCED_MIN_AGE, collectable_artifacts,
 };
 
-fn held(n: u8, server: u64, size: Bytes) -> Command {
+fn register_holder(n: u8, server: u64, size: Bytes) -> Command {
     Command::Artifact(ArtifactChange::Held { digest: Digest([n; 32]), size, server, made_of: None })
 }
 
@@ -25,10 +25,10 @@ fn artifact_is_deployable_once_majority_holds_it() {
     let servers: Vec<u64> = world.state.servers.keys().copied().collect();
     let spec = WorkloadSpec { artifact: Some(Digest([1; 32])), ..spec() };
     let refused = ApplyResult::Refused(CommandError::ArtifactNotStored(Digest([1; 32])));
-    assert_eq!(world.deploy("web", spec.clone()), refused, "nobody holds it");
-    world.apply(held(1, servers[0], Bytes(5)));
-    assert_eq!(world.deploy("web", spec.clone()), refused, "one of three holds it");
-    world.apply(held(1, servers[1], Bytes(5)));
+    assert_eq!(world.deploy("web", spec.clone()), refused, "an artifact without holders must not be deployable");
+    world.apply(register_holder(1, servers[0], Bytes(5)));
+    assert_eq!(world.deploy("web", spec.clone()), refused, "an artifact held by one of three servers must not be deployable");
+    world.apply(register_holder(1, servers[1], Bytes(5)));
     assert!(matches!(world.deploy("web", spec.clone()), ApplyResult::Deployed { .. }));
 
     // A server that lost its disk or left the cluster is no longer a holder.
@@ -44,14 +44,14 @@ fn unreferenced_artifacts_expire_least_recently_used_first() {
     let server = *world.state.servers.keys().next().unwrap();
     let half = Bytes(UNREFERENCED_BYTES_MAX.0 / 2 + 1);
     for n in 1..=3 {
-        world.apply(held(n, server, half));
+        world.apply(register_holder(n, server, half));
         world.now = world.now + Span::secs(1);
     }
     let spec = WorkloadSpec { artifact: Some(Digest([1; 32])), ..spec() };
     assert!(matches!(world.deploy("web", spec), ApplyResult::Deployed { .. }));
     let at = |after: Span| collectable_artifacts(&world.state, world.now + after);
-    assert_eq!(at(Span::secs(0)), [], "they may be about to be deployed");
-    assert_eq!(at(UNREFERENCED_MIN_AGE), [Digest([2; 32])], "the newest fits, the first is in use");
+    assert_eq!(at(Span::secs(0)), [], "recent artifacts must be kept, because they may be about to be deployed");
+    assert_eq!(at(UNREFERENCED_MIN_AGE), [Digest([2; 32])], "only artifact 2 is collectable: 3 fits the budget and 1 is in use");
     assert_eq!(at(UNREFERENCED_MAX_AGE), [Digest([2; 32]), Digest([3; 32])]);
 
     let all = Command::Artifact(ArtifactChange::Drop { digests: (1..=3).map(|n| Digest([n; 32])).collect() });
@@ -64,11 +64,11 @@ fn unreferenced_artifacts_expire_least_recently_used_first() {
 fn future_dated_artifact_is_evicted_first_when_over_budget() {
     let mut world = World::new(1);
     let server = *world.state.servers.keys().next().unwrap();
-    let (right, half) = (world.now, Bytes(UNREFERENCED_BYTES_MAX.0 / 2 + 1));
-    world.now = right + Span::secs(10 * 365 * 86_400);
-    world.apply(held(1, server, half));
-    assert_eq!(collectable_artifacts(&world.state, right), [], "nothing needs its room");
-    world.now = right;
-    world.apply(held(2, server, half));
-    assert_eq!(collectable_artifacts(&world.state, right), [Digest([1; 32])]);
+    let (correct_time, half) = (world.now, Bytes(UNREFERENCED_BYTES_MAX.0 / 2 + 1));
+    world.now = correct_time + Span::secs(10 * 365 * 86_400);
+    world.apply(register_holder(1, server, half));
+    assert_eq!(collectable_artifacts(&world.state, correct_time), [], "nothing must be evicted within the budget");
+    world.now = correct_time;
+    world.apply(register_holder(2, server, half));
+    assert_eq!(collectable_artifacts(&world.state, correct_time), [Digest([1; 32])]);
 }

@@ -27,7 +27,7 @@ fn world(to: Option<&str>, copies_to: &[&str]) -> World {
     world_with(to, copies_to, |_| ())
 }
 
-fn world_with(to: Option<&str>, copies_to: &[&str], more: impl Fn(&mut BackupPolicy)) -> World {
+fn world_with(to: Option<&str>, copies_to: &[&str], customize: impl Fn(&mut BackupPolicy)) -> World {
     let mut world = World::new(3);
     let volume = VolumeKey { project: name("shop"), environment: name("dev"), name: name("data") };
     world.apply(Command::SetVolume { volume: Volume { key: volume, node: host(0) } });
@@ -39,7 +39,7 @@ fn world_with(to: Option<&str>, copies_to: &[&str], more: impl Fn(&mut BackupPol
         copies_to: copies_to.iter().map(|to| (*to).to_owned()).collect(),
         ..crate::tests::backups::policy()
     };
-    more(&mut policy);
+    customize(&mut policy);
     spec.backup = Some(Box::new(policy));
     let deployed = world.deploy("db", spec);
     assert!(!matches!(deployed, ApplyResult::Refused(_)), "{deployed:?}");
@@ -83,7 +83,7 @@ impl World {
                 return done;
             }
         }
-        panic!("there is always more to do");
+        panic!("backup scheduling never became idle");
     }
 
     fn outcome(&mut self, task: &BackupTask, node: NodeId) -> BackupOutcome {
@@ -137,8 +137,8 @@ fn each_destination_gets_copies_and_applies_retention() {
     }
     let done = world.settle_backups(|_| false);
     for to in ["node:host-1", BUCKET] {
-        let there = world.row().points.iter().filter(|point| point.to.as_deref() == Some(to)).count();
-        assert!((2..=3).contains(&there), "{there} in {to}: {:?}", world.row().runs);
+        let count_in_destination = world.row().points.iter().filter(|point| point.to.as_deref() == Some(to)).count();
+        assert!((2..=3).contains(&count_in_destination), "{count_in_destination} in {to}: {:?}", world.row().runs);
         assert_eq!((replication_status(&world.row(), to).missing, replication_status(&world.row(), to).failed), (0, None));
     }
     assert!(world.row().originals().count() <= 3);
@@ -170,27 +170,27 @@ fn oldest_backups_are_removed_above_high_water_mark() {
 #[test]
 fn full_destination_is_reported_backs_off_and_catches_up() {
     let mut world = world(None, &[BUCKET]);
-    let tried = |done: &[(BackupTask, NodeId)]| done.iter().filter(|(task, _)| matches!(task, BackupTask::Copy { .. })).count();
+    let copy_attempts = |done: &[(BackupTask, NodeId)]| done.iter().filter(|(task, _)| matches!(task, BackupTask::Copy { .. })).count();
     for _ in 0..2 {
         world.request_backup();
         let done = world.settle_backups(|task| matches!(task, BackupTask::Copy { .. }));
-        assert!(tried(&done) <= 1, "{done:?}");
+        assert!(copy_attempts(&done) <= 1, "{done:?}");
     }
     let lag = replication_status(&world.row(), BUCKET);
     assert_eq!((lag.newest, lag.missing, lag.failed.as_deref()), (None, 2, Some("it is full")));
     world.now = world.now + Span::secs(3600);
-    assert_eq!(tried(&world.settle_backups(|_| false)), 1);
+    assert_eq!(copy_attempts(&world.settle_backups(|_| false)), 1);
     assert_eq!((replication_status(&world.row(), BUCKET).missing, replication_status(&world.row(), BUCKET).failed), (0, None));
 }
 
 #[test]
 fn future_dated_backup_does_not_block_replication() {
     let mut world = world(None, &[BUCKET]);
-    let right = world.now;
-    world.now = right + Span(3650 * DAY.0);
+    let correct_time = world.now;
+    world.now = correct_time + Span(3650 * DAY.0);
     world.request_backup();
     world.settle_backups(|_| false);
-    world.now = right;
+    world.now = correct_time;
     for _ in 0..3 {
         world.now = world.now + DAY;
         world.request_backup();
@@ -214,14 +214,14 @@ fn repository_access_is_limited_to_active_run() {
     }
     let run = world.row().live().next().unwrap().clone();
     assert_eq!((run.phase, run.node), (BackupPhase::Working, Some(host(0))));
-    let may = |world: &World, run, asker, to| authorize_repository_access(&world.state, &key("db"), run, asker, to);
-    assert_eq!(may(&world, run.id, host(0), "node:host-1"), Ok(host(1)));
-    assert!(may(&world, run.id, host(0), "node:host-2").is_err(), "another place");
-    assert!(may(&world, run.id, host(2), "node:host-1").is_err(), "another node");
-    assert!(may(&world, RunId(id(9)), host(0), "node:host-1").is_err(), "another run");
+    let authorize = |world: &World, run, asker, to| authorize_repository_access(&world.state, &key("db"), run, asker, to);
+    assert_eq!(authorize(&world, run.id, host(0), "node:host-1"), Ok(host(1)));
+    assert!(authorize(&world, run.id, host(0), "node:host-2").is_err(), "access to another destination must be denied");
+    assert!(authorize(&world, run.id, host(2), "node:host-1").is_err(), "access from another node must be denied");
+    assert!(authorize(&world, RunId(id(9)), host(0), "node:host-1").is_err(), "access for another run must be denied");
     let outcome = Ok(world.outcome(&BackupTask::Backup, host(0)));
     world.apply(Command::Backup { key: key("db"), step: BackupStep::End { number: run.number, outcome, start: None } });
-    assert!(may(&world, run.id, host(0), "node:host-1").is_err(), "it is over");
+    assert!(authorize(&world, run.id, host(0), "node:host-1").is_err(), "access must be denied after the run ends");
     let point = world.row().points[0].clone();
     assert_eq!(node_for_repository(&world.state, &point), Ok(host(1)));
 }
@@ -230,46 +230,51 @@ fn repository_access_is_limited_to_active_run() {
 fn wal_follows_base_backups_and_lag_is_reported_once() {
     let mut world = world_with(Some("node:host-1"), &[BUCKET], |policy| policy.continuous = Some(ContinuousDatabase::Postgres));
     world.request_backup();
-    let log = |world: &World| wal_archive_config(&world.state, &key("db"), &world.row()).unwrap();
-    assert_eq!((log(&world).node, log(&world).destinations.len()), (host(0), 0), "there is nothing that it continues");
+    let wal_config = |world: &World| wal_archive_config(&world.state, &key("db"), &world.row()).unwrap();
+    assert_eq!(
+        (wal_config(&world).node, wal_config(&world).destinations.len()),
+        (host(0), 0),
+        "there must be no WAL destination without a base backup"
+    );
     let began = world.now;
     world.settle_backups(|_| false);
-    assert_eq!(log(&world).destinations, [("node:host-1".to_owned(), began), (BUCKET.to_owned(), began)]);
-    let may = |world: &World, asker| authorize_repository_access(&world.state, &key("db"), RunId(id(9)), asker, "node:host-1");
-    assert_eq!(may(&world, host(0)), Ok(host(1)), "it needs no run for its log");
-    assert!(may(&world, host(2)).is_err(), "another node");
+    assert_eq!(wal_config(&world).destinations, [("node:host-1".to_owned(), began), (BUCKET.to_owned(), began)]);
+    let authorize =
+        |world: &World, requester| authorize_repository_access(&world.state, &key("db"), RunId(id(9)), requester, "node:host-1");
+    assert_eq!(authorize(&world, host(0)), Ok(host(1)), "WAL archiving must not need a run");
+    assert!(authorize(&world, host(2)).is_err(), "access from another node must be denied");
 
-    let said = |world: &World| {
+    let wal_events = |world: &World| {
         let messages = world.state.events.values().map(|event| event.render_message());
         messages.filter(|message| message.contains("database changes since") || message.contains("WAL archiving has caught up")).count()
     };
-    let mut tell = |unsaved| world.apply(Command::Backup { key: key("db"), step: BackupStep::Log { unsaved } });
+    let mut report_lag = |unsaved| world.apply(Command::Backup { key: key("db"), step: BackupStep::Log { unsaved } });
     let unsaved = UnarchivedChanges { since: began, why: "the disk is full".into() };
-    tell(Some(unsaved.clone()));
-    tell(Some(UnarchivedChanges { why: "still".into(), ..unsaved }));
-    assert_eq!(said(&world), 1);
+    report_lag(Some(unsaved.clone()));
+    report_lag(Some(UnarchivedChanges { why: "still".into(), ..unsaved }));
+    assert_eq!(wal_events(&world), 1);
     let concern = backups::backup_problem(&world.state, &key("db")).unwrap().to_string();
     assert!(concern.contains("may be lost: the disk is full"), "{concern}");
     world.apply(Command::Backup { key: key("db"), step: BackupStep::Log { unsaved: None } });
-    assert_eq!((said(&world), backups::backup_problem(&world.state, &key("db"))), (2, None));
+    assert_eq!((wal_events(&world), backups::backup_problem(&world.state, &key("db"))), (2, None));
 }
 
 #[test]
 fn wal_gap_triggers_base_backup() {
     let mut world = world_with(None, &[], |policy| policy.continuous = Some(ContinuousDatabase::Sqlite));
     let step = |world: &World, begins| request_base_backup(&key("db"), &world.row(), begins, world.now);
-    assert_eq!(step(&world, world.now), None, "it begins with the first backup");
+    assert_eq!(step(&world, world.now), None, "no base backup must be requested before the first backup");
     world.request_backup();
     world.settle_backups(|_| false);
-    let (made, gap) = (world.row().points[0].at, world.now + Span::secs(60));
-    assert_eq!(step(&world, made), None);
-    assert_eq!(step(&world, gap), None, "one was made just now");
+    let (backup_at, gap) = (world.row().points[0].at, world.now + Span::secs(60));
+    assert_eq!(step(&world, backup_at), None);
+    assert_eq!(step(&world, gap), None, "no base backup must be requested right after a backup");
     world.now = world.now + Span::secs(600);
-    let asked = step(&world, gap).unwrap();
+    let request = step(&world, gap).unwrap();
     for _ in 0..2 {
-        world.apply(Command::Backup { key: key("db"), step: asked.clone() }); // For example, by two leaders.
+        world.apply(Command::Backup { key: key("db"), step: request.clone() }); // For example, by two leaders.
     }
-    assert_eq!(step(&world, gap), None, "it is under way");
+    assert_eq!(step(&world, gap), None, "no base backup must be requested while one is in progress");
     world.settle_backups(|_| false);
     assert_eq!((world.row().points.len(), has_wal_gap(&world.row(), gap)), (2, false));
 }
@@ -277,23 +282,23 @@ fn wal_gap_triggers_base_backup() {
 #[test]
 fn wal_gap_ignores_future_dated_backup() {
     let mut world = world_with(None, &[], |policy| policy.continuous = Some(ContinuousDatabase::Sqlite));
-    let right = world.now;
-    world.now = right + Span(3650 * DAY.0);
+    let correct_time = world.now;
+    world.now = correct_time + Span(3650 * DAY.0);
     world.request_backup();
-    world.now = right;
+    world.now = correct_time;
     world.settle_backups(|_| false);
-    world.now = right + Span::secs(600);
-    assert!(request_base_backup(&key("db"), &world.row(), right + Span::secs(60), world.now).is_some());
+    world.now = correct_time + Span::secs(600);
+    assert!(request_base_backup(&key("db"), &world.row(), correct_time + Span::secs(60), world.now).is_some());
 }
 
 #[test]
 fn future_dated_run_on_lost_node_times_out() {
     let mut world = world(None, &[]);
     world.apply(Command::NodeDown { node: host(0) });
-    let right = world.now + DAY;
-    world.now = right + Span(3650 * DAY.0);
+    let correct_time = world.now + DAY;
+    world.now = correct_time + Span(3650 * DAY.0);
     world.request_backup();
-    world.now = right;
+    world.now = correct_time;
     world.settle_backups(|_| false);
     assert_eq!(world.row().run(1).unwrap().phase, BackupPhase::Failed);
 }
@@ -320,11 +325,11 @@ fn deleting_backup_removes_copies_and_frees_data_after_a_week() {
     assert_eq!((world.row().points.len(), replication_status(&world.row(), BUCKET).missing), (2, 0));
     assert_eq!(world.state.events.values().filter(|event| event.render_message().starts_with("the backup from ")).count(), 1);
     let done = world.settle_backups(|task| matches!(task, BackupTask::Forget { copies_in: Some(_), .. }));
-    assert_eq!(removals(&done), 2, "in each place, and where it fails it is not tried again at once: {done:?}");
+    assert_eq!(removals(&done), 2, "expected one removal per destination, without an immediate retry: {done:?}");
     world.now = world.now + DAY;
     assert_eq!(removals(&world.settle_backups(|_| false)), 1);
     world.now = world.now + Span(6 * DAY.0);
-    assert_eq!(removals(&world.settle_backups(|_| false)), 0, "their data is held");
+    assert_eq!(removals(&world.settle_backups(|_| false)), 0, "the data of deleted backups must be kept for a week");
     world.now = world.now + Span(2 * DAY.0);
     assert_eq!(removals(&world.settle_backups(|_| false)), 2);
     assert_eq!((world.row().let_go.len(), world.row().points.len()), (0, 2));
@@ -340,11 +345,11 @@ fn deletion_is_immediate_but_pruning_waits_for_window() {
     world.now = noon(0);
     world.request_backup();
     world.settle_backups(|_| false);
-    let made = world.row().points[0].snapshot.clone();
-    delete_backups(&mut world, vec![made]);
+    let backup_id = world.row().points[0].snapshot.clone();
+    delete_backups(&mut world, vec![backup_id]);
     assert_eq!(removals(&world.settle_backups(|_| false)), 1);
     world.now = noon(9);
-    assert_eq!(removals(&world.settle_backups(|_| false)), 0, "nobody asks for it now");
+    assert_eq!(removals(&world.settle_backups(|_| false)), 0, "pruning must wait for the backup window");
     world.now = world.now + Span::secs(11 * 3600);
     assert_eq!(removals(&world.settle_backups(|_| false)), 1);
 }
@@ -359,7 +364,7 @@ fn manual_deletion_does_not_postpone_retention() {
     assert_eq!((back_up(&mut world), back_up(&mut world)), (0, 0));
     let first = world.row().points[0].snapshot.clone();
     delete_backups(&mut world, vec![first]);
-    assert_eq!((back_up(&mut world), back_up(&mut world)), (1, 1), "that one, and then the oldest of three");
+    assert_eq!((back_up(&mut world), back_up(&mut world)), (1, 1), "expected the deleted backup to be removed, then the oldest of three");
 }
 
 #[test]
@@ -406,46 +411,50 @@ fn removed_workload_leaves_no_state_and_run_ids_are_not_reused() {
 #[test]
 fn deletion_warns_about_lost_recovery_options() {
     let mut world = world_with(None, &[], |policy| (policy.continuous, policy.keep.last) = (Some(ContinuousDatabase::Sqlite), 9));
-    let mut made = Vec::new();
+    let mut snapshots = Vec::new();
     for _ in 0..3 {
         world.request_backup();
         world.settle_backups(|_| false);
-        made.push(world.row().points.last().unwrap().snapshot.clone());
+        snapshots.push(world.row().points.last().unwrap().snapshot.clone());
         world.now = world.now + Span::secs(60);
     }
-    let lost = |world: &World, which: &[usize]| {
-        let named = which.iter().map(|n| made[*n].clone()).collect();
+    let warnings = |world: &World, indexes: &[usize]| {
+        let named = indexes.iter().map(|n| snapshots[*n].clone()).collect();
         backups::deletion_warnings(&world.state, &key("db"), &world.row(), &named).join("; ")
     };
     let (first, second) = (world.row().points[0].at, world.row().points[1].at);
-    assert_eq!((lost(&world, &[1]), lost(&world, &[2])), (String::new(), String::new()), "the log goes on from the one before");
-    assert!(lost(&world, &[0]).contains(&format!("between {first} and {second}")), "{}", lost(&world, &[0]));
-    assert!(lost(&world, &[0, 1, 2]).contains("cannot be restored until its next backup"), "{}", lost(&world, &[0, 1, 2]));
+    assert_eq!(
+        (warnings(&world, &[1]), warnings(&world, &[2])),
+        (String::new(), String::new()),
+        "there must be no warning while the WAL continues from an earlier backup"
+    );
+    assert!(warnings(&world, &[0]).contains(&format!("between {first} and {second}")), "{}", warnings(&world, &[0]));
+    assert!(warnings(&world, &[0, 1, 2]).contains("cannot be restored until its next backup"), "{}", warnings(&world, &[0, 1, 2]));
     let mut row = BackupRow::clone(&world.row());
     Arc::make_mut(&mut row.points[2]).continuous = false;
     world.state.backups.insert(key("db"), Arc::new(row));
-    assert!(lost(&world, &[0, 1]).contains("no remaining backup is a base for the WAL"), "{}", lost(&world, &[0, 1]));
+    assert!(warnings(&world, &[0, 1]).contains("no remaining backup is a base for the WAL"), "{}", warnings(&world, &[0, 1]));
     // A queued restore protects its backup from deletion.
-    let task = BackupTask::Restore { snapshot: made[1].clone(), paths: vec![], in_place: false, until: None, into: None, on: None };
+    let task = BackupTask::Restore { snapshot: snapshots[1].clone(), paths: vec![], in_place: false, until: None, into: None, on: None };
     let run = RunId(world.next_id());
     world.apply(Command::Backup { key: key("db"), step: BackupStep::Ask { id: run, task, trigger: Trigger::Request } });
-    let refused = delete_backups(&mut world, vec![made[1].clone()]);
+    let refused = delete_backups(&mut world, vec![snapshots[1].clone()]);
     assert!(matches!(refused, ApplyResult::Refused(CommandError::BackupUnderWay { run: 4, .. })), "{refused:?}");
-    assert!(matches!(delete_backups(&mut world, vec![made[0].clone()]), ApplyResult::Done { .. }));
+    assert!(matches!(delete_backups(&mut world, vec![snapshots[0].clone()]), ApplyResult::Done { .. }));
 }
 
 #[test]
 fn drills_rotate_through_destinations() {
     let mut world = world_with(None, &[BUCKET], |policy| policy.drill = Some(DrillPolicy { every: DAY, ..DrillPolicy::default() }));
     world.request_backup();
-    let mut tried = Vec::new();
+    let mut used_copy = Vec::new();
     for _ in 0..4 {
         for (task, _) in world.settle_backups(|_| false) {
             if let BackupTask::Drill { snapshot } = task {
-                tried.push(snapshot.starts_with("copy-"));
+                used_copy.push(snapshot.starts_with("copy-"));
             }
         }
         world.now = world.now + DAY;
     }
-    assert_eq!(tried, [false, true, false, true]);
+    assert_eq!(used_copy, [false, true, false, true]);
 }

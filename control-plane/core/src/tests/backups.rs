@@ -18,9 +18,9 @@ pub(super) fn policy() -> BackupPolicy {
 struct BackupHarness {
     world: World,
     fails: bool,
-    restore_takes: Span,
+    restore_duration: Span,
     /// How far the node's clock is ahead.
-    ahead: Span,
+    clock_ahead: Span,
     done: Vec<(Timestamp, BackupTask)>,
 }
 
@@ -34,7 +34,7 @@ impl BackupHarness {
         spec.placement.volumes = vec![Name::new("data").unwrap()];
         world.deploy("db", spec);
         world.run(3);
-        BackupHarness { world, fails: false, restore_takes: Span::secs(60), ahead: Span(0), done: vec![] }
+        BackupHarness { world, fails: false, restore_duration: Span::secs(60), clock_ahead: Span(0), done: vec![] }
     }
 
     fn row(&self) -> &BackupRow {
@@ -66,7 +66,7 @@ impl BackupHarness {
                 return;
             }
         }
-        panic!("it never comes to rest");
+        panic!("backup scheduling never became idle");
     }
 
     fn outcome(&self, run: &BackupRun) -> Result<BackupOutcome, String> {
@@ -76,7 +76,7 @@ impl BackupHarness {
         if let Some(why) = &run.undo {
             return Err(format!("it did not start: {why}"));
         }
-        let (at, node) = (self.world.now + self.ahead, run.node.unwrap());
+        let (at, node) = (self.world.now + self.clock_ahead, run.node.unwrap());
         let point = RecoveryPoint {
             snapshot: format!("{:064x}", run.number),
             at,
@@ -93,10 +93,11 @@ impl BackupHarness {
             continuous: true,
             copy_of: None,
         };
-        let proof = |snapshot: &String| DrillRecord { snapshot: snapshot.clone(), of: at, at, took: self.restore_takes, checked: true };
+        let drill_record =
+            |snapshot: &String| DrillRecord { snapshot: snapshot.clone(), of: at, at, took: self.restore_duration, checked: true };
         Ok(match &run.task {
             BackupTask::Backup => BackupOutcome { point: Some(point), ..BackupOutcome::default() },
-            BackupTask::Drill { snapshot } => BackupOutcome { proof: Some(proof(snapshot)), ..BackupOutcome::default() },
+            BackupTask::Drill { snapshot } => BackupOutcome { proof: Some(drill_record(snapshot)), ..BackupOutcome::default() },
             _ => BackupOutcome::default(),
         })
     }
@@ -108,8 +109,8 @@ impl BackupHarness {
         }
     }
 
-    fn count_tasks(&self, of: impl Fn(&BackupTask) -> bool) -> usize {
-        self.done.iter().filter(|(_, task)| of(task)).count()
+    fn count_tasks(&self, predicate: impl Fn(&BackupTask) -> bool) -> usize {
+        self.done.iter().filter(|(_, task)| predicate(task)).count()
     }
 
     fn problem(&self) -> Option<String> {
@@ -122,7 +123,7 @@ fn whole_repository_is_checked_in_four_weeks() {
     let mut harness = BackupHarness::new(policy());
     harness.request(BackupTask::Backup);
     harness.advance_hours(23);
-    assert_eq!(harness.done.len(), 1, "all of it has just been written");
+    assert_eq!(harness.done.len(), 1, "a new backup must not be checked on its first day");
     harness.advance_hours(28 * 24);
     let parts: Vec<BackupTask> = harness.done.iter().map(|(_, task)| task.clone()).skip(1).collect();
     assert_eq!(parts, (0..28).map(|part| BackupTask::Check { part: Some((part, 28)), copies_in: None }).collect::<Vec<_>>());
@@ -138,16 +139,16 @@ fn drills_follow_interval_and_retry_sooner_after_failure() {
     let mut harness = BackupHarness::new(BackupPolicy { drill: Some(drill), rto: Some(Span::secs(600)), ..policy() });
     let is_drill = |task: &BackupTask| matches!(task, BackupTask::Drill { .. });
     harness.advance_hours(10);
-    assert_eq!(harness.done.len(), 0, "there is nothing to try");
+    assert_eq!(harness.done.len(), 0, "no drill must run without a backup");
     harness.request(BackupTask::Backup);
-    assert_eq!(harness.count_tasks(is_drill), 1, "the first is tried at once");
+    assert_eq!(harness.count_tasks(is_drill), 1, "the first backup must be drilled immediately");
     harness.advance_hours(49);
     assert_eq!(harness.count_tasks(is_drill), 2);
     assert_eq!((harness.row().proof.as_ref().unwrap().checked, harness.problem()), (true, None));
     harness.fails = true;
     harness.advance_hours(48);
     assert!(harness.problem().unwrap().contains("failed"));
-    (harness.fails, harness.restore_takes) = (false, Span::secs(1200));
+    (harness.fails, harness.restore_duration) = (false, Span::secs(1200));
     harness.advance_hours(7);
     assert_eq!(harness.count_tasks(is_drill), 4);
     harness.advance_hours(25); // Wait until the next check has succeeded.
@@ -157,16 +158,16 @@ fn drills_follow_interval_and_retry_sooner_after_failure() {
 #[test]
 fn rpo_violation_and_recovery_are_each_reported_once() {
     let mut harness = BackupHarness::new(BackupPolicy { rpo: Some(Span::secs(25 * 3600)), ..policy() });
-    let said = |harness: &BackupHarness| {
+    let rpo_events = |harness: &BackupHarness| {
         harness.world.state.events.values().filter(|event| event.render_message().contains("the latest backup")).count()
     };
     harness.advance_hours(24);
-    assert_eq!((said(&harness), harness.row().late), (0, false));
+    assert_eq!((rpo_events(&harness), harness.row().late), (0, false));
     harness.advance_hours(5);
-    assert_eq!((said(&harness), harness.row().late), (1, true));
+    assert_eq!((rpo_events(&harness), harness.row().late), (1, true));
     assert!(harness.problem().unwrap().contains("there is no backup"));
     harness.request(BackupTask::Backup);
-    assert_eq!((said(&harness), harness.row().late, harness.problem()), (2, false, None));
+    assert_eq!((rpo_events(&harness), harness.row().late, harness.problem()), (2, false, None));
 }
 
 #[test]
@@ -179,14 +180,14 @@ fn scheduled_tasks_start_only_in_backup_window() {
     harness.advance_hours(72);
     let hours: BTreeSet<u64> = harness.done.iter().map(|(at, _)| hour(*at)).collect();
     assert_eq!(hours, BTreeSet::from([0, 1, 2, 3, 4, 5, 22, 23]));
-    assert_eq!(harness.count_tasks(is_backup), 24, "one an hour, and one for all of a day");
+    assert_eq!(harness.count_tasks(is_backup), 24, "expected one backup per hour in the window, and one catch-up for each day");
     assert!(harness.done.len() > 24, "checks, too");
     // A scheduled run that missed the window waits for the evening and does not block manual requests.
     harness.advance_hours(12);
     let step = BackupStep::Ask { id: optimus_common::RunId(id(7)), task: BackupTask::Backup, trigger: Trigger::Schedule };
     harness.world.apply(Command::Backup { key: key("db"), step });
     harness.settle();
-    assert_eq!(harness.count_tasks(is_backup), 24 + 5, "from one to five");
+    assert_eq!(harness.count_tasks(is_backup), 24 + 5, "expected five more backups, from 01:00 to 05:00");
     harness.request(BackupTask::Check { part: None, copies_in: None });
     let (at, task) = harness.done.last().unwrap();
     assert_eq!((hour(*at), task), (12, &BackupTask::Check { part: None, copies_in: None }));
@@ -215,35 +216,35 @@ fn jitter_stays_within_backup_window() {
 
 #[test]
 fn missed_backup_is_skipped_or_caught_up() {
-    for (missed, made) in [(MissedRunPolicy::Skip, 0), (MissedRunPolicy::RunOnce, 1)] {
+    for (missed, expected_runs) in [(MissedRunPolicy::Skip, 0), (MissedRunPolicy::RunOnce, 1)] {
         let schedule = Schedule { missed, ..Schedule::from_cron("0 3 * * *") };
         let mut harness = BackupHarness::new(BackupPolicy { schedule: Some(schedule), ..policy() });
         harness.settle();
         harness.world.now = Timestamp(3 * HOUR.0) + Span::secs(600); // There was no leader until now.
         harness.settle();
-        assert_eq!(harness.done.len(), made);
+        assert_eq!(harness.done.len(), expected_runs);
         let events = harness.world.state.events.values();
-        assert_eq!(events.filter(|event| event.render_message().contains("it could not start in time")).count(), 1 - made);
+        assert_eq!(events.filter(|event| event.render_message().contains("it could not start in time")).count(), 1 - expected_runs);
         harness.world.now = Timestamp(27 * HOUR.0) + Span::secs(5);
         harness.settle();
-        assert_eq!(harness.count_tasks(|task| *task == BackupTask::Backup), made + 1);
+        assert_eq!(harness.count_tasks(|task| *task == BackupTask::Backup), expected_runs + 1);
     }
 }
 
 #[test]
 fn explanation_shows_last_drilled_backup() {
     let mut harness = BackupHarness::new(policy());
-    let says = |harness: &BackupHarness, text: &str| {
+    let assert_explains = |harness: &BackupHarness, text: &str| {
         let state = &harness.world.state;
-        let told = view::explain_workload(state, state.workload(&key("db")).unwrap(), harness.world.now).evidence;
-        assert!(told.iter().any(|line| line.contains(text)), "{told:?}");
+        let evidence = view::explain_workload(state, state.workload(&key("db")).unwrap(), harness.world.now).evidence;
+        assert!(evidence.iter().any(|line| line.contains(text)), "{evidence:?}");
     };
     harness.request(BackupTask::Backup);
-    says(&harness, "no restore test has passed yet");
+    assert_explains(&harness, "no restore test has passed yet");
     let point = harness.row().points[0].clone();
     harness.request(BackupTask::Drill { snapshot: point.snapshot.clone() });
     harness.world.now = harness.world.now + Span::secs(7200);
-    says(&harness, &format!("the backup from {} passed a restore test 2h ago, in 1m", point.at));
+    assert_explains(&harness, &format!("the backup from {} passed a restore test 2h ago, in 1m", point.at));
 }
 
 /// The previous leader may have committed a step and failed before learning of it.
@@ -271,19 +272,19 @@ fn leader_clock_ten_years_ahead_blocks_nothing() {
         BackupHarness::new(BackupPolicy { schedule: Some(Schedule::from_cron("0 * * * *")), drill: Some(drill), rpo, ..policy() });
     harness.settle();
     harness.advance_hours(5);
-    let right = harness.world.now;
-    harness.world.now = right + Span(10 * 365 * 24 * HOUR.0);
+    let correct_time = harness.world.now;
+    harness.world.now = correct_time + Span(10 * 365 * 24 * HOUR.0);
     harness.advance_hours(2);
-    harness.world.now = right;
+    harness.world.now = correct_time;
     harness.done.clear();
     harness.advance_hours(48);
-    let times = |of: fn(&BackupTask) -> bool| harness.count_tasks(of);
-    assert_eq!(times(|task| *task == BackupTask::Backup), 48);
-    assert_eq!(times(|task| matches!(task, BackupTask::Drill { .. })), 1);
-    assert_eq!(times(|task| matches!(task, BackupTask::Check { .. })), 2);
+    let count = |predicate: fn(&BackupTask) -> bool| harness.count_tasks(predicate);
+    assert_eq!(count(|task| *task == BackupTask::Backup), 48);
+    assert_eq!(count(|task| matches!(task, BackupTask::Drill { .. })), 1);
+    assert_eq!(count(|task| matches!(task, BackupTask::Check { .. })), 2);
     harness.fails = true;
     harness.advance_hours(3);
-    assert!(harness.row().late, "nor is the backup of those days taken for a new one");
+    assert!(harness.row().late, "a future-dated backup must not count toward the RPO");
 }
 
 #[test]
@@ -302,10 +303,10 @@ fn point_in_time_selection_respects_rewinds() {
     harness.world.run(3);
     harness.request(BackupTask::Restore { snapshot: first, paths: vec![], in_place: true, until, into: None, on: None });
     assert_eq!(harness.row().rewinds.len(), 1);
-    let of = |hours: u64| harness.row().point_before(began + Span::secs(hours * 3600)).map(|point| (point.at.0 - began.0) / HOUR.0);
-    assert_eq!(of(9), None);
-    assert_eq!(of(25), Some(20), "before the restore all of it was the present");
-    assert_eq!(of(40), Some(10), "after it, what came between is no past of the data");
+    let base_hour = |hours: u64| harness.row().point_before(began + Span::secs(hours * 3600)).map(|point| (point.at.0 - began.0) / HOUR.0);
+    assert_eq!(base_hour(9), None);
+    assert_eq!(base_hour(25), Some(20), "before the restore, every backup is a valid base");
+    assert_eq!(base_hour(40), Some(10), "after the restore, the rewound backups must not be a base");
 }
 
 #[test]
@@ -331,7 +332,11 @@ fn restore_is_undone_if_workload_does_not_start() {
             assert_eq!((run.phase, restores, harness.row().rewinds.len()), (BackupPhase::Succeeded, 1, 1), "{phases:?}");
         } else {
             assert!(phases.contains(&BackupPhase::Starting), "{phases:?}");
-            assert_eq!((run.phase, restores, harness.row().rewinds.len()), (BackupPhase::Failed, 2, 0), "it is put back: {phases:?}");
+            assert_eq!(
+                (run.phase, restores, harness.row().rewinds.len()),
+                (BackupPhase::Failed, 2, 0),
+                "the restore must be reverted: {phases:?}"
+            );
             assert!(run.said.contains("did not start: ") && run.said.contains("status 1"), "{}", run.said);
         }
         assert_eq!(harness.world.ready("db"), 1);
@@ -352,11 +357,11 @@ fn crash_looping_workload_fails_restore_check() {
         harness.world.deployment("db").phase == DeploymentPhase::Failed
     });
     assert!(failed, "{:?}", harness.world.deployment("db"));
-    let copy = harness.world.replicas("db").remove(0);
-    let crashed = copy.status.as_deref().unwrap().clone();
+    let replica = harness.world.replicas("db").remove(0);
+    let crashed = replica.status.as_deref().unwrap().clone();
     harness.world.seq += 1;
-    let again = AllocStatus { seq: harness.world.seq, phase: Phase::Running, ready: true, restarts: 5, ..crashed };
-    harness.world.apply(Command::Report { node: copy.node, statuses: vec![again], gone: vec![] });
+    let restarted = AllocStatus { seq: harness.world.seq, phase: Phase::Running, ready: true, restarts: 5, ..crashed };
+    harness.world.apply(Command::Report { node: replica.node, statuses: vec![restarted], gone: vec![] });
     assert_eq!(harness.world.ready("db"), 1);
     harness.settle();
     assert!(harness.row().run(2).unwrap().undo.is_some(), "{:?}", harness.row().run(2));
@@ -374,7 +379,7 @@ fn crash_looping_workload_fails_restore_check() {
 fn future_dated_drill_record_is_replaced() {
     let mut harness = BackupHarness::new(policy());
     for ahead in [Span::secs(10 * 365 * 86_400), Span(0), Span(0)] {
-        harness.ahead = ahead;
+        harness.clock_ahead = ahead;
         harness.request(BackupTask::Backup);
         let snapshot = harness.row().points.last().unwrap().snapshot.clone();
         harness.request(BackupTask::Drill { snapshot: snapshot.clone() });
@@ -394,7 +399,7 @@ fn slow_starting_database_keeps_restored_data() {
         harness.world.run(1);
         harness.settle();
     }
-    assert_eq!(harness.world.deployment("db").phase, DeploymentPhase::Failed, "its deadline is for code");
+    assert_eq!(harness.world.deployment("db").phase, DeploymentPhase::Failed, "the deployment must still fail at its own deadline");
     assert_eq!(harness.row().run(2).unwrap().phase, BackupPhase::Starting);
     harness.world.behaviour.insert(2, Behaviour::Ready);
     harness.world.run(1);
@@ -409,24 +414,27 @@ fn directory_backups_run_on_the_owning_node() {
     let spec_of = |copies| WorkloadSpec { copies: Some(copies), backup: Some(Box::new(policy.clone())), ..spec() };
     world.deploy("db", spec_of(1));
     world.run(3);
-    let ask = |world: &mut World, task: BackupTask, name: &str| {
+    let request = |world: &mut World, task: BackupTask, name: &str| {
         let run = optimus_common::RunId(world.next_id());
         world.apply(Command::Backup { key: key(name), step: BackupStep::Ask { id: run, task, trigger: Trigger::Request } });
         let decision = backups::decide(&world.state, world.now, &mut || DeploymentId(id(9)));
-        let is_turn = |(of, step): &(WorkloadKey, BackupStep)| *of == key(name) && !matches!(step, BackupStep::Arm { .. });
-        decision.steps.into_iter().find(is_turn).unwrap().1
+        let is_for_workload =
+            |(step_key, step): &(WorkloadKey, BackupStep)| *step_key == key(name) && !matches!(step, BackupStep::Arm { .. });
+        decision.steps.into_iter().find(is_for_workload).unwrap().1
     };
     let node = world.replicas("db")[0].node;
-    assert_eq!(ask(&mut world, BackupTask::Backup, "db"), BackupStep::Enter { number: 1, phase: BackupPhase::Working, node });
+    assert_eq!(request(&mut world, BackupTask::Backup, "db"), BackupStep::Enter { number: 1, phase: BackupPhase::Working, node });
     let other = *world.state.nodes.keys().find(|other| **other != node).unwrap();
     let save = BackupTask::Save { node: other, directories: vec!["/srv/old".into()] };
     assert_eq!(backups::backup_sources(&world.state, &key("old"), &save), (vec![], vec!["/srv/old".to_owned()]));
-    assert_eq!(ask(&mut world, save, "old"), BackupStep::Enter { number: 1, phase: BackupPhase::Working, node: other });
+    assert_eq!(request(&mut world, save, "old"), BackupStep::Enter { number: 1, phase: BackupPhase::Working, node: other });
     // Replicas on several nodes each have different directories.
     let mut world = World::new(2);
     world.deploy("db", spec_of(2));
     world.run(3);
-    let BackupStep::End { outcome: Err(why), .. } = ask(&mut world, BackupTask::Backup, "db") else { panic!("it has no node") };
+    let BackupStep::End { outcome: Err(why), .. } = request(&mut world, BackupTask::Backup, "db") else {
+        panic!("expected the backup to fail for lack of a single node")
+    };
     assert!(why.contains("several nodes"), "{why}");
 }
 
@@ -457,7 +465,11 @@ fn cancelled_backup_ends_and_restarts_workload() {
     harness.settle();
     harness.world.run(5);
     assert_eq!((phase(&harness, 2), harness.world.ready("db"), harness.problem()), (BackupPhase::Cancelled, 1, None));
-    assert_eq!(harness.row().lost(), [1, 2].map(|number| harness.row().run(number).unwrap().id), "what they have left all the same goes");
+    assert_eq!(
+        harness.row().lost(),
+        [1, 2].map(|number| harness.row().run(number).unwrap().id),
+        "snapshots left by cancelled runs must be removed"
+    );
     // The run may already have finished when it is cancelled.
     harness.fails = false;
     harness.request(BackupTask::Backup);
@@ -481,18 +493,18 @@ fn offline_backup_is_invalid_if_workload_was_started() {
     let was_disturbed = |now: &State, run: &BackupRun| backups::was_started_during_backup(&before, now, &key("db"), run);
     assert!(!was_disturbed(&before, &run));
     // This holds whatever the new policy is, and also if the workload was already stopped.
-    let at_rest = BackupRun { stopped: false, ..BackupRun::clone(&run) };
+    let already_stopped = BackupRun { stopped: false, ..BackupRun::clone(&run) };
     for policy in [BackupPolicy { consistency: Consistency::Stopped, ..policy() }, policy()] {
         let mut spec = WorkloadSpec::clone(&harness.world.state.release(&key("db"), 1).unwrap().spec);
         spec.backup = Some(Box::new(policy));
         harness.world.deploy("db", spec);
-        assert!(was_disturbed(&harness.world.state, &run) && was_disturbed(&harness.world.state, &at_rest));
+        assert!(was_disturbed(&harness.world.state, &run) && was_disturbed(&harness.world.state, &already_stopped));
     }
     // A backup of a running workload is not invalidated by a later policy.
     let frozen = harness.world.state.clone();
     let spec = WorkloadSpec::clone(&frozen.release(&key("db"), 1).unwrap().spec);
     harness.world.deploy("db", spec);
-    assert!(!backups::was_started_during_backup(&frozen, &harness.world.state, &key("db"), &at_rest));
+    assert!(!backups::was_started_during_backup(&frozen, &harness.world.state, &key("db"), &already_stopped));
 }
 
 #[test]

@@ -9,7 +9,7 @@ use crate::builds::{NO_ELIGIBLE_NODE_TIMEOUT, TRIES_MAX, decide};
 use crate::state::{ArtifactChange, Build, BuildStep};
 
 const SOURCE: Digest = Digest([1; 32]);
-const MADE: Digest = Digest([2; 32]);
+const BUILD_OUTPUT: Digest = Digest([2; 32]);
 
 fn unbuilt_spec(source: Digest) -> WorkloadSpec {
     let tool = Tool { name: "node".into(), version: Some(">= 20".into()), why: String::new(), at_run: AtRun::SameMajor };
@@ -21,7 +21,7 @@ fn unbuilt_spec(source: Digest) -> WorkloadSpec {
 fn world(nodes: usize) -> World {
     let mut world = World::new(nodes);
     let server = *world.state.servers.keys().next().unwrap();
-    for digest in [SOURCE, MADE, Digest([3; 32])] {
+    for digest in [SOURCE, BUILD_OUTPUT, Digest([3; 32])] {
         world.apply(Command::Artifact(ArtifactChange::Held { digest, size: Bytes(5), server, made_of: None }));
     }
     for n in 0..nodes {
@@ -64,36 +64,40 @@ fn deployment_waits_for_build_and_reuses_its_output() {
 
     world.deploy("web", unbuilt_spec(SOURCE));
     world.run(3);
-    assert_eq!((world.newest("web").phase, world.ready("web")), (DeploymentPhase::Building, 3), "what ran before runs on");
-    assert!(world.replicas("web").iter().all(|copy| copy.release == 1));
+    assert_eq!(
+        (world.newest("web").phase, world.ready("web")),
+        (DeploymentPhase::Building, 3),
+        "the previous release must keep running during the build"
+    );
+    assert!(world.replicas("web").iter().all(|replica| replica.release == 1));
     // Another workload of the project with the same inputs shares the build.
     world.deploy("worker", unbuilt_spec(SOURCE));
     let work = world.schedule_builds();
     let [(node, build)] = work.as_slice() else { panic!("{work:?}") };
     let shown = view::deployment(&world.state, &world.newest("web"));
-    assert!(shown.reason.unwrap().message.starts_with("building on host-"), "people are told");
+    assert!(shown.reason.unwrap().message.starts_with("building on host-"), "the deployment's reason must show the build");
 
     let (id, node) = (build.id, *node);
-    world.apply(Command::Build { id, step: BuildStep::Succeed { node, artifact: MADE, image: None } });
+    world.apply(Command::Build { id, step: BuildStep::Succeed { node, artifact: BUILD_OUTPUT, image: None } });
     world.run(5);
     for name in ["web", "worker"] {
         assert_eq!((world.newest(name).phase, world.ready(name)), (DeploymentPhase::Succeeded, 3), "{name}");
     }
     let running = world.state.release(&key("web"), 2).unwrap().clone();
-    assert_eq!(running.spec.artifact, Some(MADE));
+    assert_eq!(running.spec.artifact, Some(BUILD_OUTPUT));
     let needs: Vec<String> = running.spec.build.as_ref().unwrap().made.as_ref().unwrap().needs.iter().map(ToString::to_string).collect();
     assert_eq!(needs, ["toolchain.node version >= 20, < 21", "arch = amd64"]);
 
     let unchanged = world.deploy("web", unbuilt_spec(SOURCE));
     assert!(matches!(unchanged, ApplyResult::Deployed { unchanged, .. } if unchanged == [key("web")]));
-    assert_eq!((world.state.builds.len(), world.schedule_builds().len()), (1, 0), "the same source is built once");
+    assert_eq!((world.state.builds.len(), world.schedule_builds().len()), (1, 0), "the same source must be built only once");
     // So does another environment.
-    let elsewhere = WorkloadKey { environment: Name::new("prod").unwrap(), ..key("web") };
+    let prod_key = WorkloadKey { environment: Name::new("prod").unwrap(), ..key("web") };
     let deployment = DeploymentId(world.next_id());
-    let items = vec![DeployItem { key: elsewhere.clone(), spec: Arc::new(unbuilt_spec(SOURCE)), source: None, deployment }];
+    let items = vec![DeployItem { key: prod_key.clone(), spec: Arc::new(unbuilt_spec(SOURCE)), source: None, deployment }];
     world.apply(Command::Deploy { items });
     assert_eq!(world.state.builds.len(), 1);
-    assert_eq!(world.state.release(&elsewhere, 1).unwrap().spec.artifact, Some(MADE));
+    assert_eq!(world.state.release(&prod_key, 1).unwrap().spec.artifact, Some(BUILD_OUTPUT));
 }
 
 #[test]
@@ -106,7 +110,7 @@ fn lost_build_is_retried_a_limited_number_of_times() {
     assert_ne!(first, second);
     // The first node's result arrives too late.
     let id = world.newest_build().id;
-    world.apply(Command::Build { id, step: BuildStep::Succeed { node: first, artifact: MADE, image: None } });
+    world.apply(Command::Build { id, step: BuildStep::Succeed { node: first, artifact: BUILD_OUTPUT, image: None } });
     assert_eq!(world.newest_build().phase, BuildPhase::Working);
     for _ in 1..TRIES_MAX {
         world.apply(Command::Build { id, step: BuildStep::Lose { node: second, why: "the disk is full".into() } });
@@ -128,9 +132,9 @@ fn a_failed_build_fails_its_deployment_and_touches_nothing() {
     let (id, last_lines) = (world.newest_build().id, vec!["no such module".to_owned()]);
     world.apply(Command::Build { id, step: BuildStep::Fail { reason: Reason::BuildFailed { why: "step 1 failed".into(), last_lines } } });
     world.run(3);
-    assert_eq!(world.newest("web").phase, DeploymentPhase::Succeeded, "that of the release that runs");
+    assert_eq!(world.newest("web").phase, DeploymentPhase::Succeeded, "the newest deployment must still be that of the running release");
     assert_eq!(world.state.deployments.values().next_back().unwrap().phase, DeploymentPhase::Failed);
-    assert!(world.replicas("web").iter().all(|copy| copy.release == 1 && copy.is_ready()));
+    assert!(world.replicas("web").iter().all(|replica| replica.release == 1 && replica.is_ready()));
     // Deploying the same source again retries the build.
     world.deploy("web", unbuilt_spec(SOURCE));
     assert_eq!(world.schedule_builds().len(), 1);
@@ -151,7 +155,7 @@ fn aborting_deployment_cancels_its_build() {
     world.run(1);
     assert_eq!((world.newest("web").phase, world.schedule_builds().len()), (DeploymentPhase::Building, 1));
     assert!(matches!(world.deployment_action("web", DeploymentAction::Abort), ApplyResult::Done { .. }));
-    assert!(world.schedule_builds().is_empty(), "nobody waits for it any more");
+    assert!(world.schedule_builds().is_empty(), "a build that no deployment waits for must not be scheduled");
     world.run(3);
     assert_eq!(world.newest_build().phase, BuildPhase::Cancelled);
     assert_eq!(world.state.deployments.values().next_back().unwrap().phase, DeploymentPhase::Cancelled);
@@ -164,7 +168,7 @@ fn unschedulable_build_names_missing_tools() {
     world.apply(Command::NodeUp { node: NodeId(id(100)), facts: facts("host-0") });
     world.deploy("web", unbuilt_spec(SOURCE));
     assert!(world.schedule_builds().is_empty());
-    assert_eq!(world.newest_build().phase, BuildPhase::Waiting, "its agent may still be looking");
+    assert_eq!(world.newest_build().phase, BuildPhase::Waiting, "the build must wait, because the agent may still be detecting its tools");
     world.now = world.now + NO_ELIGIBLE_NODE_TIMEOUT;
     world.schedule_builds();
     let why = world.newest_build().reason.unwrap().to_string();

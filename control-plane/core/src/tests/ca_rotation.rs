@@ -84,22 +84,22 @@ impl World {
     }
 
     /// A server applies the committed state. Its report may be lost.
-    fn sync_server(&mut self, n: usize, tells: bool) {
+    fn sync_server(&mut self, n: usize, reports: bool) {
         let cluster = self.state.cluster.clone().unwrap();
-        let (id, held) = &mut self.servers[n];
+        let (id, applied) = &mut self.servers[n];
         let id = *id;
-        if cluster.ca_progress() > held.ca_progress() {
-            *held = cluster;
+        if cluster.ca_progress() > applied.ca_progress() {
+            *applied = cluster;
         }
-        let (trusted, signer) = (held.trusted().1, held.authorities.signing);
-        if tells {
+        let (trusted, signer) = (applied.trusted().1, applied.authorities.signing);
+        if reports {
             self.apply(Command::MemberCa { member: ClusterMember::Server(id), trusted, signer });
         }
     }
 
     /// A node syncs with a server: it takes the trust bundle, renews its certificate and reports. The renewal and the
     /// report may each be lost.
-    fn sync_node(&mut self, n: usize, server: usize, renews: bool, tells: bool) {
+    fn sync_node(&mut self, n: usize, server: usize, renews: bool, reports: bool) {
         if !self.is_up(n) {
             return;
         }
@@ -113,7 +113,7 @@ impl World {
             }
         }
         let (member, trusted, signer) = (ClusterMember::Node(node.id), *node.roots.last().unwrap(), node.signer);
-        if tells {
+        if reports {
             self.apply(Command::MemberCa { member, trusted, signer });
         }
     }
@@ -129,12 +129,12 @@ impl World {
 
     fn leader_steps(&mut self) {
         let Some(Rotation { number, phase, .. }) = self.state.cluster.as_ref().unwrap().authorities.rotation.clone() else { return };
-        if let RotationDecision::Advance(left) = evaluate_rotation(&self.state)
+        if let RotationDecision::Advance(skipped) = evaluate_rotation(&self.state)
             && phase == RotationPhase::Sign
         {
             let down = |id: &NodeId| !self.state.nodes[id].up;
-            assert!(left.nodes.iter().all(down), "whoever is here is not shut out by a date");
-            self.left_out.extend(left.nodes.iter().map(|id| (*id, number)));
+            assert!(skipped.nodes.iter().all(down), "a node that is up must not be left behind by a timeout");
+            self.left_out.extend(skipped.nodes.iter().map(|id| (*id, number)));
         }
         self.apply(Command::StepRotation { number, from: phase });
     }
@@ -143,25 +143,26 @@ impl World {
     /// rotation's CA signs.
     fn check(&self) -> Result<(), TestCaseError> {
         let accepts = |c: &Cluster, signer: u32| c.trusted().0 <= signer && signer <= c.trusted().1;
-        let crossed = |c: &Cluster, roots: &BTreeSet<u32>| c.authorities.cross.first().is_some_and(|by| roots.contains(&u32::from(*by)));
-        for (id, shows) in &self.servers {
-            let signs = shows.authorities.signing;
-            for (other, judges) in &self.servers {
-                let (oldest, newest) = judges.trusted();
-                let known = accepts(judges, signs) || crossed(shows, &[oldest, newest].into());
+        let is_cross_signed =
+            |c: &Cluster, roots: &BTreeSet<u32>| c.authorities.cross.first().is_some_and(|by| roots.contains(&u32::from(*by)));
+        for (id, presenter) in &self.servers {
+            let signing_ca = presenter.authorities.signing;
+            for (other, verifier) in &self.servers {
+                let (oldest, newest) = verifier.trusted();
+                let known = accepts(verifier, signing_ca) || is_cross_signed(presenter, &[oldest, newest].into());
                 prop_assert!(known, "server {other} refuses server {id}");
             }
             // This includes nodes that are down, which must be able to return.
             for node in &self.nodes {
-                let left_out = self.left_out.get(&node.id).copied().filter(|_| node.signer < shows.trusted().0);
-                if left_out.is_some_and(|missed| missed < signs) {
+                let left_out = self.left_out.get(&node.id).copied().filter(|_| node.signer < presenter.trusted().0);
+                if left_out.is_some_and(|missed| missed < signing_ca) {
                     continue; // The node has missed two rotations.
                 }
                 // A node that was left behind is recognized by its key and may renew.
-                let accepted = accepts(shows, node.signer) || left_out.is_some();
+                let accepted = accepts(presenter, node.signer) || left_out.is_some();
                 prop_assert!(accepted, "server {id} refuses a node certified by CA {}", node.signer);
-                let trusts = node.roots.contains(&signs) || crossed(shows, &node.roots);
-                prop_assert!(trusts, "a node that trusts {:?} refuses server {id}, certified by CA {signs}", node.roots);
+                let trusts = node.roots.contains(&signing_ca) || is_cross_signed(presenter, &node.roots);
+                prop_assert!(trusts, "a node that trusts {:?} refuses server {id}, certified by CA {signing_ca}", node.roots);
             }
         }
         Ok(())
@@ -188,9 +189,9 @@ enum Act {
 fn act() -> impl Strategy<Value = Act> {
     prop_oneof![
         1 => Just(Act::Rotate),
-        3 => (0..SERVERS, any::<bool>()).prop_map(|(n, tells)| Act::Server(n, tells)),
+        3 => (0..SERVERS, any::<bool>()).prop_map(|(n, reports)| Act::Server(n, reports)),
         6 => (0..NODES, 0..SERVERS, any::<bool>(), any::<bool>())
-            .prop_map(|(node, server, renews, tells)| Act::Node { node, server, renews, tells }),
+            .prop_map(|(node, server, renews, reports)| Act::Node { node, server, renews, tells: reports }),
         1 => (0..NODES, any::<bool>()).prop_map(|(n, up)| Act::Up(n, up)),
         3 => Just(Act::Leader),
         1 => Just(Act::Abort),
@@ -208,8 +209,8 @@ proptest! {
                     let CaRotationState { newest, signing, .. } = world.state.cluster.as_ref().unwrap().authorities;
                     world.apply(rotate(newest + 1, signing));
                 }
-                Act::Server(n, tells) => world.sync_server(n, tells),
-                Act::Node { node, server, renews, tells } => world.sync_node(node, server, renews, tells),
+                Act::Server(n, reports) => world.sync_server(n, reports),
+                Act::Node { node, server, renews, tells: reports } => world.sync_node(node, server, renews, reports),
                 Act::Up(n, up) => world.up(n, up),
                 Act::Leader => world.leader_steps(),
                 Act::Abort => {
@@ -247,12 +248,19 @@ fn each_phase_waits_for_members_and_names_them() {
     let mut world = World::new();
     assert_eq!(explain_rotation(&world.state), None);
     assert_eq!(world.apply(Command::ForceRotation), ApplyResult::Refused(CommandError::NoRotation));
-    assert_eq!(world.apply(rotate(5, 0)), ApplyResult::Refused(CommandError::RotationUnderWay), "made from an older view");
+    assert_eq!(
+        world.apply(rotate(5, 0)),
+        ApplyResult::Refused(CommandError::RotationUnderWay),
+        "a rotation built from a stale state must be rejected"
+    );
     assert!(matches!(world.apply(rotate(1, 0)), ApplyResult::Done { .. }));
     assert!(matches!(world.apply(rotate(1, 0)), ApplyResult::Unchanged { .. }), "proposed twice");
     world.up(3, false);
     let step = |world: &mut World, from| world.apply(Command::StepRotation { number: 1, from });
-    assert!(matches!(step(&mut world, RotationPhase::Announce), ApplyResult::Unchanged { .. }), "nobody trusts it yet");
+    assert!(
+        matches!(step(&mut world, RotationPhase::Announce), ApplyResult::Unchanged { .. }),
+        "the phase must not advance before members trust the new CA"
+    );
 
     (1..SERVERS).for_each(|n| world.sync_server(n, true));
     (0..2).for_each(|n| world.sync_node(n, 1, false, true));
@@ -262,9 +270,9 @@ fn each_phase_waits_for_members_and_names_them() {
         "{why}"
     );
     world.apply(Command::ForceRotation);
-    assert!(matches!(step(&mut world, RotationPhase::Announce), ApplyResult::Unchanged { .. }), "force leaves no server out");
+    assert!(matches!(step(&mut world, RotationPhase::Announce), ApplyResult::Unchanged { .. }), "forcing must not skip a server");
     world.sync_server(0, true);
-    assert!(matches!(step(&mut world, RotationPhase::Sign), ApplyResult::Unchanged { .. }), "that is not the phase");
+    assert!(matches!(step(&mut world, RotationPhase::Sign), ApplyResult::Unchanged { .. }), "a step from the wrong phase must be ignored");
     assert!(matches!(step(&mut world, RotationPhase::Announce), ApplyResult::Done { .. }), "host-2 was forced, host-3 is down");
     let cluster = world.state.cluster.clone().unwrap();
     assert_eq!((cluster.ca_certificate.clone(), cluster.ca_key_sealed.clone(), cluster.authorities.signing), (ca(1), vec![9], 1));
@@ -278,7 +286,10 @@ fn each_phase_waits_for_members_and_names_them() {
         why.contains("; 2 nodes still hold certificates of the old CA: host-2, host-3; the old CA is retired in 1d, without waiting for offline nodes"),
         "{why}"
     );
-    assert!(matches!(step(&mut world, RotationPhase::Sign), ApplyResult::Unchanged { .. }), "force was for the phase before");
+    assert!(
+        matches!(step(&mut world, RotationPhase::Sign), ApplyResult::Unchanged { .. }),
+        "forcing must apply only to the previous phase"
+    );
     world.apply(Command::ForceRotation);
     assert!(matches!(step(&mut world, RotationPhase::Sign), ApplyResult::Done { .. }));
     assert_eq!(world.state.cluster.as_ref().unwrap().roots(), [ca(1)]);
@@ -293,8 +304,8 @@ fn member_cannot_report_unknown_ca() {
     world.apply(Command::MemberCa { member: ClusterMember::Node(node), trusted: 40, signer: 40 });
     let row = &world.state.nodes[&node];
     assert_eq!((row.ca_trusted, row.ca_signer), (0, 0));
-    let stranger = Command::MemberCa { member: ClusterMember::Server(77), trusted: 0, signer: 0 };
-    assert_eq!(world.apply(stranger), ApplyResult::Refused(CommandError::NoSuchServer(77)));
+    let unknown_server = Command::MemberCa { member: ClusterMember::Server(77), trusted: 0, signer: 0 };
+    assert_eq!(world.apply(unknown_server), ApplyResult::Refused(CommandError::NoSuchServer(77)));
     world.apply(Command::MemberClock { member: ClusterMember::Node(node), skew_ms: Some(14_000) });
     assert_eq!(world.state.nodes[&node].clock_skew_ms, Some(14_000));
 }
@@ -310,7 +321,7 @@ fn rotation_can_be_aborted_until_new_ca_signs() {
     assert!(matches!(abort(&mut world, 1), ApplyResult::Done { .. }));
     assert!(matches!(abort(&mut world, 1), ApplyResult::Unchanged { .. }), "proposed twice");
     (0..SERVERS).for_each(|n| world.sync_server(n, true));
-    assert!(world.servers.iter().all(|(_, c)| c.roots() == [ca(0)]), "a server drops what was given up");
+    assert!(world.servers.iter().all(|(_, c)| c.roots() == [ca(0)]), "servers must drop an aborted CA");
     // The aborted number is not reused, because a report about it may still be in flight.
     assert_eq!(world.apply(rotate(1, 0)), ApplyResult::Refused(CommandError::RotationUnderWay));
     assert!(matches!(world.apply(rotate(2, 0)), ApplyResult::Done { .. }));
@@ -366,17 +377,29 @@ fn root_key_is_replaced_once_every_server_holds_it() {
         Command::Rewrap(Rewrap { steps, root_key: vec![7; 16], ca_key_sealed: vec![8; 40], holders: holders.to_vec(), vaults: vec![] })
     };
     assert_eq!(world.apply(rewrap(steps, &servers[1..])), ApplyResult::Refused(CommandError::RootKeyNotHeld(servers[0])));
-    assert_eq!(world.apply(rewrap(steps + 1, &servers)), ApplyResult::Refused(CommandError::RotationUnderWay), "made from another view");
+    assert_eq!(
+        world.apply(rewrap(steps + 1, &servers)),
+        ApplyResult::Refused(CommandError::RotationUnderWay),
+        "a rewrap built from a stale state must be rejected"
+    );
     assert!(matches!(world.apply(rotate(1, 0)), ApplyResult::Done { .. }));
     let announced = authorities(&world).steps;
-    assert_eq!(world.apply(rewrap(announced, &servers)), ApplyResult::Refused(CommandError::RotationUnderWay), "its key is sealed, too");
+    assert_eq!(
+        world.apply(rewrap(announced, &servers)),
+        ApplyResult::Refused(CommandError::RotationUnderWay),
+        "a rewrap must be rejected while the announced CA's key is encrypted with the old root key"
+    );
     world.apply(Command::AbortRotation { number: 1 });
     let steps = authorities(&world).steps;
     assert!(matches!(world.apply(rewrap(steps, &servers)), ApplyResult::Done { .. }));
     assert_eq!((authorities(&world).steps, authorities(&world).root_key), (steps + 1, vec![7; 16]));
     assert_eq!(world.state.cluster.as_ref().unwrap().ca_key_sealed, [8; 40]);
     assert!(matches!(world.apply(rewrap(steps, &servers)), ApplyResult::Unchanged { .. }), "proposed twice");
-    assert_eq!(world.apply(rotate(2, 0)), ApplyResult::Refused(CommandError::RotationUnderWay), "its key is sealed with the old one");
+    assert_eq!(
+        world.apply(rotate(2, 0)),
+        ApplyResult::Refused(CommandError::RotationUnderWay),
+        "a CA key encrypted with the old root key must be rejected"
+    );
     assert!(matches!(world.apply(rotate(3, 0)), ApplyResult::Done { .. }));
 }
 
@@ -393,21 +416,21 @@ fn root_key_replacement_skips_no_ca_number_before_version_4() {
     let mut world = World::new();
     world.state.cluster.as_mut().unwrap().version = 3;
     replace_root_key(&mut world);
-    assert!(matches!(world.apply(rotate(1, 0)), ApplyResult::Done { .. }), "as it is for them");
+    assert!(matches!(world.apply(rotate(1, 0)), ApplyResult::Done { .. }), "before version 4, the next CA number must be accepted");
 }
 
 /// The environment had no data key, and the new one is encrypted with the previous root key.
 #[test]
 fn data_key_under_replaced_root_key_is_rejected() {
     let mut world = World::new();
-    let at = SecretScope::cluster();
+    let scope = SecretScope::cluster();
     let set = |root_key: &[u8]| {
         let vault = WrappedDataKey { id: vec![1; 16], key_sealed: vec![2; 73], root_key: root_key.to_vec() };
-        Command::SetSecret { key: SecretKey { vault: at.clone(), name: "URL".into() }, sealed: vec![3; 60], vault }
+        Command::SetSecret { key: SecretKey { vault: scope.clone(), name: "URL".into() }, sealed: vec![3; 60], vault }
     };
     replace_root_key(&mut world);
-    assert_eq!(world.apply(set(&[])), ApplyResult::Refused(CommandError::OtherVault(at.clone())));
+    assert_eq!(world.apply(set(&[])), ApplyResult::Refused(CommandError::OtherVault(scope.clone())));
     assert!(matches!(world.apply(set(&[7; 16])), ApplyResult::Done { .. }));
-    assert!(world.state.vaults[&at].root_key.is_empty(), "the state knows its root key");
-    assert!(matches!(world.apply(set(&[])), ApplyResult::Done { .. }), "there is a key by now");
+    assert!(world.state.vaults[&scope].root_key.is_empty(), "the stored data key must not record its root key");
+    assert!(matches!(world.apply(set(&[])), ApplyResult::Done { .. }), "the secret must be accepted once the environment has a data key");
 }

@@ -76,7 +76,7 @@ fn missed_runs_follow_missed_policy() {
 }
 
 #[test]
-fn a_missed_run_does_not_start_beside_one_that_is_active() {
+fn missed_run_does_not_start_while_another_is_active() {
     let mut fleet = Fleet::new(1);
     fleet.set_script("hourly", Script { takes: Span::secs(20_000), ..Script::default() });
     fleet.deploy("hourly", scheduled("0 * * * *", |_| {}));
@@ -87,7 +87,7 @@ fn a_missed_run_does_not_start_beside_one_that_is_active() {
 }
 
 #[test]
-fn a_stopped_job_misses_nothing() {
+fn stopped_job_does_not_catch_up_on_runs() {
     let mut fleet = Fleet::new(1);
     fleet.deploy("hourly", scheduled("0 * * * *", |s| s.missed = MissedRunPolicy::RunAll));
     fleet.advance(5);
@@ -100,7 +100,7 @@ fn a_stopped_job_misses_nothing() {
 }
 
 #[test]
-fn a_new_release_at_the_very_second_loses_no_run() {
+fn release_at_the_scheduled_time_loses_no_run() {
     let mut fleet = Fleet::new(1);
     let spec = scheduled("* * * * *", |_| {});
     let began = fleet.now;
@@ -169,20 +169,20 @@ proptest! {
         let began = fleet.now;
         fleet.deploy("j", spec);
         fleet.advance_by(30, 10);
-        let mut led: Vec<(Timestamp, Timestamp)> = vec![];
+        let mut leader_periods: Vec<(Timestamp, Timestamp)> = vec![];
         for (with, without) in outages {
             let from = fleet.now;
             fleet.advance_by(with * 3600, 30);
-            led.push((from, fleet.now));
+            leader_periods.push((from, fleet.now));
             fleet.now = fleet.now + Span::secs(without * 3600 + 17);
         }
         fleet.advance_by(120, 10);
         let (due, _) = table.between(began, fleet.now, 10_000);
         let runs = due_all(&fleet);
         let unique: std::collections::BTreeSet<Timestamp> = runs.iter().copied().collect();
-        prop_assert_eq!(unique.len(), runs.len(), "an instant has two runs");
+        prop_assert_eq!(unique.len(), runs.len(), "a scheduled time has two runs");
         for instance in due {
-            let in_time = led.iter().any(|(from, to)| (*from + Span::secs(1)..=*to).contains(&instance.at));
+            let in_time = leader_periods.iter().any(|(from, to)| (*from + Span::secs(1)..=*to).contains(&instance.at));
             // At most 50 runs per outage are caught up. The longest outage here misses 30.
             if in_time || all {
                 prop_assert!(unique.contains(&instance.at), "{} has no run", instance.local);

@@ -6,7 +6,7 @@ use super::fleet::*;
 use super::*;
 
 #[test]
-fn a_daemon_runs_once_on_every_node_and_follows_those_that_join() {
+fn daemon_runs_once_on_every_node_including_new_ones() {
     let mut fleet = Fleet::new(10);
     fleet.deploy("logger", daemon());
     fleet.advance(3);
@@ -47,13 +47,13 @@ fn daemon_update_percent_rounds_up() {
     next.update.percent = Some(20);
     fleet.set_script("logger", Script { ready_after: Some(Span::secs(5)), ..Script::default() });
     fleet.deploy("logger", next);
-    let mut least = 7;
+    let mut min_ready = 7;
     for _ in 0..60 {
         fleet.advance(1);
-        least = least.min(fleet.ready("logger"));
-        assert!((0..10).all(|n| fleet.running("logger", n) <= 1), "two copies on one node");
+        min_ready = min_ready.min(fleet.ready("logger"));
+        assert!((0..10).all(|n| fleet.running("logger", n) <= 1), "a node must not run two replicas of a daemon");
     }
-    assert_eq!((least, fleet.ready("logger")), (5, 7)); // 20% of 7, rounded up, is 2.
+    assert_eq!((min_ready, fleet.ready("logger")), (5, 7)); // 20% of 7, rounded up, is 2.
 }
 
 #[test]
@@ -72,7 +72,7 @@ fn unready_daemon_rolls_back() {
 }
 
 #[test]
-fn a_full_node_does_not_hold_up_a_daemon() {
+fn full_node_does_not_block_daemon_deployment() {
     let mut fleet = Fleet::new(3);
     let full = Resources { cpu: Millicores(4000), ..spec().resources };
     fleet.deploy("big", WorkloadSpec { copies: Some(1), resources: full, ..spec() });
@@ -93,7 +93,11 @@ fn completed_job_reruns_only_for_new_release_or_request() {
     fleet.advance(15);
     assert_eq!(fleet.phases("batch"), [RunPhase::Succeeded]);
     let shown = view::deployment(&fleet.state, fleet.state.deployments_of(&key("batch")).last().unwrap());
-    assert_eq!((shown.phase, shown.ready, shown.wanted), (DeploymentPhase::Succeeded, 0, 0), "its runs are another matter");
+    assert_eq!(
+        (shown.phase, shown.ready, shown.wanted),
+        (DeploymentPhase::Succeeded, 0, 0),
+        "a job's deployment must not count the replicas of its runs"
+    );
     let placed = |fleet: &Fleet| fleet.runs("batch").iter().map(|r| r.attempts).sum::<u32>();
     assert_eq!(placed(&fleet), 10);
     assert!(matches!(fleet.deploy("batch", ten.clone()), ApplyResult::Deployed { deployments, .. } if deployments.is_empty()));
@@ -159,10 +163,10 @@ fn replica_ending_during_cancel_releases_resources() {
     while fleet.state.allocs_of(&key("encode")).next().is_none() {
         assert!(fleet.reconcile());
     }
-    let copy = fleet.state.allocs_of(&key("encode")).next().unwrap().clone();
+    let replica = fleet.state.allocs_of(&key("encode")).next().unwrap().clone();
     let exit = Exit { code: Some(0), signal: None, oom: None, at: fleet.now, ran_for: Span(5) };
-    let status = AllocStatus { seq: 1, phase: Phase::Stopped, reason: Some(Reason::Exited { exit }), ..AllocStatus::unknown(copy.id) };
-    fleet.apply(Command::Report { node: copy.node, statuses: vec![status], gone: vec![] });
+    let status = AllocStatus { seq: 1, phase: Phase::Stopped, reason: Some(Reason::Exited { exit }), ..AllocStatus::unknown(replica.id) };
+    fleet.apply(Command::Report { node: replica.node, statuses: vec![status], gone: vec![] });
     fleet.apply(Command::CancelRun { key: key("encode"), number: 1 });
     fleet.settle();
     assert_eq!(fleet.phases("encode"), [RunPhase::Cancelled]);
@@ -177,18 +181,18 @@ fn run_input_is_validated_and_delivered() {
         RunPolicy { on: RunOn::Request, params: vec!["CUSTOMER".into()], payload: PayloadRule::Required, ..RunPolicy::default_for(None) };
     fleet.deploy("import", spec);
     fleet.advance(1);
-    let order = |params: &[(&str, &str)], payload: Option<usize>| {
+    let request = |params: &[(&str, &str)], payload: Option<usize>| {
         let params = params.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned())).collect();
         let payload = payload.map(|n| Arc::new(vec![b'x'; n]));
         Command::StartRun(JobRunRequest { key: key("import"), id: optimus_common::RunId(id(77)), params, payload })
     };
-    let refused = |answer: ApplyResult| matches!(answer, ApplyResult::Refused(CommandError::RunInput(_)));
-    assert!(refused(fleet.apply(order(&[], Some(1)))));
-    assert!(refused(fleet.apply(order(&[("CUSTOMER", "7"), ("X", "1")], Some(1)))));
-    assert!(refused(fleet.apply(order(&[("CUSTOMER", "7")], None))));
-    assert!(refused(fleet.apply(order(&[("CUSTOMER", "7")], Some(optimus_common::spec::job::PAYLOAD_MAX + 1)))));
-    assert!(matches!(fleet.apply(order(&[("CUSTOMER", "7")], Some(3))), ApplyResult::Done { .. }));
-    assert!(matches!(fleet.apply(order(&[("CUSTOMER", "7")], Some(3))), ApplyResult::Unchanged { .. })); // Duplicate proposal.
+    let refused = |result: ApplyResult| matches!(result, ApplyResult::Refused(CommandError::RunInput(_)));
+    assert!(refused(fleet.apply(request(&[], Some(1)))));
+    assert!(refused(fleet.apply(request(&[("CUSTOMER", "7"), ("X", "1")], Some(1)))));
+    assert!(refused(fleet.apply(request(&[("CUSTOMER", "7")], None))));
+    assert!(refused(fleet.apply(request(&[("CUSTOMER", "7")], Some(optimus_common::spec::job::PAYLOAD_MAX + 1)))));
+    assert!(matches!(fleet.apply(request(&[("CUSTOMER", "7")], Some(3))), ApplyResult::Done { .. }));
+    assert!(matches!(fleet.apply(request(&[("CUSTOMER", "7")], Some(3))), ApplyResult::Unchanged { .. })); // Duplicate proposal.
     fleet.advance(1);
     let allocs = reconciler::desired_allocs(&fleet.state, node(0));
     let desired = reconciler::encode_desired(&fleet.state, allocs, &|_, _| None).unwrap();
@@ -232,7 +236,7 @@ fn unschedulable_run_times_out_with_reason() {
 }
 
 #[test]
-fn a_removed_job_leaves_nothing() {
+fn removed_job_leaves_no_state() {
     let mut fleet = Fleet::new(1);
     fleet.deploy("batch", cron("* * * * *"));
     fleet.advance_by(200, 10);
@@ -245,8 +249,8 @@ fn a_removed_job_leaves_nothing() {
 }
 
 /// Applies a node operation: 0 drains, 1 cordons, 2 uncordons, 3 takes the node down, 4 brings it up.
-fn operate_node(fleet: &mut Fleet, n: usize, how: u8) {
-    match how {
+fn operate_node(fleet: &mut Fleet, n: usize, operation: u8) {
+    match operation {
         0 => fleet.drain(n, None),
         1 => drop(fleet.change(n, NodeChange::Cordon)),
         2 => drop(fleet.change(n, NodeChange::Uncordon)),
@@ -304,9 +308,9 @@ proptest! {
             let open = |n: &usize| after.nodes.get(&node(*n)).is_some_and(|row| row.up && !row.cordoned);
             let serves = |state: &State, n| own(state, n).iter().any(|a| a.run && a.is_ready());
             let stopped = |n: &usize| own(before, *n).iter().any(|a| a.run && a.is_ready() && !after.allocs[&a.id].run);
-            assert!((0..4).all(|n| own(after, n).len() <= 1), "two on one node");
+            assert!((0..4).all(|n| own(after, n).len() <= 1), "a node must not run two replicas of a daemon");
             let without = (0..4).filter(open).filter(|n| !serves(after, *n)).count();
-            assert!(without <= parallel as usize || !(0..4).filter(open).any(|n| stopped(&n)), "{without} nodes are without one");
+            assert!(without <= parallel as usize || !(0..4).filter(open).any(|n| stopped(&n)), "{without} nodes have no serving replica");
         });
         fleet.assert_replays();
     }
@@ -340,13 +344,13 @@ proptest! {
         }
         fleet.advance(400);
         for run in fleet.runs("batch") {
-            let good = match run.phase {
+            let is_valid = match run.phase {
                 RunPhase::Succeeded => run.done.len() == copies as usize && run.failures <= retries,
                 RunPhase::Failed => run.failures == retries + 1,
                 RunPhase::Cancelled => true,
                 RunPhase::Waiting | RunPhase::Active => false,
             };
-            prop_assert!(good, "{run:?}");
+            prop_assert!(is_valid, "{run:?}");
         }
         prop_assert!(!fleet.reconcile() && fleet.state.allocs.values().all(|a| a.has_ended()));
 
@@ -354,10 +358,10 @@ proptest! {
             let runs = after.live_runs(&key("batch")).filter(|r| r.phase == RunPhase::Active).count();
             assert!(runs <= active as usize, "{runs} runs are active");
             for new in after.allocs.values().filter(|a| !before.allocs.contains_key(&a.id)) {
-                let at_work = |a: &Arc<Alloc>| !a.has_ended() && before.nodes[&a.node].up;
-                assert!(!before.allocs_in_slot(&new.key, new.index).any(at_work), "{} is at work already", new.name());
+                let is_running = |a: &Arc<Alloc>| !a.has_ended() && before.nodes[&a.node].up;
+                assert!(!before.allocs_in_slot(&new.key, new.index).any(is_running), "{} was placed while its slot was still running", new.name());
                 let run = before.run_of_slot(&new.key, new.index).unwrap();
-                assert!(run.phase == RunPhase::Active && !run.done.contains(&new.index), "{} is done", new.name());
+                assert!(run.phase == RunPhase::Active && !run.done.contains(&new.index), "{} was placed in a finished slot or an inactive run", new.name());
             }
         });
         fleet.assert_replays();

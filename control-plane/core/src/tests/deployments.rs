@@ -34,8 +34,8 @@ impl World {
     }
 }
 
-pub(super) fn versioned_spec(n: u32, copies: u32, update: UpdatePolicy) -> WorkloadSpec {
-    let mut spec = WorkloadSpec { copies: Some(copies), update: UpdatePolicy { deadline: Span::secs(30), ..update }, ..spec_version(n) };
+pub(super) fn versioned_spec(n: u32, replicas: u32, update: UpdatePolicy) -> WorkloadSpec {
+    let mut spec = WorkloadSpec { copies: Some(replicas), update: UpdatePolicy { deadline: Span::secs(30), ..update }, ..spec_version(n) };
     spec.resources.cpu = Millicores(50);
     spec
 }
@@ -60,13 +60,13 @@ pub(super) fn rolling(parallel: u32) -> UpdatePolicy {
     UpdatePolicy { parallel, ..UpdatePolicy::default() }
 }
 
-/// Builds a world in which release 1 runs with `copies` replicas and release 2 has just been deployed.
-pub(super) fn updated(copies: u32, update: &UpdatePolicy) -> World {
+/// Builds a world in which release 1 runs with the given number of replicas and release 2 has just been deployed.
+pub(super) fn updated(replicas: u32, update: &UpdatePolicy) -> World {
     let mut world = World::new(2);
-    world.deploy("web", versioned_spec(1, copies, update.clone()));
+    world.deploy("web", versioned_spec(1, replicas, update.clone()));
     world.run(3);
     assert_eq!(world.phase("web"), DeploymentPhase::Succeeded);
-    world.deploy("web", versioned_spec(2, copies, update.clone()));
+    world.deploy("web", versioned_spec(2, replicas, update.clone()));
     world
 }
 
@@ -92,21 +92,21 @@ fn canaries_run_beside_old_replicas_until_promoted() {
 
     assert!(matches!(world.deployment_action("web", DeploymentAction::Promote), ApplyResult::Done { .. }));
     world.reconcile();
-    assert!(canaries.iter().all(|id| world.replicas_of("web", 2).contains(id)), "the canaries take over");
+    assert!(canaries.iter().all(|id| world.replicas_of("web", 2).contains(id)), "the canaries must be kept after promotion");
     let running = world.replicas_of("web", 1);
-    assert_eq!(running.len(), 8, "the old copies beside them stop");
-    assert_eq!(world.replicas_of("web", 2).len(), 4, "and the next two move");
+    assert_eq!(running.len(), 8, "the old replicas in the canaries' slots must stop");
+    assert_eq!(world.replicas_of("web", 2).len(), 4, "the next two replicas must be replaced");
     world.run(10);
     assert_eq!((world.phase("web"), world.replicas_of("web", 1).len(), world.ready_of("web", 2)), (DeploymentPhase::Succeeded, 0, 10));
     assert_eq!(world.state.workload(&key("web")).unwrap().stable, Some(2));
 
     // The history lists the phases and traffic weights in order.
-    let way = view::deployment(&world.state, &world.deployment("web")).way;
-    assert!(way.is_sorted_by_key(|passed| passed.at));
-    let mut shares: Vec<_> = way.iter().filter_map(|passed| passed.weight).collect();
-    shares.dedup();
-    assert_eq!((way[0].phase, shares), (DeploymentPhase::Preparing, vec![0, 10, 50]));
-    assert_eq!(way.last().map(|passed| passed.phase), Some(DeploymentPhase::Succeeded));
+    let history = view::deployment(&world.state, &world.deployment("web")).way;
+    assert!(history.is_sorted_by_key(|entry| entry.at));
+    let mut weights: Vec<_> = history.iter().filter_map(|entry| entry.weight).collect();
+    weights.dedup();
+    assert_eq!((history[0].phase, weights), (DeploymentPhase::Preparing, vec![0, 10, 50]));
+    assert_eq!(history.last().map(|entry| entry.phase), Some(DeploymentPhase::Succeeded));
 }
 
 #[test]
@@ -124,7 +124,7 @@ fn broken_release_rolls_back_without_touching_old_replicas() {
             assert_eq!(deployment.phase, DeploymentPhase::RolledBack, "{:?} {behaviour:?}: {deployment:?}", update.strategy);
             assert_eq!(world.replicas("web").iter().map(|a| a.id).collect::<Vec<_>>(), old);
             assert!(deployment.reason.is_some_and(|r| !r.is_benign()));
-            assert_eq!(world.state.workload(&key("web")).unwrap().newest, 2, "going back is no release");
+            assert_eq!(world.state.workload(&key("web")).unwrap().newest, 2, "a rollback must not create a release");
         }
     }
 }
@@ -163,17 +163,17 @@ fn blue_green_switches_at_once_and_keeps_the_old_set_for_a_while() {
     let mut world = updated(4, &blue_green());
     let old = world.replicas_of("web", 1);
     world.reconcile();
-    assert_eq!((world.replicas_of("web", 1), world.replicas_of("web", 2).len()), (old.clone(), 4), "a whole second set at once");
+    assert_eq!((world.replicas_of("web", 1), world.replicas_of("web", 2).len()), (old.clone(), 4), "the whole new set must start at once");
     assert_eq!(world.deployment("web").weight, Some(0));
     world.run(4);
     assert_eq!((world.phase("web"), world.deployment("web").weight), (DeploymentPhase::Baking, Some(100)));
     assert_eq!(world.replicas_of("web", 1), old);
     // A rollback within the hold time is immediate, because no replica has to start.
-    let mut back = World { state: world.state.clone(), log: vec![], behaviour: BTreeMap::new(), ..world };
-    assert!(matches!(back.deployment_action("web", DeploymentAction::RollBack { to: None }), ApplyResult::Done { .. }));
-    assert_eq!((back.deployment("web").weight, back.ready_of("web", 1)), (Some(0), 4));
-    back.run(2);
-    assert_eq!((back.phase("web"), back.replicas_of("web", 1)), (DeploymentPhase::RolledBack, old.clone()));
+    let mut rolled_back = World { state: world.state.clone(), log: vec![], behaviour: BTreeMap::new(), ..world };
+    assert!(matches!(rolled_back.deployment_action("web", DeploymentAction::RollBack { to: None }), ApplyResult::Done { .. }));
+    assert_eq!((rolled_back.deployment("web").weight, rolled_back.ready_of("web", 1)), (Some(0), 4));
+    rolled_back.run(2);
+    assert_eq!((rolled_back.phase("web"), rolled_back.replicas_of("web", 1)), (DeploymentPhase::RolledBack, old.clone()));
 
     let mut world = updated(4, &blue_green());
     world.run(9);
@@ -230,7 +230,7 @@ fn at_most_parallel_replicas_are_unproven() {
             world.apply(Command::Report { node: alloc.node, statuses: vec![status], gone: vec![] });
         }
         while world.reconcile() {}
-        assert_eq!(world.replicas_of("web", 2).len(), 4 + healthy, "exactly as many more as proved themselves");
+        assert_eq!(world.replicas_of("web", 2).len(), 4 + healthy, "one more replica must start for each one that became ready");
         assert_eq!(world.replicas_of("web", 2).len() - world.ready_of("web", 2), 4);
     }
 }
@@ -240,10 +240,10 @@ fn rollout_halts_while_new_replica_crashes() {
     let mut world = updated(6, &rolling(2));
     world.reconcile();
     let new: Vec<Arc<Alloc>> = world.replicas("web").into_iter().filter(|a| a.release == 2).collect();
-    let well = world.next_status(&new[0]).unwrap();
+    let healthy = world.next_status(&new[0]).unwrap();
     world.behaviour.insert(2, Behaviour::Crashes);
-    let unwell = world.next_status(&new[1]).unwrap();
-    for (alloc, status) in new.iter().zip([well, unwell]) {
+    let crashing = world.next_status(&new[1]).unwrap();
+    for (alloc, status) in new.iter().zip([healthy, crashing]) {
         world.apply(Command::Report { node: alloc.node, statuses: vec![status], gone: vec![] });
     }
     while world.reconcile() {}
@@ -303,7 +303,11 @@ fn failed_restart_has_no_rollback_target() {
     assert!(
         deployment.reason.unwrap().to_string().contains("the previous release 1 has the same spec, so there is nothing to roll back to")
     );
-    assert_eq!((world.replicas_of("web", 1), world.replicas("web").len()), (before, 3), "what had not moved stays");
+    assert_eq!(
+        (world.replicas_of("web", 1), world.replicas("web").len()),
+        (before, 3),
+        "replicas that were not replaced must keep running"
+    );
 }
 
 #[test]
@@ -383,7 +387,7 @@ fn deployment_waits_for_dependencies() {
 }
 
 #[test]
-fn an_update_that_could_never_fit_touches_nothing() {
+fn unschedulable_update_leaves_replicas_untouched() {
     let mut world = World::new(1);
     world.deploy("web", versioned_spec(1, 2, rolling(1)));
     world.run(2);
@@ -405,13 +409,13 @@ fn rollout_respects_max_surge_and_max_unavailable() {
         (Some(CountOrPercent::Count(1)), Some(CountOrPercent::Count(0)), 11, 10),
         (Some(CountOrPercent::Percent(20)), Some(CountOrPercent::Percent(10)), 12, 9),
     ];
-    for (max_surge, max_unavailable, most, least) in cases {
+    for (max_surge, max_unavailable, max_replicas, min_ready) in cases {
         let mut world = updated(10, &UpdatePolicy { max_surge, max_unavailable, ..rolling(5) });
         for _ in 0..200 {
             let decided = world.reconcile();
-            let copies = world.replicas("web");
-            assert!(copies.len() <= most, "{} copies", copies.len());
-            assert!(world.ready("web") >= least, "{} ready", world.ready("web"));
+            let replicas = world.replicas("web");
+            assert!(replicas.len() <= max_replicas, "{} copies", replicas.len());
+            assert!(world.ready("web") >= min_ready, "{} ready", world.ready("web"));
             if !(world.step_agents() | decided) {
                 break;
             }
@@ -459,12 +463,12 @@ fn canary_steps_and_node_flaps_are_not_relapses() {
 #[test]
 fn downgraded_plan_keeps_step_without_excused_flag() {
     let (from, to) = (DeploymentPhase::Baking, DeploymentPhase::Health);
-    let back = |excused| DeploymentStep::Enter { id: DeploymentId(id(1)), from, to, step: 0, weight: Some(10), excused };
-    let mut plan = Plan { deployments: vec![back(true)], ..Plan::default() };
+    let step_back = |excused| DeploymentStep::Enter { id: DeploymentId(id(1)), from, to, step: 0, weight: Some(10), excused };
+    let mut plan = Plan { deployments: vec![step_back(true)], ..Plan::default() };
     plan.downgrade_to(4);
-    assert_eq!(plan.deployments, [back(true)]);
+    assert_eq!(plan.deployments, [step_back(true)]);
     plan.downgrade_to(3);
-    assert_eq!(plan.deployments, [back(false)]);
+    assert_eq!(plan.deployments, [step_back(false)]);
 }
 
 #[test]
@@ -520,9 +524,9 @@ fn older_cluster_version_gets_no_phase_steps() {
 }
 
 /// Reports each replica's effective limits.
-fn report_limits(world: &mut World, say: impl Fn(&Alloc) -> (Resources, Option<Reason>)) {
+fn report_limits(world: &mut World, limits_of: impl Fn(&Alloc) -> (Resources, Option<Reason>)) {
     for alloc in world.replicas("web") {
-        let (limits, reason) = say(&alloc);
+        let (limits, reason) = limits_of(&alloc);
         world.seq += 1;
         let status = AllocStatus { seq: world.seq, limits: Some(limits), reason, ..AllocStatus::clone(alloc.status.as_ref().unwrap()) };
         world.apply(Command::Report { node: alloc.node, statuses: vec![status], gone: vec![] });
@@ -548,7 +552,7 @@ fn resize_applies_in_place_once_agents_confirm() {
         ApplyResult::Refused(CommandError::CannotSteer { .. })
     ));
     world.run(2);
-    assert_eq!(world.phase("web"), DeploymentPhase::Health, "no agent has said that it is so");
+    assert_eq!(world.phase("web"), DeploymentPhase::Health, "the deployment must wait until agents confirm the new limits");
     let ids = |world: &World| world.replicas("web").iter().map(|a| (a.id, a.release)).collect::<Vec<_>>();
     let new = more.applied_to(old);
     for _ in 0..3 {

@@ -7,20 +7,20 @@ use super::*;
 use crate::drain;
 
 /// Builds a fleet with all replicas on one node, and two empty nodes.
-fn crowded(copies: u32, parallel: u32) -> Fleet {
+fn crowded(replicas: u32, parallel: u32) -> Fleet {
     let mut fleet = Fleet::new(1);
-    fleet.deploy("web", with_parallel(copies, parallel));
+    fleet.deploy("web", with_parallel(replicas, parallel));
     fleet.advance(2);
     fleet.join(1);
     fleet.join(2);
     fleet.advance(1);
-    assert_eq!(fleet.running("web", 0), copies as usize);
+    assert_eq!(fleet.running("web", 0), replicas as usize);
     fleet
 }
 
-fn with_parallel(copies: u32, parallel: u32) -> WorkloadSpec {
-    let update = UpdatePolicy { parallel, ..service(copies).update };
-    WorkloadSpec { update, ..service(copies) }
+fn with_parallel(replicas: u32, parallel: u32) -> WorkloadSpec {
+    let update = UpdatePolicy { parallel, ..service(replicas).update };
+    WorkloadSpec { update, ..service(replicas) }
 }
 
 fn migrating(fleet: &Fleet, name: &str) -> usize {
@@ -38,17 +38,17 @@ fn drain_moves_one_replica_at_a_time() {
     fleet.advance(6);
     let started = fleet.now;
     fleet.drain(0, None);
-    let mut seen = 0;
+    let mut max_migrating = 0;
     while !drained(&fleet, 0) {
         fleet.advance(1);
         assert!(migrating(&fleet, "web") <= 1 && fleet.ready("web") >= 10, "{} ready", fleet.ready("web"));
-        seen = seen.max(migrating(&fleet, "web"));
-        assert!(fleet.now.since(started) < Span::secs(120), "the drain does not end");
+        max_migrating = max_migrating.max(migrating(&fleet, "web"));
+        assert!(fleet.now.since(started) < Span::secs(120), "the drain did not finish");
     }
-    assert_eq!((seen, fleet.running("web", 0), fleet.ready("web")), (1, 0, 10));
+    assert_eq!((max_migrating, fleet.running("web", 0), fleet.ready("web")), (1, 0, 10));
     assert!(fleet.now.since(started) >= Span::secs(50)); // The replicas moved one after another.
     let failures = &fleet.state.failures;
-    assert!(failures.is_empty(), "a moved copy is no failure: {failures:?}");
+    assert!(failures.is_empty(), "a migration must not count as a failure: {failures:?}");
     fleet.assert_replays();
 }
 
@@ -140,8 +140,8 @@ fn daemons_go_last_or_stay() {
         fleet.change(0, NodeChange::Drain { deadline: None, keep_daemons });
         for _ in 0..60 {
             fleet.advance(1);
-            let left = fleet.state.allocs_on(node(0)).filter(|a| a.key == key("web") && !a.has_ended()).count();
-            assert!(left == 0 || fleet.running("logger", 0) == 1);
+            let remaining = fleet.state.allocs_on(node(0)).filter(|a| a.key == key("web") && !a.has_ended()).count();
+            assert!(remaining == 0 || fleet.running("logger", 0) == 1);
         }
         assert!(drained(&fleet, 0));
         assert_eq!((fleet.running("logger", 0), fleet.running("logger", 1)), (usize::from(keep_daemons), 1));
@@ -258,9 +258,9 @@ fn rebalancing_respects_affinity() {
     let mut fleet = Fleet::new(2);
     let ssd = BTreeMap::from([("disk".to_owned(), Some("ssd".to_owned()))]);
     fleet.change(0, NodeChange::Labels(ssd));
-    let mut liked = service(2);
-    liked.placement.affinity = vec!["+100 label.disk = ssd".parse().unwrap()];
-    fleet.deploy("web", liked);
+    let mut with_affinity = service(2);
+    with_affinity.placement.affinity = vec!["+100 label.disk = ssd".parse().unwrap()];
+    fleet.deploy("web", with_affinity);
     fleet.advance(2);
     assert_eq!(fleet.running("web", 0), 2);
     assert!(drain::rebalance(&fleet.state, fleet.now, 100).is_empty());
@@ -280,20 +280,20 @@ fn manual_rebalance_is_capped_by_remaining_budget() {
     let mut fleet = crowded(9, 9);
     fleet.apply(Command::SetRebalance { automatic: false, moves: 2, every: Span::secs(600) });
     let moves = |fleet: &Fleet| drain::rebalance(&fleet.state, fleet.now, 100).into_iter().map(|m| m.alloc).collect::<Vec<_>>();
-    let order = moves(&fleet);
-    fleet.apply(Command::Rebalance { moves: order });
+    let planned = moves(&fleet);
+    fleet.apply(Command::Rebalance { moves: planned });
     fleet.advance(10);
     assert_eq!(fleet.running("web", 0), 7);
-    let order = moves(&fleet);
-    assert!(matches!(fleet.apply(Command::Rebalance { moves: order }), ApplyResult::Unchanged { .. }));
+    let planned = moves(&fleet);
+    assert!(matches!(fleet.apply(Command::Rebalance { moves: planned }), ApplyResult::Unchanged { .. }));
 }
 
 #[test]
 fn operator_labels_and_pool_override_agent() {
     let mut fleet = Fleet::new(1);
-    let mut own = facts("host-0");
-    own.labels = BTreeMap::from([("zone".into(), "a".into()), ("disk".into(), "ssd".into())]);
-    fleet.apply(Command::NodeUp { node: node(0), facts: own });
+    let mut agent_facts = facts("host-0");
+    agent_facts.labels = BTreeMap::from([("zone".into(), "a".into()), ("disk".into(), "ssd".into())]);
+    fleet.apply(Command::NodeUp { node: node(0), facts: agent_facts });
     let set = BTreeMap::from([("zone".to_owned(), Some("b".to_owned()))]);
     fleet.change(0, NodeChange::Labels(set.clone()));
     fleet.change(0, NodeChange::Pool(Some(Name::new("batch").unwrap())));
@@ -332,7 +332,7 @@ proptest! {
         fleet.deploy("logger", WorkloadSpec { resources: Resources { cpu: Millicores(100), ..spec().resources }, ..daemon() });
         fleet.deploy("batch", job());
         fleet.advance(takes + 10);
-        let least = copies.saturating_sub(parallel) as usize;
+        let min_ready = copies.saturating_sub(parallel) as usize;
         for (n, act, pass) in acts {
             match act {
                 0 | 1 => fleet.drain(n, None),
@@ -341,7 +341,7 @@ proptest! {
             }
             for _ in 0..pass {
                 fleet.advance(1);
-                prop_assert!(fleet.ready("web") >= least, "{} of {copies} ready", fleet.ready("web"));
+                prop_assert!(fleet.ready("web") >= min_ready, "{} of {copies} ready", fleet.ready("web"));
                 prop_assert!((0..3).all(|n| fleet.running("logger", n) <= 1));
             }
         }
@@ -352,7 +352,7 @@ proptest! {
         prop_assert_eq!((fleet.ready("web"), migrating(&fleet, "web"), fleet.ready("logger")), (copies as usize, 0, 3));
         prop_assert!(fleet.state.failures.is_empty());
         prop_assert!(fleet.phases("batch").iter().all(|p| *p == RunPhase::Succeeded));
-        prop_assert!(!fleet.reconcile(), "the leader still has something to do");
+        prop_assert!(!fleet.reconcile(), "the reconciler must be idle");
         fleet.assert_replays();
     }
 }

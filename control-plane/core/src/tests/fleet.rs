@@ -24,13 +24,14 @@ impl Default for Script {
 pub struct Fleet {
     pub state: State,
     pub now: Timestamp,
+    /// Whether a leader is running. Without one, no reconcile passes run.
     pub leader: bool,
-    pub work: BTreeMap<String, Script>,
+    pub scripts: BTreeMap<String, Script>,
     pub log: Vec<(u64, Proposal)>,
-    began: BTreeMap<AllocId, Timestamp>,
-    tries: BTreeMap<String, usize>,
+    started_at: BTreeMap<AllocId, Timestamp>,
+    attempts: BTreeMap<String, usize>,
     /// Replicas whose status is frozen, regardless of their workload's script.
-    held: std::collections::BTreeSet<AllocId>,
+    frozen: std::collections::BTreeSet<AllocId>,
     ids: u128,
     seq: u64,
 }
@@ -45,11 +46,11 @@ impl Fleet {
             state: State::default(),
             now,
             leader: true,
-            work: BTreeMap::new(),
+            scripts: BTreeMap::new(),
             log: vec![],
-            began: BTreeMap::new(),
-            tries: BTreeMap::new(),
-            held: Default::default(),
+            started_at: BTreeMap::new(),
+            attempts: BTreeMap::new(),
+            frozen: Default::default(),
             ids: 0,
             seq: 0,
         };
@@ -136,7 +137,7 @@ impl Fleet {
                 return;
             }
         }
-        panic!("does not come to rest at {:?}: {:#?}", self.now, self.state.events.values().rev().take(5).collect::<Vec<_>>());
+        panic!("the cluster did not settle at {:?}: {:#?}", self.now, self.state.events.values().rev().take(5).collect::<Vec<_>>());
     }
 
     pub fn advance(&mut self, seconds: u64) {
@@ -167,32 +168,32 @@ impl Fleet {
 
     fn next_status(&mut self, alloc: &Alloc) -> Option<AllocStatus> {
         let name = alloc.key.workload.to_string();
-        let work = self.work.get(&name).cloned().unwrap_or_default();
-        let began = *self.began.entry(alloc.id).or_insert(self.now);
+        let script = self.scripts.get(&name).cloned().unwrap_or_default();
+        let began = *self.started_at.entry(alloc.id).or_insert(self.now);
         let spec = self.state.release(&alloc.key, alloc.release)?.spec.clone();
         let mut new = alloc.status.as_ref().map_or_else(|| AllocStatus::unknown(alloc.id), |s| AllocStatus::clone(s));
         if new.phase.is_terminal() {
             return None;
         }
         let is_job = spec.kind == Kind::Job;
-        let end = began + spec.timeout.map_or(work.takes, |most| most.min(work.takes));
-        if alloc.run && self.held.contains(&alloc.id) {
+        let end = began + spec.timeout.map_or(script.takes, |timeout| timeout.min(script.takes));
+        if alloc.run && self.frozen.contains(&alloc.id) {
             return None;
         }
         if !alloc.run {
             (new.phase, new.ready, new.reason) = (Phase::Stopped, false, Some(Reason::StopRequested));
         } else if is_job && self.now >= end {
-            let tries = self.tries.entry(name).or_default();
-            let code = work.exits.get(*tries).or(work.exits.last()).copied().unwrap_or(0);
+            let tries = self.attempts.entry(name).or_default();
+            let code = script.exits.get(*tries).or(script.exits.last()).copied().unwrap_or(0);
             *tries += 1;
             let exit = Exit { code: Some(code), signal: None, oom: None, at: self.now, ran_for: self.now.since(began) };
-            let timed_out = spec.timeout.filter(|most| *most < work.takes);
-            let good = code == 0 && timed_out.is_none();
-            new.phase = if good { Phase::Stopped } else { Phase::Failed };
+            let timed_out = spec.timeout.filter(|timeout| *timeout < script.takes);
+            let succeeded = code == 0 && timed_out.is_none();
+            new.phase = if succeeded { Phase::Stopped } else { Phase::Failed };
             new.reason = Some(timed_out.map_or(Reason::Exited { exit: exit.clone() }, |after| Reason::TimedOut { after }));
             (new.ready, new.last_exit) = (false, Some(exit));
         } else {
-            let ready = is_job || work.ready_after.is_some_and(|after| self.now >= began + after);
+            let ready = is_job || script.ready_after.is_some_and(|after| self.now >= began + after);
             if new.phase == Phase::Running && new.ready == ready {
                 return None;
             }
@@ -204,12 +205,12 @@ impl Fleet {
         Some(new)
     }
 
-    pub fn freeze(&mut self, copies: &[AllocId]) {
-        self.held.extend(copies);
+    pub fn freeze(&mut self, replicas: &[AllocId]) {
+        self.frozen.extend(replicas);
     }
 
-    pub fn set_script(&mut self, name: &str, work: Script) {
-        self.work.insert(name.into(), work);
+    pub fn set_script(&mut self, name: &str, script: Script) {
+        self.scripts.insert(name.into(), script);
     }
 
     /// Counts a workload's replicas that run on a node, ready or not.
@@ -264,8 +265,8 @@ pub fn cron(line: &str) -> WorkloadSpec {
     WorkloadSpec { runs: Some(RunPolicy::default_for(Some(&schedule))), schedule: Some(schedule), ..job() }
 }
 
-pub fn service(copies: u32) -> WorkloadSpec {
-    WorkloadSpec { copies: Some(copies), resources: Resources { cpu: Millicores(100), ..spec().resources }, ..spec() }
+pub fn service(replicas: u32) -> WorkloadSpec {
+    WorkloadSpec { copies: Some(replicas), resources: Resources { cpu: Millicores(100), ..spec().resources }, ..spec() }
 }
 
 /// Returns the spec with a different command, so that it becomes another release.

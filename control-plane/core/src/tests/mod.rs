@@ -296,13 +296,13 @@ fn a_first_deploy_places_every_slot_and_succeeds() {
     let mut world = World::new(1);
     world.deploy("web", spec());
     world.run(2);
-    let copies = world.replicas("web");
-    assert_eq!(copies.iter().map(|a| a.index).collect::<Vec<_>>(), [0, 1, 2]);
+    let replicas = world.replicas("web");
+    assert_eq!(replicas.iter().map(|a| a.index).collect::<Vec<_>>(), [0, 1, 2]);
     assert_eq!(world.ready("web"), 3);
     assert_eq!(world.deployment("web").phase, DeploymentPhase::Succeeded);
-    let mut ports: Vec<u16> = copies.iter().map(|a| a.ports[0].1).collect();
+    let mut ports: Vec<u16> = replicas.iter().map(|a| a.ports[0].1).collect();
     ports.dedup();
-    assert_eq!(ports.len(), 3, "each has a port of its own");
+    assert_eq!(ports.len(), 3, "each replica must have its own port");
     assert_eq!(
         view::status(&world.state, Some(1), 1, 1, &view::SummaryCache::default(), |_| true).unwrap().summary,
         "all 3 replicas of 1 workload are ready"
@@ -335,18 +335,18 @@ fn idle_workloads_are_skipped_until_they_change() {
     }
     world.run(2);
     while world.reconcile() {}
-    let looked_at = |world: &World, now: Timestamp| {
+    let due = |world: &World, now: Timestamp| {
         let state = Arc::new(world.state.clone());
         let rows = world.tracker.clone().due_workloads(&state, now).into_iter().map(|row| row.key.workload.to_string());
         rows.collect::<Vec<_>>()
     };
-    assert_eq!((looked_at(&world, world.now), world.tracker.waiting().count()), (vec![], 3));
+    assert_eq!((due(&world, world.now), world.tracker.waiting().count()), (vec![], 3));
     let deployment = DeploymentId(world.next_id());
     world.apply(Command::Scale { key: key("db"), copies: 2, deployment });
-    assert_eq!(looked_at(&world, world.now), ["db"]);
-    assert_eq!(looked_at(&world, world.now + Span::secs(1)), ["api", "db", "web"], "whatever they wait for");
+    assert_eq!(due(&world, world.now), ["db"]);
+    assert_eq!(due(&world, world.now + Span::secs(1)), ["api", "db", "web"], "waiting workloads must be rechecked after a second");
     world.apply(Command::NodeDown { node: NodeId(id(100)) });
-    assert_eq!(looked_at(&world, world.now), ["api", "db", "web"]);
+    assert_eq!(due(&world, world.now), ["api", "db", "web"]);
 }
 
 #[test]
@@ -355,18 +355,18 @@ fn panicking_workload_does_not_block_others() {
     world.deploy("db", spec());
     world.deploy("web", spec());
     while world.reconcile() {}
-    let looked_at = |world: &World| {
+    let due = |world: &World| {
         let state = Arc::new(world.state.clone());
         let rows = world.tracker.clone().due_workloads(&state, world.now).into_iter().map(|row| row.key.workload.to_string());
         rows.collect::<Vec<_>>()
     };
-    assert_eq!(looked_at(&world), ["db", "web"]);
-    assert_eq!(world.tracker.quarantine_current(), None, "the look before has ended");
+    assert_eq!(due(&world), ["db", "web"]);
+    assert_eq!(world.tracker.quarantine_current(), None, "a completed pass must leave no workload to quarantine");
     world.tracker.begin_workload(&key("db"));
     assert_eq!(world.tracker.quarantine_current(), Some(key("db")));
-    assert_eq!(looked_at(&world), ["web"]);
+    assert_eq!(due(&world), ["web"]);
     world.deploy("db", spec_version(2));
-    assert_eq!(looked_at(&world), ["db", "web"], "what it panicked at may be gone");
+    assert_eq!(due(&world), ["db", "web"], "a changed workload must leave quarantine");
 }
 
 #[test]
@@ -374,17 +374,17 @@ fn panic_in_node_reconciliation_does_not_block_workloads() {
     let mut world = World::new(1);
     // Rebalancing is due in every pass.
     world.apply(Command::SetRebalance { automatic: true, moves: 1, every: Span::secs(1) });
-    let looks_at_nodes = |world: &mut World| {
+    let reconciles_nodes = |world: &mut World| {
         let state = Arc::new(world.state.clone());
         let mut new_id = || AllocId(id(1));
         let outcome = reconciler::reconcile_incremental(&mut world.tracker, &state, &world.observations, world.now, &mut new_id);
         !outcome.commands.is_empty()
     };
-    assert!(looks_at_nodes(&mut world));
+    assert!(reconciles_nodes(&mut world));
     assert_eq!(world.tracker.quarantine_current(), None);
-    assert!(!looks_at_nodes(&mut world));
+    assert!(!reconciles_nodes(&mut world));
     world.apply(Command::NodeDown { node: NodeId(id(100)) });
-    assert!(looks_at_nodes(&mut world), "what it panicked at may be gone");
+    assert!(reconciles_nodes(&mut world), "node reconciliation must be retried after a node changes");
 }
 
 #[test]
@@ -456,8 +456,8 @@ fn update_starts_new_replica_before_stopping_old() {
     for _ in 0..40 {
         let decided = world.reconcile();
         let running = world.state.allocs_of(&key("web")).filter(|a| !a.has_ended()).count();
-        assert!(world.ready("web") >= 3, "never fewer ready than before");
-        assert!(running <= 3 + 2, "one at a time");
+        assert!(world.ready("web") >= 3, "the number of ready replicas must never drop");
+        assert!(running <= 3 + 2, "replicas must be replaced one at a time");
         if !(world.step_agents() | decided) {
             break;
         }
@@ -475,8 +475,8 @@ fn fixed_port_stops_old_replica_first() {
     world.run(2);
     world.deploy("web", fixed(2));
     world.run(3);
-    let copies = world.replicas("web");
-    assert_eq!((copies.len(), copies[0].release, copies[0].ports[0].1), (1, 2, 80));
+    let replicas = world.replicas("web");
+    assert_eq!((replicas.len(), replicas[0].release, replicas[0].ports[0].1), (1, 2, 80));
     assert_eq!(world.deployment("web").phase, DeploymentPhase::Succeeded);
 }
 
@@ -546,7 +546,7 @@ fn identical_deploy_is_noop_and_keeps_scaled_count() {
     assert!(matches!(world.deploy("web", unset.clone()), ApplyResult::Deployed { ref unchanged, .. } if unchanged.len() == 1));
     world.deploy("web", WorkloadSpec { copies: None, ..spec_version(9) });
     world.run(9);
-    assert_eq!(world.ready("web"), 4, "the number is the server's unless the file says one");
+    assert_eq!(world.ready("web"), 4, "the scaled replica count must be kept if the file sets none");
 }
 
 #[test]
@@ -643,7 +643,7 @@ fn results_are_kept_for_newest_requests() {
     let (at, request) = (world.now, Some((RequestId(id(99)), vec![])));
     world.propose(Proposal { at, request, command: Command::RevokeToken { id: TokenId(id(1)) } });
     assert_eq!(world.state.requests.len(), REQUESTS_KEPT);
-    assert_ne!(restart(&mut world), first, "the oldest answer has gone");
+    assert_ne!(restart(&mut world), first, "the oldest result must be evicted");
 }
 
 /// Evicting a result before its day is over would let a retry take effect twice.
@@ -659,10 +659,10 @@ fn idempotency_keys_last_a_day_and_are_limited_per_sender() {
         send(&mut world, "busy", &n.to_string());
     }
     assert_eq!(send(&mut world, "busy", "one more"), ApplyResult::Refused(CommandError::KeysUsedUp));
-    assert_eq!(send(&mut world, "busy", "0"), first, "the oldest is still known");
+    assert_eq!(send(&mut world, "busy", "0"), first, "the oldest key must still return its result");
     assert_ne!(send(&mut world, "other", "0"), ApplyResult::Refused(CommandError::KeysUsedUp));
     world.state = State::from_bytes(&world.state.to_bytes()).unwrap();
-    assert_eq!(send(&mut world, "busy", "one more"), ApplyResult::Refused(CommandError::KeysUsedUp), "a snapshot changes nothing");
+    assert_eq!(send(&mut world, "busy", "one more"), ApplyResult::Refused(CommandError::KeysUsedUp), "the limit must survive a snapshot");
     world.now = world.now + REQUEST_KEPT_FOR;
     assert_ne!(send(&mut world, "busy", "one more"), ApplyResult::Refused(CommandError::KeysUsedUp));
 }
@@ -701,17 +701,17 @@ fn old_and_foreign_reports_are_ignored() {
     let mut world = World::new(2);
     world.deploy("web", WorkloadSpec { copies: Some(1), ..spec() });
     world.run(2);
-    let copy = world.replicas("web")[0].clone();
-    let mut old = AllocStatus::clone(copy.status.as_ref().unwrap());
+    let replica = world.replicas("web")[0].clone();
+    let mut old = AllocStatus::clone(replica.status.as_ref().unwrap());
     old.ready = false;
     assert!(matches!(
-        world.apply(Command::Report { node: copy.node, statuses: vec![old.clone()], gone: vec![] }),
+        world.apply(Command::Report { node: replica.node, statuses: vec![old.clone()], gone: vec![] }),
         ApplyResult::Unchanged { .. }
     ));
     old.seq += 1;
-    let other = world.state.nodes.keys().copied().find(|n| *n != copy.node).unwrap();
+    let other = world.state.nodes.keys().copied().find(|n| *n != replica.node).unwrap();
     assert!(matches!(
-        world.apply(Command::Report { node: other, statuses: vec![old], gone: vec![copy.id] }),
+        world.apply(Command::Report { node: other, statuses: vec![old], gone: vec![replica.id] }),
         ApplyResult::Unchanged { .. }
     ));
     assert!(world.replicas("web")[0].is_ready());
@@ -735,32 +735,32 @@ fn oom_kill_is_reported_despite_immediate_restart() {
     let mut world = World::new(1);
     world.deploy("web", WorkloadSpec { copies: Some(1), ..spec() });
     world.run(2);
-    let copy = world.replicas("web")[0].clone();
+    let replica = world.replicas("web")[0].clone();
     let oom = Some(optimus_common::reason::Oom { limit: Bytes::mib(64), peak: Bytes::mib(64), kills: 1 });
     let exit = Exit { code: None, signal: Some(9), oom, at: world.now, ran_for: Span::secs(3) };
-    let old = AllocStatus::clone(copy.status.as_ref().unwrap());
+    let old = AllocStatus::clone(replica.status.as_ref().unwrap());
     // One report covers both the exit and the restart.
     let status = AllocStatus { seq: old.seq + 1, last_exit: Some(exit), ready: false, reason: Some(Reason::Starting), restarts: 1, ..old };
-    world.apply(Command::Report { node: copy.node, statuses: vec![status], gone: vec![] });
+    world.apply(Command::Report { node: replica.node, statuses: vec![status], gone: vec![] });
     let events: Vec<String> = world.state.events.values().filter(|e| e.kind == EventKind::CopyExited).map(|e| e.render_message()).collect();
     assert_eq!(events, ["out of memory: killed at its limit of 64 MiB (peak 64 MiB) after 3s"]);
     // The explanation also shows it until the replica is ready again.
-    let told = view::explain_allocation(&world.state, &world.replicas("web")[0], world.now).summary;
-    assert!(told.ends_with(&events[0]), "{told}");
+    let summary = view::explain_allocation(&world.state, &world.replicas("web")[0], world.now).summary;
+    assert!(summary.ends_with(&events[0]), "{summary}");
 }
 
 #[test]
 fn future_timestamps_from_skewed_leader_are_not_awaited() {
     let mut world = World::new(1);
-    let right = world.now;
-    world.now = right + Span::secs(3600);
+    let correct_time = world.now;
+    world.now = correct_time + Span::secs(3600);
     world.deploy("web", spec());
     world.reconcile();
     world.step_agents();
-    assert!(world.state.allocs.values().all(|a| a.status.as_ref().unwrap().ready_since > Some(right)));
-    let gave_up = SlotFailures { release: 1, count: 4, last_at: world.now, nodes: vec![], other: None };
-    world.state.failures.insert((key("web"), 2), gave_up);
-    world.now = right;
+    assert!(world.state.allocs.values().all(|a| a.status.as_ref().unwrap().ready_since > Some(correct_time)));
+    let failures = SlotFailures { release: 1, count: 4, last_at: world.now, nodes: vec![], other: None };
+    world.state.failures.insert((key("web"), 2), failures);
+    world.now = correct_time;
     world.run(2);
     assert_eq!(world.ready("web"), 3);
     assert_eq!(world.deployment("web").phase, DeploymentPhase::Succeeded);
@@ -780,7 +780,11 @@ fn server_joins_once_per_token_and_ids_are_not_reused() {
     let admit = |token, key: u8, level| Command::AdmitServer { token, server: facts(level), key_fingerprint: vec![key] };
     assert!(matches!(apply(&mut state, admit(None, 1, 2)), ApplyResult::Done { .. }));
     assert!(matches!(apply(&mut state, admit(None, 1, 2)), ApplyResult::Unchanged { .. }), "a retry");
-    assert_eq!(apply(&mut state, admit(None, 2, 2)), ApplyResult::Refused(CommandError::TokenUnknown), "one founder only");
+    assert_eq!(
+        apply(&mut state, admit(None, 2, 2)),
+        ApplyResult::Refused(CommandError::TokenUnknown),
+        "only the first server may join without a token"
+    );
 
     let (servers, agents) = (TokenId(id(2)), TokenId(id(3)));
     for (id, role) in [(servers, Role::Server), (agents, Role::Agent)] {
@@ -790,9 +794,15 @@ fn server_joins_once_per_token_and_ids_are_not_reused() {
     assert_eq!(apply(&mut state, admit(Some(agents), 2, 2)), ApplyResult::Refused(wrong));
     let node =
         Command::AdmitNode { token: servers, node: NodeId(id(9)), name: "n".into(), key_fingerprint: vec![9], certificate_expires_at: at };
-    assert!(matches!(apply(&mut state, node), ApplyResult::Refused(CommandError::TokenRole { .. })), "nor the other way round");
+    assert!(
+        matches!(apply(&mut state, node), ApplyResult::Refused(CommandError::TokenRole { .. })),
+        "a server token must not admit a node"
+    );
     assert!(matches!(apply(&mut state, admit(Some(servers), 2, 2)), ApplyResult::Done { .. }));
-    assert!(matches!(apply(&mut state, admit(Some(servers), 2, 2)), ApplyResult::Unchanged { .. }), "a retry burns no second use");
+    assert!(
+        matches!(apply(&mut state, admit(Some(servers), 2, 2)), ApplyResult::Unchanged { .. }),
+        "a retry must not consume another use of the token"
+    );
     let second = *state.servers.keys().max().unwrap();
 
     // The version is raised only to what all servers support, and newer commands are rejected until then.
@@ -801,7 +811,10 @@ fn server_joins_once_per_token_and_ids_are_not_reused() {
     assert!(matches!(apply(&mut state, Command::RaiseVersion { to: 2 }), ApplyResult::Done { .. }));
     assert!(matches!(apply(&mut state, admit(Some(servers), 3, 1)), ApplyResult::Refused(CommandError::TooOld { cluster: 2, server: 1 })));
 
-    assert!(matches!(apply(&mut state, Command::ForgetServer { id: second }), ApplyResult::Unchanged { .. }), "it is not leaving");
+    assert!(
+        matches!(apply(&mut state, Command::ForgetServer { id: second }), ApplyResult::Unchanged { .. }),
+        "a server that is not leaving must not be forgotten"
+    );
     assert!(matches!(apply(&mut state, Command::RemoveServer { id: second }), ApplyResult::Done { .. }));
     assert_eq!(apply(&mut state, Command::RemoveServer { id: 1 }), ApplyResult::Refused(CommandError::LastServer(1)));
     assert!(matches!(apply(&mut state, Command::ForgetServer { id: second }), ApplyResult::Done { .. }));
@@ -813,8 +826,8 @@ fn server_joins_once_per_token_and_ids_are_not_reused() {
 #[test]
 fn returned_node_does_not_block_another_slot() {
     let mut world = World::new(2);
-    let fixed = |n, copies| WorkloadSpec {
-        copies: Some(copies),
+    let fixed = |n, replicas| WorkloadSpec {
+        copies: Some(replicas),
         ports: vec![Port { name: Name::new("http").unwrap(), fixed: Some(80) }],
         ..spec_version(n)
     };
@@ -825,13 +838,13 @@ fn returned_node_does_not_block_another_slot() {
     world.apply(Command::NodeDown { node });
     world.deploy("db", fixed(2, 1));
     world.reconcile();
-    assert_eq!(world.replicas("db").len(), 2, "one of them on the node that does not answer");
+    assert_eq!(world.replicas("db").len(), 2, "the replica on the down node must remain beside its replacement");
     // The node returns just as a new release needs a second replica, so slot 0 holds the port on both nodes.
     world.apply(Command::NodeUp { node, facts: facts(&name) });
     world.deploy("db", fixed(3, 2));
     world.run(30);
-    let copies = world.replicas("db");
-    assert_eq!(copies.iter().map(|a| (a.index, a.release, a.is_ready())).collect::<Vec<_>>(), [(0, 3, true), (1, 3, true)]);
+    let replicas = world.replicas("db");
+    assert_eq!(replicas.iter().map(|a| (a.index, a.release, a.is_ready())).collect::<Vec<_>>(), [(0, 3, true), (1, 3, true)]);
     assert_eq!(world.deployment("db").phase, DeploymentPhase::Succeeded);
 }
 
@@ -846,10 +859,10 @@ fn restored_cluster_tracks_unknown_allocs_until_resumed() {
     };
     assert!(matches!(world.apply(report(Phase::Running)), ApplyResult::Unchanged { .. }));
     world.state.cluster.as_mut().unwrap().rest = Some(RecoveryHold::default());
-    let strangers = |world: &World| world.state.cluster.as_ref().unwrap().rest.as_ref().map(|rest| rest.strangers.len());
+    let unknown_allocs = |world: &World| world.state.cluster.as_ref().unwrap().rest.as_ref().map(|hold| hold.strangers.len());
     for (phase, count) in [(Phase::Running, 1), (Phase::Running, 1), (Phase::Stopped, 0)] {
         world.apply(report(phase));
-        assert_eq!(strangers(&world), Some(count));
+        assert_eq!(unknown_allocs(&world), Some(count));
     }
     assert!(
         view::status(&world.state, Some(1), 1, 1, &view::SummaryCache::default(), |_| true)
@@ -858,7 +871,7 @@ fn restored_cluster_tracks_unknown_allocs_until_resumed() {
             .contains("optimus cluster resume")
     );
     world.apply(Command::ResumeCluster);
-    assert_eq!((strangers(&world), world.state.is_in_recovery_hold()), (None, false));
+    assert_eq!((unknown_allocs(&world), world.state.is_in_recovery_hold()), (None, false));
 }
 
 #[test]

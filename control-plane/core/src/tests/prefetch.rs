@@ -13,7 +13,7 @@ fn spec_with_artifact(n: u8) -> WorkloadSpec {
 
 /// Deploys a second release while the first runs on both nodes.
 fn updating(kind: Kind) -> World {
-    let of = |n| WorkloadSpec { kind, copies: (kind == Kind::Service).then_some(2), ..spec_with_artifact(n) };
+    let release_spec = |n| WorkloadSpec { kind, copies: (kind == Kind::Service).then_some(2), ..spec_with_artifact(n) };
     let mut world = World::new(2);
     let server = *world.state.servers.keys().next().unwrap();
     for n in 1..=2 {
@@ -21,10 +21,10 @@ fn updating(kind: Kind) -> World {
         world.apply(Command::Artifact(ArtifactChange::Held { digest, size: Bytes(1), server, made_of: None }));
     }
     world.observations.fetched = Some(BTreeMap::new());
-    world.deploy("web", of(1));
+    world.deploy("web", release_spec(1));
     world.run(3);
-    assert_eq!((world.ready("web"), world.prefetches.len()), (2, 0), "nothing runs yet that could suffer");
-    world.deploy("web", of(2));
+    assert_eq!((world.ready("web"), world.prefetches.len()), (2, 0), "a first deployment must not prefetch");
+    world.deploy("web", release_spec(2));
     world.run(3);
     world
 }
@@ -39,19 +39,19 @@ impl World {
 fn old_replicas_run_until_prefetch_completes() {
     for kind in [Kind::Service, Kind::Daemon] {
         let mut world = updating(kind);
-        let asked = world.prefetches.clone();
+        let prefetches = world.prefetches.clone();
         let shown = view::deployment(&world.state, &world.deployment("web"));
-        assert_eq!((world.ready("web"), asked.len(), shown.phase), (2, 2, DeploymentPhase::Preparing));
+        assert_eq!((world.ready("web"), prefetches.len(), shown.phase), (2, 2, DeploymentPhase::Preparing));
         assert_eq!(shown.reason.unwrap().message, "downloading the image or artifact");
         assert!(world.replicas("web").iter().all(|a| a.release == 1));
-        assert!(!world.reconcile(), "waiting writes nothing");
+        assert!(!world.reconcile(), "waiting for a prefetch must not produce a plan");
 
-        world.record_prefetch(asked[0], PrefetchResult::Done);
-        world.record_prefetch(asked[1], PrefetchResult::Retrying("the disk is full".into()));
+        world.record_prefetch(prefetches[0], PrefetchResult::Done);
+        world.record_prefetch(prefetches[1], PrefetchResult::Retrying("the disk is full".into()));
         world.run(3);
         let shown = view::deployment(&world.state, &world.deployment("web"));
         assert_eq!((shown.phase, &*shown.reason.unwrap().message), (DeploymentPhase::Preparing, "host-1: the disk is full"));
-        world.record_prefetch(asked[1], PrefetchResult::Done);
+        world.record_prefetch(prefetches[1], PrefetchResult::Done);
         world.run(9);
         assert_eq!((world.deployment("web").phase, world.ready("web")), (DeploymentPhase::Succeeded, 2));
         assert!(world.replicas("web").iter().all(|a| a.release == 2));
@@ -78,9 +78,9 @@ fn failed_prefetch_rolls_back_without_touching_replicas() {
 fn prefetch_failure_on_one_node_does_not_block() {
     for kind in [Kind::Service, Kind::Daemon] {
         let mut world = updating(kind);
-        let asked = world.prefetches.clone();
-        world.record_prefetch(asked[0], PrefetchResult::Done);
-        world.record_prefetch(asked[1], PrefetchResult::Failed("the disk is full".into()));
+        let prefetches = world.prefetches.clone();
+        world.record_prefetch(prefetches[0], PrefetchResult::Done);
+        world.record_prefetch(prefetches[1], PrefetchResult::Failed("the disk is full".into()));
         world.run(9);
         assert_eq!(world.deployment("web").phase, DeploymentPhase::Succeeded);
     }

@@ -19,6 +19,7 @@ pub(super) enum Act {
         cpu: u16,
         version: u8,
         fixed: bool,
+        /// Selects the rollout configuration, the disconnect policy and the release command.
         way: u8,
     },
     Scale {
@@ -153,20 +154,20 @@ pub(super) fn perform(world: &mut World, act: &Act) {
 }
 
 /// Applies one of several rollout configurations.
-fn set_rollout_variant(update: &mut UpdatePolicy, way: u8) {
-    update.strategy = [Strategy::Rolling, Strategy::Canary, Strategy::BlueGreen][usize::from(way % 3)];
-    update.canary = if way < 6 { CountOrPercent::Count(1) } else { CountOrPercent::Percent(50) };
+fn set_rollout_variant(update: &mut UpdatePolicy, variant: u8) {
+    update.strategy = [Strategy::Rolling, Strategy::Canary, Strategy::BlueGreen][usize::from(variant % 3)];
+    update.canary = if variant < 6 { CountOrPercent::Count(1) } else { CountOrPercent::Percent(50) };
     update.steps = vec![CanaryStep { weight: 10, bake: Span::secs(2) }, CanaryStep { weight: 50, bake: Span::secs(1) }];
     update.hold = Span::secs(2);
-    update.min_ready = Span::secs(u64::from(way % 5 / 3));
-    (update.max_surge, update.max_unavailable) = match way % 4 {
+    update.min_ready = Span::secs(u64::from(variant % 5 / 3));
+    (update.max_surge, update.max_unavailable) = match variant % 4 {
         0 => (None, None),
         1 => (Some(CountOrPercent::Count(0)), Some(CountOrPercent::Count(1))),
         2 => (Some(CountOrPercent::Percent(50)), Some(CountOrPercent::Count(0))),
         _ => (Some(CountOrPercent::Count(1)), Some(CountOrPercent::Percent(50))),
     };
-    update.auto_promote = way != 4;
-    update.auto_rollback = way != 6;
+    update.auto_promote = variant != 4;
+    update.auto_rollback = variant != 6;
 }
 
 /// Resumes and promotes all deployments that wait for a user.
@@ -197,12 +198,12 @@ pub(super) fn assert_converges(world: &mut World) {
     for deployment in world.state.deployments.values() {
         assert!(deployment.phase.is_final(), "{deployment:?} never ended");
     }
-    assert!(!world.reconcile(), "it still has something to do");
+    assert!(!world.reconcile(), "the reconciler must be idle");
     for workload in world.state.workloads.values().filter(|w| !w.stopped) {
         for index in 0..workload.copies {
-            let copies = world.state.allocs_of(&workload.key).filter(|a| a.run && a.index == index).count();
+            let replicas = world.state.allocs_of(&workload.key).filter(|a| a.run && a.index == index).count();
             let unplaced = reconciler::unplaced_reason(&world.state, workload, index, world.now);
-            assert!(copies == 1 || unplaced.is_some(), "{}-{index} has {copies} copies", workload.key);
+            assert!(replicas == 1 || unplaced.is_some(), "{}-{index} has {replicas} copies", workload.key);
         }
     }
 }
@@ -210,10 +211,14 @@ pub(super) fn assert_converges(world: &mut World) {
 /// Asserts that no node is overcommitted and no port is assigned twice.
 fn assert_no_overcommit(state: &State) {
     for (id, node) in &state.nodes {
-        let taken = scheduler::allocated_resources(state, *id);
-        assert!(taken.cpu <= u64::from(node.facts.cpu.0) && taken.memory <= node.facts.memory.0, "{} is overcommitted", node.facts.name);
+        let allocated = scheduler::allocated_resources(state, *id);
+        assert!(
+            allocated.cpu <= u64::from(node.facts.cpu.0) && allocated.memory <= node.facts.memory.0,
+            "{} is overcommitted",
+            node.facts.name
+        );
         let ports: Vec<u16> = state.allocs_on(*id).filter(|a| a.holds_resources()).flat_map(|a| a.ports.iter().map(|p| p.1)).collect();
-        assert_eq!(ports.len(), taken.ports.len(), "a port of {} is there twice", node.facts.name);
+        assert_eq!(ports.len(), allocated.ports.len(), "a port of {} is assigned twice", node.facts.name);
     }
 }
 
@@ -221,15 +226,15 @@ proptest! {
     #[test]
     fn property_no_overcommit_and_replay_agrees(acts in proptest::collection::vec(act(), 1..25)) {
         let mut world = World::new(3);
-        let (mut seen, mut glances) = (world.state.clone(), SummaryCache::new(&world.state));
+        let (mut previous, mut summaries) = (world.state.clone(), SummaryCache::new(&world.state));
         for act in &acts {
             perform(&mut world, act);
             for _ in 0..6 {
                 let decided = world.reconcile();
                 assert_no_overcommit(&world.state);
-                glances.update(&world.state, &state_diff::between(&seen, &world.state));
-                seen = world.state.clone();
-                prop_assert!(glances.all(&seen).eq(SummaryCache::default().all(&seen)), "a workload is doing something else than is remembered");
+                summaries.update(&world.state, &state_diff::between(&previous, &world.state));
+                previous = world.state.clone();
+                prop_assert!(summaries.all(&previous).eq(SummaryCache::default().all(&previous)), "the cached summaries must match freshly computed ones");
                 if !(world.step_agents() | decided) {
                     break;
                 }
@@ -256,7 +261,7 @@ proptest! {
             perform(&mut world, act);
         }
         let lost = lost.index(world.log.len());
-        let (mut one, mut other, mut twins) = (State::default(), State::default(), StateComparator::default());
+        let (mut one, mut other, mut comparator) = (State::default(), State::default(), StateComparator::default());
         for (n, (index, proposal)) in world.log.iter().enumerate() {
             one.apply(*index, proposal.clone());
             if n == lost {
@@ -267,7 +272,7 @@ proptest! {
             if n % 16 == 7 {
                 other = State::from_bytes(&other.to_bytes()).unwrap();
             }
-            prop_assert_eq!(twins.are_equal(&one, &other), one == other, "entry {}, {} was lost", n, lost);
+            prop_assert_eq!(comparator.are_equal(&one, &other), one == other, "entry {}, {} was lost", n, lost);
         }
     }
 
@@ -291,8 +296,8 @@ proptest! {
             if !outcome.plan.is_empty() {
                 world.apply(Command::Plan(outcome.plan.clone()));
                 let before = world.state.clone();
-                let again = world.apply(Command::Plan(outcome.plan));
-                let unchanged = matches!(again, ApplyResult::Unchanged { .. });
+                let repeated = world.apply(Command::Plan(outcome.plan));
+                let unchanged = matches!(repeated, ApplyResult::Unchanged { .. });
                 prop_assert!(unchanged);
                 prop_assert_eq!(State { index: before.index, ..world.state.clone() }, before);
             }
@@ -306,8 +311,8 @@ proptest! {
             perform(&mut world, act);
             // A few passes are needed: a failed replica is stopped before it is replaced, a failed deployment first
             // starts its rollback, and one set back by a lost node goes through its phases one by one.
-            let looks = (0..6).take_while(|_| world.reconcile()).count();
-            prop_assert!(looks < 6, "after {act:?} it finds something new each time");
+            let passes = (0..6).take_while(|_| world.reconcile()).count();
+            prop_assert!(passes < 6, "the reconciler did not become idle after {act:?}");
         }
     }
 
@@ -326,27 +331,27 @@ proptest! {
         world.deploy("web", spec(1));
         world.run(1);
         world.deploy("web", spec(2));
-        let mut looks = 0;
+        let mut passes = 0;
         loop {
             let decided = world.reconcile();
-            looks += u32::from(decided);
-            prop_assert!(world.replicas("web").iter().filter(|a| a.is_ready()).count() as u32 + parallel >= copies, "too few are left ready");
+            passes += u32::from(decided);
+            prop_assert!(world.replicas("web").iter().filter(|a| a.is_ready()).count() as u32 + parallel >= copies, "too few replicas stayed ready");
             if !(world.step_agents() | decided) {
                 break;
             }
         }
         prop_assert!(world.replicas("web").len() as u32 == copies && world.replicas("web").iter().all(|a| a.release == 2));
         // One or two more passes finish the deployment.
-        prop_assert!(looks <= 2 * copies + 2, "{looks} looks for {copies} copies");
+        prop_assert!(passes <= 2 * copies + 2, "{passes} passes for {copies} replicas");
     }
 
     #[test]
     fn property_planner_agrees_with_feasibility_check(acts in proptest::collection::vec(act(), 0..12), cpu in 10u32..4000, fixed: bool, ports in 0u16..4) {
         let mut world = World::new(3);
         for (_, node) in world.state.nodes.clone() {
-            let mut few = node.facts.clone();
-            few.ports = (20_000, 20_000 + ports);
-            world.apply(Command::NodeUp { node: node.id, facts: few });
+            let mut narrow_ports = node.facts.clone();
+            narrow_ports.ports = (20_000, 20_000 + ports);
+            world.apply(Command::NodeUp { node: node.id, facts: narrow_ports });
         }
         for act in acts.iter().filter(|act| !matches!(act, Act::NodeUp(_))) {
             perform(&mut world, act);
@@ -356,9 +361,9 @@ proptest! {
         spec.ports[0].fixed = fixed.then_some(80);
         let (state, now) = (&world.state, world.now);
         let alloc = AllocId(id(77));
-        let ask = scheduler::PlacementRequest { key: &key("new"), spec: &spec, alloc, avoid_nodes: &[] };
+        let request = scheduler::PlacementRequest { key: &key("new"), spec: &spec, alloc, avoid_nodes: &[] };
         let anywhere = state.nodes.keys().any(|node| scheduler::fits(state, *node, &key("new"), &spec, None, now).is_ok());
-        let planned = scheduler::SchedulerView::new(state, now).place(ask);
+        let planned = scheduler::SchedulerView::new(state, now).place(request);
         prop_assert_eq!(planned.is_some(), anywhere);
         prop_assert_eq!(scheduler::unschedulable_reason(state, &key("new"), &spec, now).is_none(), anywhere);
         if let Some((node, ports)) = planned {

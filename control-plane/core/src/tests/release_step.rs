@@ -25,21 +25,25 @@ fn replicas_start_after_command_succeeds() {
     world.deploy("web", migrating(1));
     world.run(20);
     let shown = view::deployment(&world.state, &world.deployment("web"));
-    assert_eq!(shown.phase, DeploymentPhase::Preparing, "longer than the deadline: the command has its own");
+    assert_eq!(shown.phase, DeploymentPhase::Preparing, "the deployment deadline must not apply to the release command");
     assert!(shown.reason.unwrap().message.starts_with("the release command for release 1 is running on host-"));
-    let copies = world.replicas("web");
-    assert_eq!(copies.iter().map(|a| a.name()).collect::<Vec<_>>(), ["web-release"]);
-    assert_eq!(shown.release_step, Some(copies[0].id));
-    let allocs = reconciler::desired_allocs(&world.state, copies[0].node);
+    let replicas = world.replicas("web");
+    assert_eq!(replicas.iter().map(|a| a.name()).collect::<Vec<_>>(), ["web-release"]);
+    assert_eq!(shown.release_step, Some(replicas[0].id));
+    let allocs = reconciler::desired_allocs(&world.state, replicas[0].node);
     let desired = reconciler::encode_desired(&world.state, allocs, &|_, _| None).unwrap();
-    let as_told = desired[0].spec().unwrap();
-    assert_eq!((as_told.kind, as_told.timeout, as_told.run.argv()), (Kind::Job, Some(Span::secs(30)), vec!["migrate".to_owned()]));
+    let sent_spec = desired[0].spec().unwrap();
+    assert_eq!((sent_spec.kind, sent_spec.timeout, sent_spec.run.argv()), (Kind::Job, Some(Span::secs(30)), vec!["migrate".to_owned()]));
 
     world.release_command_exit = Some(0);
     world.run(3);
     assert_eq!((world.deployment("web").phase, world.ready("web")), (DeploymentPhase::Succeeded, 2));
-    assert_eq!((world.commands().len(), world.replicas("web").len()), (1, 2), "its record is kept, and it is no copy");
-    assert!(!world.reconcile(), "at rest");
+    assert_eq!(
+        (world.commands().len(), world.replicas("web").len()),
+        (1, 2),
+        "the command's allocation must be kept but not count as a replica"
+    );
+    assert!(!world.reconcile(), "the reconciler must be idle");
 
     // The next release runs the command again. A restart and a scale do not.
     world.deploy("web", migrating(2));
@@ -138,7 +142,7 @@ fn command_is_not_rerun_after_node_loss() {
     world.run(2);
     let command = world.commands()[0].clone();
     // A late plan from a previous leader changes nothing.
-    let again = crate::state::Placement {
+    let late_placement = crate::state::Placement {
         alloc: AllocId(world.next_id()),
         key: key("web"),
         index: RELEASE_SLOT,
@@ -146,11 +150,15 @@ fn command_is_not_rerun_after_node_loss() {
         node: command.node,
         ports: vec![],
     };
-    let plan = Plan { place: vec![again], ..Plan::default() };
+    let plan = Plan { place: vec![late_placement], ..Plan::default() };
     assert!(matches!(world.apply(Command::Plan(plan)), ApplyResult::Unchanged { .. }));
     world.apply(Command::NodeDown { node: command.node });
     world.run(30);
-    assert_eq!((world.deployment("web").phase, world.commands().len()), (DeploymentPhase::Preparing, 1), "it may still be at work");
+    assert_eq!(
+        (world.deployment("web").phase, world.commands().len()),
+        (DeploymentPhase::Preparing, 1),
+        "the command must not be rerun while it may still be running"
+    );
     world.run(RELEASE_STEP_MARGIN.0 / 1000 + 5);
     let deployment = world.deployment("web");
     assert_eq!((deployment.phase, world.commands().len()), (DeploymentPhase::Failed, 1));
@@ -168,7 +176,7 @@ fn newer_deployment_waits_for_previous_command() {
         world.reconcile();
     }
     let commands = world.commands();
-    assert_eq!((commands.len(), commands[0].run), (1, false), "told to stop, and the next not there yet");
+    assert_eq!((commands.len(), commands[0].run), (1, false), "the next command must wait until the previous one has stopped");
     world.run(3);
     let commands = world.commands();
     assert_eq!((commands.len(), commands[1].release, commands[1].run), (2, 2, true));
@@ -194,7 +202,7 @@ fn aborted_deployment_ends_after_command_stops() {
         world.reconcile();
     }
     let command = world.commands().pop().unwrap();
-    assert_eq!((command.release, command.run, command.has_ended()), (2, false, false), "told to stop, and still at work");
+    assert_eq!((command.release, command.run, command.has_ended()), (2, false, false), "the command must be stopping but not yet ended");
     assert_eq!(world.deployment("web").phase, DeploymentPhase::RollingBack);
     world.run(2);
     assert_eq!((world.deployment("web").phase, world.ready("web")), (DeploymentPhase::Cancelled, 2));

@@ -23,8 +23,8 @@ fn running(state: &State, key: &WorkloadKey) -> u32 {
 }
 
 /// Counts the workload's slots that have a serving replica.
-fn serving(state: &State, key: &WorkloadKey, copies: u32) -> u32 {
-    let serves = |a: &&std::sync::Arc<Alloc>| runs(state, a) && a.index < copies && a.is_ready() && a.draining_since.is_none();
+fn serving(state: &State, key: &WorkloadKey, replicas: u32) -> u32 {
+    let serves = |a: &&std::sync::Arc<Alloc>| runs(state, a) && a.index < replicas && a.is_ready() && a.draining_since.is_none();
     state.allocs_of(key).filter(serves).map(|a| a.index).collect::<BTreeSet<_>>().len() as u32
 }
 
@@ -41,23 +41,23 @@ fn active_deployments(state: &State) -> impl Iterator<Item = &std::sync::Arc<Dep
 fn bounds(state: &State, workload: &Workload) -> (u32, u32, u32) {
     let newest = workload.deployment.and_then(|id| state.deployments.get(&id));
     let deployment = newest.filter(|d| !d.phase.is_final() || crate::state::keeps_previous_release(workload, d));
-    let own = update_of(state, &workload.key, workload.release);
-    let copies = workload.copies;
-    let slots = deployment.and_then(|d| d.from_copies).unwrap_or(copies).max(copies);
-    let surge = own.max_surge.map_or(own.parallel, |a| a.resolve_ceil(copies));
-    let moves = state.allocs_of(&workload.key).any(|a| a.run && a.migrate);
+    let update = update_of(state, &workload.key, workload.release);
+    let replicas = workload.copies;
+    let slots = deployment.and_then(|d| d.from_copies).unwrap_or(replicas).max(replicas);
+    let surge = update.max_surge.map_or(update.parallel, |a| a.resolve_ceil(replicas));
+    let is_migrating = state.allocs_of(&workload.key).any(|a| a.run && a.migrate);
     let extra = match deployment {
         Some(d) if d.phase.is_forward() && d.keeps_old() => {
             let beside = match d.strategy {
-                Way::BlueGreen => copies,
-                _ => own.canary.resolve_ceil(copies),
+                Way::BlueGreen => replicas,
+                _ => update.canary.resolve_ceil(replicas),
             };
             // During a drain, both sets migrate with the usual surge.
-            beside + if moves { surge } else { 0 }
+            beside + if is_migrating { surge } else { 0 }
         }
         _ => surge,
     };
-    (slots, extra, copies.saturating_sub(own.max_unavailable.map_or(own.parallel, |a| a.resolve_floor(copies))))
+    (slots, extra, replicas.saturating_sub(update.max_unavailable.map_or(update.parallel, |a| a.resolve_floor(replicas))))
 }
 
 /// Asserts that a plan applied at `now` neither exceeded the replica limit nor stopped a replica that had to keep
@@ -67,21 +67,28 @@ fn bounds(state: &State, workload: &Workload) -> (u32, u32, u32) {
 /// replacements until those have settled.
 fn check_plan(before: &State, after: &State, workload: &Workload, lost: &BTreeSet<AllocId>, now: Timestamp) {
     let key = &workload.key;
-    let (slots, most, least) = bounds(before, workload);
-    let back = after.allocs_of(key).filter(|a| runs(after, a) && lost.contains(&a.id)).count() as u32;
-    let (was, is) = (running(before, key), running(after, key));
-    assert!(is <= (slots + most + back).max(was), "{key}: {is} copies run where {slots} and {most} may, {back} are back; {was} ran");
+    let (slots, max_extra, min_serving) = bounds(before, workload);
+    let returned = after.allocs_of(key).filter(|a| runs(after, a) && lost.contains(&a.id)).count() as u32;
+    let (count_before, count_after) = (running(before, key), running(after, key));
+    assert!(
+        count_after <= (slots + max_extra + returned).max(count_before),
+        "{key}: {count_after} replicas run, but the limit is {slots} slots + {max_extra} extra + {returned} returned; {count_before} ran before"
+    );
 
-    let (was, is) = (serving(before, key, workload.copies), serving(after, key, workload.copies));
-    let own = update_of(before, key, workload.release);
+    let (count_before, count_after) = (serving(before, key, workload.copies), serving(after, key, workload.copies));
+    let update = update_of(before, key, workload.release);
     // Without `max_unavailable`, one replica may stop even if too few are serving, or the rollout would never finish.
-    let least = if own.max_unavailable.is_some() { least } else { least.min(was.saturating_sub(1)) };
-    assert!(is >= was.min(least), "{key}: {is} of {} serve, {least} must; {was} did", workload.copies);
+    let min_serving = if update.max_unavailable.is_some() { min_serving } else { min_serving.min(count_before.saturating_sub(1)) };
+    assert!(
+        count_after >= count_before.min(min_serving),
+        "{key}: {count_after} of {} serve, {min_serving} must; {count_before} did",
+        workload.copies
+    );
     // Also, no replica stops first if its replacement could start beside it.
-    let unsaid = own.max_unavailable.is_none() && own.max_surge.is_none();
-    let release = before.release(key, workload.release).filter(|_| unsaid && is < was);
+    let uses_defaults = update.max_unavailable.is_none() && update.max_surge.is_none();
+    let release = before.release(key, workload.release).filter(|_| uses_defaults && count_after < count_before);
     let full = release.is_none_or(|r| scheduler::unschedulable_reason(after, key, &r.spec, now).is_some());
-    assert!(full, "{key}: {is} serve where {was} did, with room for a successor beside them");
+    assert!(full, "{key}: serving replicas dropped to {count_after} from {count_before}, although a replacement could have started first");
 }
 
 /// Replays the log and checks every plan. Each plan must be idempotent, and the replay must end in the same state.
@@ -96,23 +103,23 @@ fn check_every_plan(world: &World) {
                 for workload in before.workloads.values().filter(|w| !w.stopped) {
                     check_plan(&before, &state, workload, &lost, proposal.at);
                 }
-                let mut again = state.clone();
-                again.apply(*index, proposal.clone());
-                assert!(again == state, "the plan at {index} applied twice is not the plan applied once");
+                let mut reapplied = state.clone();
+                reapplied.apply(*index, proposal.clone());
+                assert!(reapplied == state, "the plan at {index} is not idempotent");
             }
             _ => {}
         }
     }
-    assert_eq!(state.digest(), world.state.digest(), "a replay gives another state");
+    assert_eq!(state.digest(), world.state.digest(), "a replay must produce the same state");
 }
 
 /// Returns an upper bound for an unhindered deployment: one deadline for each wait for a replica, plus the timeouts of
 /// the other waits.
 fn max_duration(state: &State, deployment: &Deployment) -> Span {
-    let copies = state.workload(&deployment.key).map_or(0, |w| w.copies).max(deployment.from_copies.unwrap_or(0));
+    let replicas = state.workload(&deployment.key).map_or(0, |w| w.copies).max(deployment.from_copies.unwrap_or(0));
     let update = update_of(state, &deployment.key, deployment.release);
     // One wait for the first replica, and one after each ready replica until the last old one has stopped.
-    let rollout = 1 + copies;
+    let rollout = 1 + replicas;
     let steps = update.canary_steps();
     let (relapses, promotion, bakes, shifts) = match deployment.strategy {
         Way::Rolling => (0, 0, 0, 0),
@@ -121,10 +128,10 @@ fn max_duration(state: &State, deployment: &Deployment) -> Span {
     };
     // Waits for the start, the rollout, each relapse, the promotion and the rollback.
     let waits = 1 + rollout + relapses + promotion + rollout;
-    let share = (bakes + shifts * ROUTERS_MAX_WAIT.0) * u64::from(1 + relapses);
+    let traffic_steps = (bakes + shifts * ROUTERS_MAX_WAIT.0) * u64::from(1 + relapses);
     // The deployment's own release command, and that of the previous deployment, which may still be running.
     let command = update.release.map_or(0, |step| 2 * (step.timeout.0 + RELEASE_STEP_MARGIN.0));
-    Span(deployment.deadline.0 * u64::from(waits) + share + command)
+    Span(deployment.deadline.0 * u64::from(waits) + traffic_steps + command)
 }
 
 /// Immediately resumes or promotes every deployment that waits for a user.
@@ -211,17 +218,17 @@ proptest! {
             return Ok(()); // Too late to abort.
         }
         let kept = deployment.keeps_old() && !acts.iter().any(|act| matches!(act, Act::Tend { .. }));
-        let by_itself = deployment.phase == DeploymentPhase::RollingBack;
+        let is_rolling_back = deployment.phase == DeploymentPhase::RollingBack;
         let answer = world.deployment_action("w0", DeploymentAction::Abort);
-        prop_assert!(by_itself || matches!(answer, ApplyResult::Done { .. }), "{answer:?}");
+        prop_assert!(is_rolling_back || matches!(answer, ApplyResult::Done { .. }), "{answer:?}");
         world.run(max_duration(&world.state, &deployment).0 / 1000);
 
-        let ended = if by_itself { DeploymentPhase::RolledBack } else { DeploymentPhase::Cancelled };
+        let ended = if is_rolling_back { DeploymentPhase::RolledBack } else { DeploymentPhase::Cancelled };
         prop_assert_eq!(world.phase("w0"), ended);
-        let whole = world.replicas("w0");
-        prop_assert!(whole.iter().all(|a| a.release == 1 && a.is_ready()), "{whole:?}");
-        prop_assert!(whole.iter().map(|a| a.index).eq(0..u32::from(copies)), "{whole:?}");
-        prop_assert!(!kept || whole.iter().map(|a| a.id).eq(old), "none of them had to be replaced");
+        let replicas = world.replicas("w0");
+        prop_assert!(replicas.iter().all(|a| a.release == 1 && a.is_ready()), "{replicas:?}");
+        prop_assert!(replicas.iter().map(|a| a.index).eq(0..u32::from(copies)), "{replicas:?}");
+        prop_assert!(!kept || replicas.iter().map(|a| a.id).eq(old), "the old replicas must not be replaced");
         check_every_plan(&world);
     }
 
@@ -241,14 +248,14 @@ proptest! {
                 // A running release command has its own timeout.
                 let begun = deployment.prepared || update_of(&world.state, &deployment.key, deployment.release).release.is_none();
                 let until = view::deployment(&world.state, deployment).deadline_at;
-                prop_assert!(!begun || until.is_none_or(|at| at >= world.now), "{deployment:?} should have gone on at {until:?}");
+                prop_assert!(!begun || until.is_none_or(|at| at >= world.now), "{deployment:?} should have advanced at {until:?}");
             }
         }
         for deployment in world.state.deployments.values() {
             prop_assert!(deployment.phase.is_final(), "{deployment:?} never ended");
         }
         world.run(60);
-        prop_assert!(!world.reconcile() || !world.behaviour.is_empty(), "it still has something to do");
+        prop_assert!(!world.reconcile() || !world.behaviour.is_empty(), "the reconciler must be idle");
     }
 
     /// A rollout takes one pass per `parallel` replicas, plus a fixed number for the traffic steps.
@@ -274,18 +281,18 @@ proptest! {
         world.deploy("web", spec(1));
         world.run(1);
         world.deploy("web", spec(2));
-        let mut looks = 0;
+        let mut passes = 0;
         loop {
             let decided = world.reconcile();
-            prop_assert_eq!(serving(&world.state, &key("web"), copies), copies, "with room for both, nothing is ever missing");
-            looks += u32::from(decided);
+            prop_assert_eq!(serving(&world.state, &key("web"), copies), copies, "with enough capacity, every slot must keep serving");
+            passes += u32::from(decided);
             if !(world.step_agents() | decided) {
                 break;
             }
         }
         prop_assert!(world.replicas("web").len() as u32 == copies && world.replicas("web").iter().all(|a| a.release == 2));
         let (one_by_one, steps) = [(copies, 2), (copies - canary.resolve_ceil(copies), 8), (0, 6)][usize::from(way)];
-        prop_assert!(looks <= one_by_one.div_ceil(parallel) + steps, "{looks} looks for {copies} copies");
+        prop_assert!(passes <= one_by_one.div_ceil(parallel) + steps, "{passes} passes for {copies} replicas");
         check_every_plan(&world);
     }
 }

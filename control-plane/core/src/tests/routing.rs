@@ -36,7 +36,7 @@ fn replica_stops_after_router_ack_or_timeout() {
     assert!(world.state.allocs[&old].run);
     assert!(world.ready("web") >= 2);
     world.ack("edge-1");
-    assert!(!world.reconcile() || world.state.allocs[&old].run, "the other router does not know yet");
+    assert!(!world.reconcile() || world.state.allocs[&old].run, "the replica must keep running until every router has acknowledged");
     world.ack("edge-2");
     world.reconcile();
     assert!(!world.state.allocs[&old].run);
@@ -72,13 +72,13 @@ fn traffic_follows_canary_steps() {
     };
     world.reconcile();
     world.step_agents();
-    assert_eq!((world.routed("web").len(), share(&world)), (6, 0), "ready, and not asked yet");
+    assert_eq!((world.routed("web").len(), share(&world)), (6, 0), "ready canaries must get no traffic before the first step");
     world.run(2);
     assert_eq!(share(&world), 10);
     world.run(6);
     assert_eq!(share(&world), 50);
     world.deployment_action("web", DeploymentAction::Abort);
-    assert_eq!(share(&world), 0, "at once");
+    assert_eq!(share(&world), 0, "an abort must remove the canaries' traffic immediately");
     world.run(3);
     assert_eq!((world.routed("web").len(), share(&world)), (4, 0));
 }
@@ -92,7 +92,7 @@ fn switch_waits_for_routers_and_skips_down_nodes() {
     world.reconcile();
     assert_eq!(world.phase("web"), DeploymentPhase::Shifting);
     world.reconcile();
-    assert_eq!(world.phase("web"), DeploymentPhase::Shifting, "the router has not said so");
+    assert_eq!(world.phase("web"), DeploymentPhase::Shifting, "the switch must wait for the router's acknowledgement");
     world.ack("edge");
     world.reconcile();
     assert_eq!(world.phase("web"), DeploymentPhase::Baking);
@@ -106,14 +106,14 @@ fn switch_waits_for_routers_and_skips_down_nodes() {
 #[test]
 fn future_dated_switch_does_not_wait_for_slow_router() {
     let mut world = updated(2, &blue_green());
-    let right = world.now;
-    world.now = right + Span::secs(36_000);
+    let correct_time = world.now;
+    world.now = correct_time + Span::secs(36_000);
     world.ack("edge");
     world.reconcile();
     world.step_agents();
     world.reconcile();
     assert_eq!(world.phase("web"), DeploymentPhase::Shifting);
-    world.now = right;
+    world.now = correct_time;
     world.apply(Command::AckEndpoints { router: "edge".into(), generation: 0 });
     world.run(1);
     assert_ne!(world.phase("web"), DeploymentPhase::Shifting);
@@ -129,7 +129,7 @@ fn disconnect_replica(disconnect: Option<DisconnectPolicy>) -> (World, NodeId, A
     world.run(2);
     let replacement = world.replicas("web").iter().find(|a| a.id != original.id).unwrap().id;
     let unknown = disconnect.is_some_and(|d| d.keep == ReconnectKeep::Original);
-    assert_eq!(world.state.allocs[&original.id].run, unknown, "it is unknown, not lost");
+    assert_eq!(world.state.allocs[&original.id].run, unknown, "the original must stay desired only if the policy keeps it");
     (world, original.node, original.id, replacement)
 }
 
@@ -207,12 +207,12 @@ fn migrating_replica_stops_after_replacement_is_ready() {
     let moved = world.replicas("web")[0].clone();
     world.apply(Command::Rebalance { moves: vec![moved.id] });
     world.reconcile();
-    assert_eq!((world.replicas("web").len(), world.ready("web")), (3, 2), "first the new one");
+    assert_eq!((world.replicas("web").len(), world.ready("web")), (3, 2), "the replacement must start first");
     world.run(3);
-    let copies = world.replicas("web");
-    assert_eq!((copies.len(), world.ready("web")), (2, 2));
-    assert!(copies.iter().all(|a| a.id != moved.id) && copies[0].node != moved.node);
-    assert!(world.state.failures.is_empty(), "it is no failure");
+    let replicas = world.replicas("web");
+    assert_eq!((replicas.len(), world.ready("web")), (2, 2));
+    assert!(replicas.iter().all(|a| a.id != moved.id) && replicas[0].node != moved.node);
+    assert!(world.state.failures.is_empty(), "a migration must not count as a failure");
 }
 
 #[test]
@@ -225,7 +225,7 @@ fn dry_run_matches_real_deploy() {
         let item = |spec| DeployItem { key: key("web"), spec: Arc::new(spec), source: None, deployment: DeploymentId(id(5)) };
         let before = world.state.clone();
         let plan = plan_deploy(&world.state, vec![item(versioned_spec(2, 4, update.clone()))], world.now).unwrap();
-        assert_eq!(before, world.state, "nothing happened");
+        assert_eq!(before, world.state, "a dry run must not change the state");
         let planned = &plan.workloads[0];
         assert_eq!((plan.truncated, planned.action, planned.release), (false, PlannedAction::Update, 2));
         world.deploy("web", versioned_spec(2, 4, update.clone()));
@@ -256,14 +256,14 @@ fn conditional_deploy_rejects_stale_revision() {
     world.deploy("web", versioned_spec(1, 1, rolling(1)));
     world.run(3);
     let revision = world.state.workload(&key("web")).unwrap().revision;
-    let bound = |world: &mut World, n, revision| {
+    let deploy_if = |world: &mut World, n, revision| {
         let deployment = DeploymentId(world.next_id());
         let items = vec![DeployItem { key: key("web"), spec: Arc::new(versioned_spec(n, 1, rolling(1))), source: None, deployment }];
         world.apply(Command::DeployIf { items, revision })
     };
-    assert!(matches!(bound(&mut world, 2, revision - 1), ApplyResult::Refused(CommandError::ChangedSince { .. })));
-    assert!(matches!(bound(&mut world, 2, revision), ApplyResult::Deployed { .. }));
-    assert!(matches!(bound(&mut world, 3, revision), ApplyResult::Refused(CommandError::ChangedSince { .. })));
+    assert!(matches!(deploy_if(&mut world, 2, revision - 1), ApplyResult::Refused(CommandError::ChangedSince { .. })));
+    assert!(matches!(deploy_if(&mut world, 2, revision), ApplyResult::Deployed { .. }));
+    assert!(matches!(deploy_if(&mut world, 3, revision), ApplyResult::Refused(CommandError::ChangedSince { .. })));
 }
 
 #[test]
@@ -282,7 +282,7 @@ fn canary_analysis_uses_only_current_step_counts() {
         world.apply(Command::CountTraffic { router: "edge".into(), generation, counts })
     };
     count(&mut world, 1000);
-    assert_eq!(world.deployment("web").traffic.new.requests, 0, "nothing is compared yet");
+    assert_eq!(world.deployment("web").traffic.new.requests, 0, "traffic must not be counted before the first step");
     world.run(5);
     assert_eq!(world.deployment("web").phase, DeploymentPhase::Baking);
     count(&mut world, 0);
@@ -290,9 +290,9 @@ fn canary_analysis_uses_only_current_step_counts() {
     assert_eq!((traffic.new.requests, traffic.old.requests), (1000, 3000));
     world.run(65);
     let deployment = world.deployment("web");
-    assert_eq!((deployment.step, deployment.traffic.new.requests), (1, 0), "each step is counted by itself");
-    let counted: Vec<_> = deployment.way.iter().filter_map(|passed| Some((passed.weight?, passed.counted?))).collect();
-    assert_eq!(counted, [(10, 250)], "what was counted of the step before stays known");
+    assert_eq!((deployment.step, deployment.traffic.new.requests), (1, 0), "each step must be counted separately");
+    let counted: Vec<_> = deployment.way.iter().filter_map(|entry| Some((entry.weight?, entry.counted?))).collect();
+    assert_eq!(counted, [(10, 250)], "the history must keep the previous step's counts");
     count(&mut world, 200);
     world.run(3);
     let deployment = world.deployment("web");

@@ -41,6 +41,6 @@ fn all_secrets_excludes_backup_credentials() {
     let policy = BackupPolicy { to: Some("s3://acme/optimus".into()), ..backups::policy() };
     world.deploy("db", WorkloadSpec { backup: Some(Box::new(policy)), ..spec() });
     // The spec names one secret and sets one variable itself. The environment has further secrets.
-    let asks = WorkloadSpec { secrets: vec!["TOKEN".into()], env: BTreeMap::from([("LEVEL".into(), "info".into())]), ..spec() };
-    assert_eq!(world.state.all_secrets_for(&SecretScope::for_workload(&key("web")), &asks), ["TOKEN", "DATABASE_URL"]);
+    let web_spec = WorkloadSpec { secrets: vec!["TOKEN".into()], env: BTreeMap::from([("LEVEL".into(), "info".into())]), ..spec() };
+    assert_eq!(world.state.all_secrets_for(&SecretScope::for_workload(&key("web")), &web_spec), ["TOKEN", "DATABASE_URL"]);
 }

@@ -26,8 +26,8 @@ fn deployment_action(world: &mut World, who: &str, act: DeploymentAction) -> App
 fn users_cannot_approve_own_deployment() {
     let mut world = World::new(3);
     let rules = EnvironmentRules { protected: true, ..EnvironmentRules::default() };
-    let at = SecretScope { project: key("web").project, environment: key("web").environment };
-    world.apply(Command::SetEnvironment { key: at, rules, if_revision: None });
+    let scope = SecretScope { project: key("web").project, environment: key("web").environment };
+    world.apply(Command::SetEnvironment { key: scope, rules, if_revision: None });
     deploy(&mut world, "user ana", spec());
     world.run(10);
     assert_eq!(world.replicas("web").len(), 0);
@@ -96,11 +96,11 @@ fn structured_events_render_like_legacy_messages() {
     assert!(older.events.values().all(|event| event.what.is_none() && !event.message.is_empty()));
     let newest = &world.state.events.get_max().unwrap().1;
     assert!(newest.what.is_some() && newest.message.is_empty());
-    let said = |state: &State| -> Vec<(u64, String)> {
+    let messages = |state: &State| -> Vec<(u64, String)> {
         let others = state.events.values().filter(|event| event.kind != EventKind::ClusterUpgraded);
         others.map(|event| (event.index, event.render_message())).collect()
     };
-    assert_eq!(said(&older), said(&world.state));
+    assert_eq!(messages(&older), messages(&world.state));
 }
 
 #[test]
@@ -113,7 +113,7 @@ fn audit_log_records_before_and_after() {
         let answer = apply_as(&mut world, "admin token", command);
         assert!(matches!(answer, ApplyResult::Done { .. }), "{answer:?}");
         let row = world.state.audit.rows.values().next_back().unwrap();
-        let (before, after) = row.entry.change.as_ref().expect("it says what changed");
+        let (before, after) = row.entry.change.as_ref().expect("the audit entry must record the change");
         (before.describe(crate::state::Wording::Export), after.describe(crate::state::Wording::Export))
     };
     let at = SecretScope { project: name("shop"), environment: name("prod") };
@@ -197,7 +197,10 @@ fn removing_user_removes_bindings_and_sessions() {
     let ana = optimus_common::UserName::new("ana").unwrap();
     let change = |world: &mut World, change| world.apply(Command::Access(change));
     let binding = Binding { subject: Subject::User(ana.clone()), scope: Scope::Everything, role: Name::new("admin").unwrap() };
-    assert!(matches!(change(&mut world, AccessChange::Bind(binding.clone())), ApplyResult::Refused(_)), "there is no such user yet");
+    assert!(
+        matches!(change(&mut world, AccessChange::Bind(binding.clone())), ApplyResult::Refused(_)),
+        "a binding for an unknown user must be rejected"
+    );
     change(&mut world, AccessChange::AddUser { name: ana.clone(), password: None });
     change(&mut world, AccessChange::Bind(binding));
     let session = access::Session {
@@ -217,8 +220,8 @@ fn removing_user_removes_bindings_and_sessions() {
         world.now = world.now + Span(1);
         change(&mut world, AccessChange::OpenSession { id: optimus_common::SessionId(id(n)), session: session.clone() });
     }
-    let held = &world.state.access.sessions;
-    assert_eq!((held.len(), held.contains_key(&optimus_common::SessionId(id(0)))), (access::SESSIONS_PER_USER_MAX, false));
+    let sessions = &world.state.access.sessions;
+    assert_eq!((sessions.len(), sessions.contains_key(&optimus_common::SessionId(id(0)))), (access::SESSIONS_PER_USER_MAX, false));
     change(&mut world, AccessChange::RemoveUser { name: ana });
     let access = &world.state.access;
     assert!(access.users.is_empty() && access.bindings.is_empty() && access.sessions.is_empty());
@@ -256,11 +259,11 @@ fn federated_sessions_expire_weekly_and_logins_are_single_use() {
     let open = |now| AccessChange::OpenAdmitted { hash: hash.clone(), id, session: session(now) };
     let not_admitted = |applied: ApplyResult| matches!(applied, ApplyResult::Refused(CommandError::Access(AccessChangeError::NotAdmitted)));
     let (now, admit) = (world.now, AccessChange::Admit { hash: hash.clone(), user: olga.clone() });
-    assert!(not_admitted(change(&mut world, open(now))), "nobody has let it in");
+    assert!(not_admitted(change(&mut world, open(now))), "a login that was not approved must be rejected");
     change(&mut world, admit.clone());
     world.now = world.now + access::PENDING_LOGIN_TTL;
     let now = world.now;
-    assert!(not_admitted(change(&mut world, open(now))), "too late");
+    assert!(not_admitted(change(&mut world, open(now))), "an expired login must be rejected");
     change(&mut world, admit);
     assert!(matches!(change(&mut world, open(now)), ApplyResult::Done { .. }));
     assert!(not_admitted(change(&mut world, open(now))), "twice");
@@ -300,23 +303,23 @@ fn etag_changes_only_with_user_settings() {
         assert!(matches!(world.apply(command), ApplyResult::Done { .. }));
     }
     let rows = [ObjectRef::User(ana.clone()), ObjectRef::Role(clerk.clone()), ObjectRef::Webhook(chat.clone())];
-    let stamps = |world: &World| rows.clone().map(|row| world.state.etag(&row).expect("it is there"));
-    let before = stamps(&world);
+    let etags = |world: &World| rows.clone().map(|row| world.state.etag(&row).expect("the object must exist"));
+    let before = etags(&world);
 
     let revision = world.state.webhooks[&chat].revision;
     world.apply(vouched("dev"));
     world.apply(Command::Webhook(WebhookChange::Told { name: chat.clone(), revision, told: (900, 0), failed: None, tried: true }));
-    assert_eq!(stamps(&world), before, "what a provider says, and whether a webhook listens, is only observed");
+    assert_eq!(etags(&world), before, "provider groups and webhook deliveries must not change the ETags");
 
     let disabled = AccessChange::SetUser { name: ana.clone(), password: None, disabled: Some(true), keep: None };
     for command in [Command::Access(disabled), role("logs"), set()] {
         assert!(matches!(world.apply(command), ApplyResult::Done { .. }));
     }
-    for (now, before) in stamps(&world).iter().zip(&before) {
+    for (now, before) in etags(&world).iter().zip(&before) {
         assert_ne!(now, before);
     }
     let then = Box::new(Command::Access(AccessChange::RemoveUser { name: ana }));
     let late = Command::If { row: rows[0].clone(), stamp: Some(before[0]), then };
     assert!(matches!(world.apply(late), ApplyResult::Refused(CommandError::NotAsSeen(ObjectRef::User(_)))));
-    assert!(world.state.etag(&ObjectRef::Role(Name::new("viewer").unwrap())).is_some(), "a built-in role is there, too");
+    assert!(world.state.etag(&ObjectRef::Role(Name::new("viewer").unwrap())).is_some(), "a built-in role must have an ETag");
 }

@@ -53,26 +53,26 @@ pub fn recovery_point(state: &State, row: &RecoveryPoint) -> api::RecoveryPoint 
 
 /// Returns the replication status of each secondary destination in the policy.
 fn replication_statuses(row: &BackupRow, policy: Option<&BackupPolicy>) -> Vec<api::BackupCopies> {
-    let places = policy.map(|policy| policy.copies_to.as_slice()).unwrap_or_default();
+    let destinations = policy.map(|policy| policy.copies_to.as_slice()).unwrap_or_default();
     let to_api = |to: &String| {
         let ReplicationStatus { newest, missing, failed } = backups::replication_status(row, to);
         api::BackupCopies { to: to.clone(), newest, missing: missing as u32, failed } // Bounded by `POINTS_MAX`.
     };
-    places.iter().map(to_api).collect()
+    destinations.iter().map(to_api).collect()
 }
 
 /// Lists the repositories of all environments, each with its usage at its last write.
 pub fn repositories(state: &State) -> BTreeMap<String, api::BackupRepository> {
     let mut found: BTreeMap<String, api::BackupRepository> = BTreeMap::new();
     for (key, row) in &state.backups {
-        for seen in &row.repositories {
-            let RepositoryUsageRecord { node, to, usage, at } = &**seen;
+        for record in &row.repositories {
+            let RepositoryUsageRecord { node, to, usage, at } = &**record;
             let RepositoryUsage { stored_bytes, snapshots, restored_bytes, unique_bytes } = *usage;
             let local = BackupDestination::is_local(to.as_deref());
             let node_name = local.then(|| node_name(state, *node));
-            let place = [node_name.as_deref(), to.as_deref()].into_iter().flatten().collect::<Vec<_>>().join(" ");
-            let id = format!("{}/{} {place}", key.project, key.environment);
-            if found.get(&id).is_some_and(|known| known.at > *at) {
+            let location = [node_name.as_deref(), to.as_deref()].into_iter().flatten().collect::<Vec<_>>().join(" ");
+            let id = format!("{}/{} {location}", key.project, key.environment);
+            if found.get(&id).is_some_and(|existing| existing.at > *at) {
                 continue;
             }
             let (project, environment) = (key.project.clone(), key.environment.clone());
@@ -138,13 +138,13 @@ pub fn backup_run(state: &State, key: &WorkloadKey, row: &BackupRun) -> api::Bac
 pub(super) fn describe_backups(state: &State, key: &WorkloadKey, now: Timestamp) -> Option<String> {
     let row = state.backups.get(key)?;
     let newest = row.originals().next_back()?.at;
-    let proved = row.proof.as_ref().map_or_else(
+    let drill_summary = row.proof.as_ref().map_or_else(
         || "no restore test has passed yet".to_owned(),
         |DrillRecord { of, at, took, .. }| {
             format!("the backup from {of} passed a restore test {} ago, in {took}", whole_seconds(now.since(*at)))
         },
     );
-    Some(format!("the latest backup is from {newest}; {proved}"))
+    Some(format!("the latest backup is from {newest}; {drill_summary}"))
 }
 
 pub fn backups(state: &State, key: &WorkloadKey, row: &BackupRow) -> api::WorkloadBackups {

@@ -46,8 +46,8 @@ pub fn deployment(state: &State, row: &Deployment) -> api::Deployment {
     let counted = workload.map_or(*release, |w| w.release);
     let is_held = matches!(phase, DeploymentPhase::Held | DeploymentPhase::Building);
     let counted = if is_held { *release } else { counted };
-    let own = state.release(key, *release);
-    let counted_release = if counted == *release { own } else { state.release(key, counted) };
+    let deployed_release = state.release(key, *release);
+    let counted_release = if counted == *release { deployed_release } else { state.release(key, counted) };
     let wanted = workload.map_or(0, |w| match counted_release {
         // A job is deployed once it may run. It has replicas only while runs are active.
         Some(release) if release.spec.kind == Kind::Job => 0,
@@ -79,7 +79,7 @@ pub fn deployment(state: &State, row: &Deployment) -> api::Deployment {
         build: *build,
         asked_by: asked_by.clone(),
         approved_by: approval.as_ref().map(|approval| approval.by.clone()),
-        promoted_from: own.and_then(|r| r.origin.as_ref()).map(super::origin),
+        promoted_from: deployed_release.and_then(|r| r.origin.as_ref()).map(super::origin),
         traffic: (*traffic != Default::default()).then(|| api::TrafficView {
             new: traffic_side(&traffic.new),
             old: traffic_side(&traffic.old),
@@ -175,8 +175,8 @@ fn waiting_for(state: &State, row: &Deployment) -> Option<Reason> {
             _ => None,
         },
         DeploymentPhase::Preparing => {
-            let lacks = preflight(state, workload, &**state.release(&row.key, row.release)?, row.progress_at);
-            lacks.or_else(|| row.lacks.clone())
+            let unmet = preflight(state, workload, &**state.release(&row.key, row.release)?, row.progress_at);
+            unmet.or_else(|| row.lacks.clone())
         }
         DeploymentPhase::Baking => bake_ends_at(state, row).map(|until| Reason::Baking { until }),
         DeploymentPhase::Promoting if row.keeps_old() => Some(Reason::AwaitingPromotion),

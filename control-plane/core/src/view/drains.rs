@@ -9,19 +9,19 @@ use crate::state::{Node, RebalanceRow, State};
 
 pub(super) fn drain(state: &State, row: &Node) -> Option<api::DrainView> {
     let drain = row.drain.as_ref()?;
-    let left = if drain.done_at.is_some() { vec![] } else { drain::remaining_allocs(state, row.id) };
-    let left = left.into_iter().take(REPLICAS_SHOWN).map(|(copy, why)| api::DrainRemainingReplica { copy, why }).collect();
+    let remaining = if drain.done_at.is_some() { vec![] } else { drain::remaining_allocs(state, row.id) };
+    let remaining = remaining.into_iter().take(REPLICAS_SHOWN).map(|(copy, why)| api::DrainRemainingReplica { copy, why }).collect();
     Some(api::DrainView {
         started_at: drain.started_at,
         deadline: drain.deadline,
         keep_daemons: drain.keep_daemons,
         done_at: drain.done_at,
-        left,
+        left: remaining,
     })
 }
 
 pub fn drain_preview(state: &State, node: NodeId, keep_daemons: bool, now: Timestamp) -> api::DrainPreview {
-    let drain::DrainSimulation { replicas: copies, waves } = drain::preview(state, node, keep_daemons, now);
+    let drain::DrainSimulation { replicas: previewed, waves } = drain::preview(state, node, keep_daemons, now);
     let fate = |drain::PreviewedReplica { replica: copy, key: _, fate }| {
         let (fate, to, reason) = match fate {
             drain::DrainEffect::Moves { to: _, to_name } => ("moves", Some(to_name), None),
@@ -32,7 +32,7 @@ pub fn drain_preview(state: &State, node: NodeId, keep_daemons: bool, now: Times
         };
         api::DrainPreviewEntry { copy, fate: fate.into(), to, reason }
     };
-    api::DrainPreview { node, copies: copies.into_iter().map(fate).collect(), waves }
+    api::DrainPreview { node, copies: previewed.into_iter().map(fate).collect(), waves }
 }
 
 pub fn rebalance_settings(state: &State) -> api::RebalanceSettings {

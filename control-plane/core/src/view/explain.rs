@@ -21,29 +21,29 @@ const NODES_SHOWN: usize = 10;
 
 /// Explains a workload's current status.
 pub fn explain_workload(state: &State, row: &Workload, now: Timestamp) -> api::Explanation {
-    let shown = workload(state, row, now);
+    let view = workload(state, row, now);
     let key = &row.key;
     let mut evidence = vec![format!(
         "release {} should run with {} {}; {} running, {} ready",
         row.release,
-        shown.copies_wanted,
-        if shown.copies_wanted == 1 { "replica" } else { "replicas" },
-        shown.copies_running,
-        shown.copies_ready
+        view.copies_wanted,
+        if view.copies_wanted == 1 { "replica" } else { "replicas" },
+        view.copies_running,
+        view.copies_ready
     )];
-    if let Some(d) = &shown.deployment {
+    if let Some(d) = &view.deployment {
         let name = d.phase.as_str();
         evidence.push(format!("latest deployment ({}) of release {}: {name}", d.trigger, d.release));
         if let Some(reason) = &d.reason {
-            let so = if d.phase.is_final() { "reason" } else { "waiting" };
-            evidence.push(format!("{so}: {}", reason.message));
+            let label = if d.phase.is_final() { "reason" } else { "waiting" };
+            evidence.push(format!("{label}: {}", reason.message));
         }
     }
     for alloc in state.allocs_of(key).filter(|a| a.run && !a.is_ready()).take(EVENTS_SHOWN) {
         let why = allocation_reason(state, alloc).map_or_else(|| "no reason reported".to_owned(), |r| r.to_string());
         evidence.push(format!("{}: {why}", alloc.name()));
     }
-    let mut unschedulable = shown.is_unschedulable();
+    let mut unschedulable = view.is_unschedulable();
     for (index, reason) in reconciler::unplaced_slots(state, row, now, EVENTS_SHOWN) {
         unschedulable |= reason.is_unschedulable();
         evidence.push(format!("{}-{index} is not scheduled: {reason}", key.workload));
@@ -51,23 +51,23 @@ pub fn explain_workload(state: &State, row: &Workload, now: Timestamp) -> api::E
     evidence.extend(backups::describe_backups(state, key, now));
     evidence.extend(placement_evidence(state, row, now));
     let subject = key.to_string();
-    let summary = match (&shown.reason, shown.phase) {
+    let summary = match (&view.reason, view.phase) {
         (_, WorkloadPhase::Stopped) => format!("{} was stopped on request", key.workload),
-        (_, WorkloadPhase::Ready) if shown.spec.kind == Kind::Job => {
-            format!("{} is healthy; replicas running for its active runs: {}", key.workload, shown.copies_ready)
+        (_, WorkloadPhase::Ready) if view.spec.kind == Kind::Job => {
+            format!("{} is healthy; replicas running for its active runs: {}", key.workload, view.copies_ready)
         }
-        (_, WorkloadPhase::Ready) => format!("{} is ready: {} of {} replicas", key.workload, shown.copies_ready, shown.copies_wanted),
+        (_, WorkloadPhase::Ready) => format!("{} is ready: {} of {} replicas", key.workload, view.copies_ready, view.copies_wanted),
         (Some(reason), _) => {
-            format!("{}: {} of {} replicas ready: {}", key.workload, shown.copies_ready, shown.copies_wanted, reason.message)
+            format!("{}: {} of {} replicas ready: {}", key.workload, view.copies_ready, view.copies_wanted, reason.message)
         }
-        (None, _) => format!("{}: {} of {} replicas ready", key.workload, shown.copies_ready, shown.copies_wanted),
+        (None, _) => format!("{}: {} of {} replicas ready", key.workload, view.copies_ready, view.copies_wanted),
     };
     api::Explanation {
         summary,
         allocation: None,
         placement: unschedulable.then(|| placement_failures(state, row, now)).flatten(),
-        hint: shown.reason.as_ref().filter(|_| shown.phase != WorkloadPhase::Ready).map(|r| r.hint.clone()),
-        workload: shown,
+        hint: view.reason.as_ref().filter(|_| view.phase != WorkloadPhase::Ready).map(|r| r.hint.clone()),
+        workload: view,
         evidence,
         events: events_of(state, |s| s == subject || s.strip_prefix(&subject).is_some_and(|rest| rest.starts_with('-'))),
     }
@@ -81,12 +81,12 @@ fn placement_evidence(state: &State, row: &Workload, now: Timestamp) -> Vec<Stri
     let mut lines: Vec<String> = evaluations
         .into_iter()
         .take(NODES_SHOWN)
-        .map(|j| match j.result {
+        .map(|evaluation| match evaluation.result {
             Ok(score) => {
                 let terms: Vec<String> = score.terms().iter().map(|(name, value)| format!("{name} {value}")).collect();
-                format!("another replica could run on {} (scores out of 1000: {})", j.name, terms.join(", "))
+                format!("another replica could run on {} (scores out of 1000: {})", evaluation.name, terms.join(", "))
             }
-            Err(refusal) => format!("another replica could not run on {}: {refusal}", j.name),
+            Err(refusal) => format!("another replica could not run on {}: {refusal}", evaluation.name),
         })
         .collect();
     if more > 0 {
@@ -97,64 +97,64 @@ fn placement_evidence(state: &State, row: &Workload, now: Timestamp) -> Vec<Stri
 
 /// Explains an allocation's current status.
 pub fn explain_allocation(state: &State, row: &Alloc, now: Timestamp) -> api::Explanation {
-    let shown = allocation(state, row);
+    let view = allocation(state, row);
     let name = row.name();
     let mut evidence = Vec::new();
-    let node = shown.node_name.clone().unwrap_or_else(|| row.node.to_string());
+    let node = view.node_name.clone().unwrap_or_else(|| row.node.to_string());
     evidence.push(format!("release {} placed on {node} at {}", row.release, row.created_at));
-    if !shown.current {
+    if !view.current {
         evidence.push(format!("{node} is not responding; showing the last known state"));
     }
-    if let (Some(pid), Some(at)) = (shown.pid, shown.started_at) {
+    if let (Some(pid), Some(at)) = (view.pid, view.started_at) {
         evidence.push(format!("process {pid} started at {at}, {} ago", whole_seconds(now.since(at))));
     }
     if let Some(Resources { cpu, memory_limit, .. }) = row.status.as_ref().and_then(|s| s.limits) {
         let wanted = state.release(&row.key, row.release).filter(|release| row.awaits_limits(&release.spec));
-        let late = wanted.map_or_else(String::new, |release| {
+        let pending_limits = wanted.map_or_else(String::new, |release| {
             let Resources { cpu, memory_limit, .. } = release.spec.resources;
             format!("; release {} specifies {cpu} cores and {}", release.number, memory_limit.human())
         });
-        evidence.push(format!("limits: {cpu} cores and {} of memory{late}", memory_limit.human()));
+        evidence.push(format!("limits: {cpu} cores and {} of memory{pending_limits}", memory_limit.human()));
     }
-    if shown.restarts > 0 {
-        evidence.push(format!("restarted {} {}", shown.restarts, if shown.restarts == 1 { "time" } else { "times" }));
+    if view.restarts > 0 {
+        evidence.push(format!("restarted {} {}", view.restarts, if view.restarts == 1 { "time" } else { "times" }));
     }
-    if let Some(exit) = &shown.last_exit {
+    if let Some(exit) = &view.last_exit {
         let mut line = format!("last exit: {exit} at {}", exit.at);
         if let Some(oom) = exit.oom {
             line.push_str(&format!("; out of memory: limit {}, peak {}", oom.limit.human(), oom.peak.human()));
         }
         evidence.push(line);
     }
-    for device in &shown.devices {
+    for device in &view.devices {
         evidence.push(format!("has exclusive use of device {} {}", device.kind, device.id));
     }
-    for volume in &shown.volumes {
+    for volume in &view.volumes {
         evidence.push(format!("uses volume {volume} on {node}"));
     }
-    for limit in &shown.unenforced {
+    for limit in &view.unenforced {
         evidence.push(format!("not enforced on this node: {limit}"));
     }
-    let phase = match shown.phase {
-        Phase::Running if shown.ready => "running and ready".to_owned(),
+    let phase = match view.phase {
+        Phase::Running if view.ready => "running and ready".to_owned(),
         Phase::Running => "running, not ready".to_owned(),
         Phase::Backoff => "waiting to restart".to_owned(),
-        Phase::Starting if shown.restarts > 0 => "restarting".to_owned(),
+        Phase::Starting if view.restarts > 0 => "restarting".to_owned(),
         other => format!("{other:?}").to_lowercase(),
     };
-    let summary = match &shown.reason {
+    let summary = match &view.reason {
         Some(reason) if !matches!(reason.detail, Reason::Starting) => format!("{name} is {phase}: {}", reason.message),
         _ => format!("{name} is {phase}"),
     };
     let subject = row.subject();
     let workload_row = state.workload(&row.key);
-    let shown_workload = workload_row.map_or_else(|| workload_of_orphan(row), |w| workload(state, w, now));
+    let workload_view = workload_row.map_or_else(|| workload_of_orphan(row), |w| workload(state, w, now));
     api::Explanation {
         summary,
-        hint: shown.reason.as_ref().filter(|r| !r.detail.is_benign()).map(|r| r.hint.clone()),
-        allocation: Some(shown),
+        hint: view.reason.as_ref().filter(|r| !r.detail.is_benign()).map(|r| r.hint.clone()),
+        allocation: Some(view),
         placement: None,
-        workload: shown_workload,
+        workload: workload_view,
         evidence,
         events: events_of(state, |s| s == subject),
     }
@@ -182,9 +182,9 @@ fn workload_of_orphan(row: &Alloc) -> api::Workload {
     }
 }
 
-fn events_of(state: &State, about: impl Fn(&str) -> bool) -> Vec<api::Event> {
+fn events_of(state: &State, matches_subject: impl Fn(&str) -> bool) -> Vec<api::Event> {
     let mut found: Vec<api::Event> =
-        state.events.values().rev().filter(|e| about(&e.subject)).take(EVENTS_SHOWN).map(|e| event(e)).collect();
+        state.events.values().rev().filter(|e| matches_subject(&e.subject)).take(EVENTS_SHOWN).map(|e| event(e)).collect();
     found.reverse();
     found
 }

@@ -20,9 +20,9 @@ const DEGRADED_SHOWN: usize = 20;
 /// target release.
 pub(super) fn phase(state: &State, row: &Workload, release: Option<&Arc<Release>>, live: &[&Arc<Alloc>]) -> (WorkloadPhase, u32, u32) {
     let (wanted, ready) = wanted_and_ready(state, row, release, live);
-    let under_way = row.deployment.and_then(|id| state.deployments.get(&id)).is_some_and(|d| !d.phase.is_final());
+    let is_deploying = row.deployment.and_then(|id| state.deployments.get(&id)).is_some_and(|d| !d.phase.is_final());
     let failing = job_problem(state, row, release).is_some();
-    let phase = match (row.stopped, under_way, ready >= wanted && !failing) {
+    let phase = match (row.stopped, is_deploying, ready >= wanted && !failing) {
         (true, ..) => WorkloadPhase::Stopped,
         (_, true, _) => WorkloadPhase::Deploying,
         (_, _, true) => WorkloadPhase::Ready,
@@ -43,10 +43,10 @@ fn phase_name(phase: WorkloadPhase) -> &'static str {
 /// Summarizes the visible workloads and all nodes.
 pub fn fleet(state: &State, now: Timestamp, summaries: &SummaryCache, is_visible: impl Fn(&WorkloadKey) -> bool) -> api::FleetSummary {
     let mut summary = api::FleetSummary { index: state.index, ..api::FleetSummary::default() };
-    let mut copies = [0; Phase::ALL.len()];
+    let mut replicas_by_phase = [0; Phase::ALL.len()];
     for (row, workload_summary) in summaries.all(state).filter(|(row, _)| is_visible(&row.key)) {
         let (wanted, ready) = (workload_summary.copies_wanted, workload_summary.copies_ready);
-        copies.iter_mut().zip(workload_summary.copies).for_each(|(sum, count)| *sum += count);
+        replicas_by_phase.iter_mut().zip(workload_summary.copies).for_each(|(sum, count)| *sum += count);
         *summary.workloads.entry(phase_name(workload_summary.phase).into()).or_default() += 1;
         summary.copies_wanted += wanted;
         summary.copies_ready += ready.min(wanted);
@@ -60,8 +60,8 @@ pub fn fleet(state: &State, now: Timestamp, summaries: &SummaryCache, is_visible
             }
         }
     }
-    let copies = Phase::ALL.into_iter().zip(copies).filter(|(_, count)| *count > 0);
-    summary.copies = copies.map(|(phase, count)| (format!("{phase:?}").to_lowercase(), count)).collect();
+    let replicas_by_phase = Phase::ALL.into_iter().zip(replicas_by_phase).filter(|(_, count)| *count > 0);
+    summary.copies = replicas_by_phase.map(|(phase, count)| (format!("{phase:?}").to_lowercase(), count)).collect();
     for node in state.nodes.values() {
         let phase = match (node.up, node.drain.is_some(), node.cordoned) {
             (false, ..) => "down",

@@ -113,8 +113,8 @@ pub(super) fn job_replica_counts(state: &State, row: &Workload) -> (u32, u32) {
 /// Returns what blocks a job, or why its last run failed, until a run succeeds. `release` is the target release.
 pub(super) fn job_problem(state: &State, row: &Workload, release: Option<&Arc<Release>>) -> Option<optimus_common::Reason> {
     let release = release.filter(|r| r.spec.kind == Kind::Job)?;
-    if let Some(lacks) = jobs::unmet_precondition(state, row, release, row.updated_at) {
-        return Some(lacks);
+    if let Some(unmet) = jobs::unmet_precondition(state, row, release, row.updated_at) {
+        return Some(unmet);
     }
     let last = state.runs_of(&row.key).rev().find(|r| r.phase.is_final() && r.phase != RunPhase::Cancelled)?;
     if last.phase == RunPhase::Failed { last.reason.clone() } else { None }

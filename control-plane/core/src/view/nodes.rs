@@ -55,7 +55,7 @@ pub fn node(state: &State, row: &Node, now: Timestamp) -> api::Node {
         load: _,
         conditions,
     } = facts.clone();
-    let taken = scheduler::allocated_resources(state, *id);
+    let allocated = scheduler::allocated_resources(state, *id);
     api::Node {
         id: *id,
         name,
@@ -68,10 +68,10 @@ pub fn node(state: &State, row: &Node, now: Timestamp) -> api::Node {
         unenforced,
         drivers,
         cpu,
-        cpu_reserved: Millicores(u32::try_from(taken.cpu).unwrap_or(u32::MAX)),
+        cpu_reserved: Millicores(u32::try_from(allocated.cpu).unwrap_or(u32::MAX)),
         memory,
-        memory_reserved: Bytes(taken.memory),
-        copies: taken.allocs,
+        memory_reserved: Bytes(allocated.memory),
+        copies: allocated.allocs,
         joined_at: *joined_at,
         last_seen: if *up { Timestamp(now.0 / LAST_SEEN_RESOLUTION_MS * LAST_SEEN_RESOLUTION_MS).max(*changed_at) } else { *changed_at },
         certificate_expires_at: *certificate_expires_at,
@@ -82,7 +82,7 @@ pub fn node(state: &State, row: &Node, now: Timestamp) -> api::Node {
         cordoned: *cordoned,
         drain: drain(state, row),
         disk,
-        disk_reserved: Bytes(taken.disk),
+        disk_reserved: Bytes(allocated.disk),
         disk_free,
         host_reserve: host_reserve(reserved),
         attributes,
@@ -105,17 +105,17 @@ pub(super) fn devices(state: &State, node: &Node) -> Vec<api::NodeDevice> {
         return vec![];
     }
     let holds = |alloc: &Alloc, kind: &str, id: &str| alloc.holds_resources() && alloc.devices.iter().any(|(k, i)| k == kind && i == id);
-    let mut shown = Vec::new();
+    let mut listed = Vec::new();
     for group in &node.facts.devices {
         let kind = scheduler::device_kind(group);
         for id in &group.ids {
-            if shown.len() == DEVICES_SHOWN {
-                return shown;
+            if listed.len() == DEVICES_SHOWN {
+                return listed;
             }
             let holder = state.allocs_on(node.id).find(|alloc| holds(alloc, &kind, id)).map(|alloc| alloc.subject());
             let paths = group.paths.get(id).cloned().unwrap_or_default();
-            shown.push(api::NodeDevice { kind: kind.clone(), id: id.clone(), paths, holder });
+            listed.push(api::NodeDevice { kind: kind.clone(), id: id.clone(), paths, holder });
         }
     }
-    shown
+    listed
 }

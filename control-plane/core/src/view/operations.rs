@@ -80,11 +80,11 @@ fn percent(part: u32, whole: u32) -> Option<u8> {
 
 pub fn operation(state: &State, work: OperationRow<'_>) -> Operation {
     let (id, created_at, key) = (work.id(), work.created_at(), work.key().clone());
-    let mut made = match work {
+    let mut view = match work {
         OperationRow::Deployment(row) => {
             let (path, row) = (format!("/v1/deployments/{}", row.id), deployment(state, row));
             use DeploymentPhase::{Building, Cancelled, Failed, Held, RolledBack, Succeeded, Superseded};
-            let at = match row.phase {
+            let operation_state = match row.phase {
                 Held | Building => OperationState::Waiting,
                 Succeeded => OperationState::Succeeded,
                 Failed | RolledBack => OperationState::Failed,
@@ -95,7 +95,7 @@ pub fn operation(state: &State, work: OperationRow<'_>) -> Operation {
                 id,
                 kind: OperationKind::Deployment,
                 key,
-                state: at,
+                state: operation_state,
                 stage: row.phase.as_str().into(),
                 percent: percent(row.ready, row.wanted),
                 created_at,
@@ -131,7 +131,7 @@ pub fn operation(state: &State, work: OperationRow<'_>) -> Operation {
         }
         OperationRow::Run(row) => {
             let WorkloadKey { project, environment, workload } = &key;
-            let (at, stage) = match row.phase {
+            let (operation_state, stage) = match row.phase {
                 RunPhase::Waiting => (OperationState::Waiting, "waiting"),
                 RunPhase::Active => (OperationState::Working, "active"),
                 RunPhase::Succeeded => (OperationState::Succeeded, "succeeded"),
@@ -141,7 +141,7 @@ pub fn operation(state: &State, work: OperationRow<'_>) -> Operation {
             Operation {
                 id,
                 kind: OperationKind::Run,
-                state: at,
+                state: operation_state,
                 stage: stage.into(),
                 percent: percent(row.done.len() as u32, row.copies),
                 created_at,
@@ -191,8 +191,8 @@ pub fn operation(state: &State, work: OperationRow<'_>) -> Operation {
             }
         }
     };
-    if made.state == OperationState::Succeeded {
-        made.percent = Some(100);
+    if view.state == OperationState::Succeeded {
+        view.percent = Some(100);
     }
-    made
+    view
 }

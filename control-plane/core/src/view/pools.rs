@@ -11,14 +11,14 @@ use crate::state::{DEFAULT_POOL, PlacementStrategy, Pool, State};
 
 /// Returns the names of all pools that have settings or nodes. Scans all nodes.
 pub fn pool_names(state: &State) -> BTreeSet<String> {
-    let set = state.pools.keys().map(|name| name.to_string());
-    set.chain(state.nodes.values().map(|node| node.pool().to_owned())).chain([DEFAULT_POOL.to_owned()]).collect()
+    let configured = state.pools.keys().map(|name| name.to_string());
+    configured.chain(state.nodes.values().map(|node| node.pool().to_owned())).chain([DEFAULT_POOL.to_owned()]).collect()
 }
 
 /// Converts a pool, or returns `None` if it has no nodes and no settings. Scans all nodes.
 pub fn pool(state: &State, name: &str) -> Option<api::Pool> {
-    let row = state.pools.iter().find(|(known, _)| known.as_str() == name).map(|(_, row)| row);
-    let mut shown = api::Pool {
+    let row = state.pools.iter().find(|(pool_name, _)| pool_name.as_str() == name).map(|(_, row)| row);
+    let mut view = api::Pool {
         name: name.to_owned(),
         layout: match row.map(|row| row.layout).unwrap_or_default() {
             PlacementStrategy::Spread => api::PoolLayout::Spread,
@@ -36,20 +36,20 @@ pub fn pool(state: &State, name: &str) -> Option<api::Pool> {
     };
     let (mut cpu, mut cpu_reserved) = (0, 0);
     for node in state.nodes.values().filter(|node| node.pool() == name) {
-        shown.nodes += 1;
-        shown.nodes_up += u32::from(node.up);
-        if shown.node_names.len() < NAMES_SHOWN {
-            shown.node_names.push(node.facts.name.clone());
+        view.nodes += 1;
+        view.nodes_up += u32::from(node.up);
+        if view.node_names.len() < NAMES_SHOWN {
+            view.node_names.push(node.facts.name.clone());
         }
         let (node_cpu, node_memory, _) = scheduler::capacity(node);
-        let taken = scheduler::allocated_resources(state, node.id);
-        (cpu, cpu_reserved) = (cpu + node_cpu, cpu_reserved + taken.cpu);
-        shown.memory.0 += node_memory;
-        shown.memory_reserved.0 += taken.memory;
-        shown.copies += taken.allocs;
+        let allocated = scheduler::allocated_resources(state, node.id);
+        (cpu, cpu_reserved) = (cpu + node_cpu, cpu_reserved + allocated.cpu);
+        view.memory.0 += node_memory;
+        view.memory_reserved.0 += allocated.memory;
+        view.copies += allocated.allocs;
     }
-    (shown.cpu, shown.cpu_reserved) = (cores(cpu), cores(cpu_reserved));
-    (shown.set || shown.nodes > 0 || name == DEFAULT_POOL).then_some(shown)
+    (view.cpu, view.cpu_reserved) = (cores(cpu), cores(cpu_reserved));
+    (view.set || view.nodes > 0 || name == DEFAULT_POOL).then_some(view)
 }
 
 /// Builds the stored row for a request's pool settings.

@@ -9,7 +9,7 @@ use crate::state::{Quota, QuotaKey, ReservedResources, State};
 
 pub fn quota(state: &State, key: &QuotaKey, row: &Quota) -> api::Quota {
     let Quota { cpu, memory, disk, copies, devices } = *row;
-    let ReservedResources { cpu: used_cpu, memory: used_memory, disk: used_disk, copies: used_copies, devices: used_devices } =
+    let ReservedResources { cpu: used_cpu, memory: used_memory, disk: used_disk, replicas: used_replicas, devices: used_devices } =
         scheduler::usage(state, key);
     api::Quota {
         project: key.project.clone(),
@@ -19,7 +19,7 @@ pub fn quota(state: &State, key: &QuotaKey, row: &Quota) -> api::Quota {
             cpu: cores(used_cpu),
             memory: Bytes(used_memory),
             disk: Bytes(used_disk),
-            copies: used_copies,
+            copies: used_replicas,
             devices: used_devices,
         },
     }

@@ -18,9 +18,9 @@ fn awaiting_user_action(state: &State, row: &Workload) -> Option<String> {
     let newest = [row.held, row.deployment].into_iter().flatten().filter_map(|id| state.deployments.get(&id));
     newest.filter(|d| !d.phase.is_final() && (d.paused.is_some() || may_wait(d))).find_map(|d| {
         let reason = deployments::deployment_reason(state, d)?;
-        let asks =
+        let needs_user =
             matches!(reason, Reason::AwaitingApproval { .. } | Reason::AwaitingPromotion | Reason::Missing { .. } | Reason::Paused { .. });
-        asks.then(|| format!("{} is waiting: {reason}", row.key))
+        needs_user.then(|| format!("{} is waiting: {reason}", row.key))
     })
 }
 
@@ -37,31 +37,33 @@ pub fn status(
     let nodes_up = state.nodes.values().filter(|n| n.up).count() as u32;
     let nodes_down = state.nodes.len() as u32 - nodes_up;
     let (mut wanted, mut ready) = (0, 0);
-    let mut troubled: Option<(String, u32, u32)> = None;
-    let mut waits = None;
+    let mut first_degraded: Option<(String, u32, u32)> = None;
+    let mut pending_action = None;
     let mut workloads = 0;
     for (row, workload_summary) in summaries.all(state).filter(|(row, _)| is_visible(&row.key)) {
         workloads += 1;
-        let copies = workload_summary.copies_wanted;
-        let up = workload_summary.copies_ready.min(copies);
-        wanted += copies;
-        ready += up;
-        if up < copies && troubled.is_none() {
-            troubled = Some((row.key.to_string(), up, copies));
+        let workload_wanted = workload_summary.copies_wanted;
+        let workload_ready = workload_summary.copies_ready.min(workload_wanted);
+        wanted += workload_wanted;
+        ready += workload_ready;
+        if workload_ready < workload_wanted && first_degraded.is_none() {
+            first_degraded = Some((row.key.to_string(), workload_ready, workload_wanted));
         }
         if workload_summary.deployments > 0 {
-            waits = waits.or_else(|| awaiting_user_action(state, row));
+            pending_action = pending_action.or_else(|| awaiting_user_action(state, row));
         }
     }
     let plural = |n: u32, one: &str, many: &str| if n == 1 { format!("{n} {one}") } else { format!("{n} {many}") };
-    let mut summary = match troubled {
+    let mut summary = match first_degraded {
         None if workloads == 0 => "nothing is deployed yet".to_owned(),
         None if wanted == 1 => format!("{}, 1/1 replicas ready", plural(workloads, "workload", "workloads")),
         None => format!("all {} of {} are ready", plural(wanted, "replica", "replicas"), plural(workloads, "workload", "workloads")),
-        Some((key, up, copies)) => format!("{ready} of {} ready; {key} has {up} of {copies}", plural(wanted, "replica", "replicas")),
+        Some((key, workload_ready, workload_wanted)) => {
+            format!("{ready} of {} ready; {key} has {workload_ready} of {workload_wanted}", plural(wanted, "replica", "replicas"))
+        }
     };
-    if let Some(waits) = waits {
-        summary.push_str(&format!("; {waits}"));
+    if let Some(pending_action) = pending_action {
+        summary.push_str(&format!("; {pending_action}"));
     }
     if nodes_down > 0 {
         summary.push_str(&format!("; {} down", plural(nodes_down, "node is", "nodes are")));

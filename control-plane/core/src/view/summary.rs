@@ -69,10 +69,10 @@ impl SummaryCache {
     /// Returns the workloads after `key` with their summaries. `state` must be the state of the last update.
     pub fn after<'a>(&'a self, state: &'a State, key: Option<&WorkloadKey>) -> impl Iterator<Item = (&'a Arc<Workload>, WorkloadSummary)> {
         let from = || (key.map_or(Bound::Unbounded, |key| Bound::Excluded(key.clone())), Bound::<WorkloadKey>::Unbounded);
-        let mut kept = self.0.range(from()).peekable();
+        let mut cached = self.0.range(from()).peekable();
         state.workloads.range(from()).map(move |(key, row)| {
-            while kept.next_if(|(other, _)| *other < key).is_some() {}
-            let summary = kept.next_if(|(other, _)| *other == key).map(|(_, summary)| *summary);
+            while cached.next_if(|(cached_key, _)| *cached_key < key).is_some() {}
+            let summary = cached.next_if(|(cached_key, _)| *cached_key == key).map(|(_, summary)| *summary);
             (row, summary.unwrap_or_else(|| WorkloadSummary::compute(state, row)))
         })
     }

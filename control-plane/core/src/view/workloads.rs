@@ -127,16 +127,16 @@ fn why_not_ready(state: &State, row: &Workload, live: &[&Arc<Alloc>], all_placed
     if row.stopped {
         return None;
     }
-    let mut calm = None;
+    let mut benign_reason = None;
     for alloc in live.iter().filter(|a| a.run && !(a.is_ready() && is_on_live_node(state, a))) {
         match allocation_reason(state, alloc) {
             Some(reason) if !reason.is_benign() => return Some(reason),
-            reason => calm = calm.or(reason),
+            reason => benign_reason = benign_reason.or(reason),
         }
     }
     if all_placed {
-        return calm;
+        return benign_reason;
     }
     let unplaced = reconciler::unplaced_slots(state, row, now, 1).pop().map(|(_, reason)| reason);
-    unplaced.or_else(|| job_problem(state, row, state.release(&row.key, row.release))).or(calm)
+    unplaced.or_else(|| job_problem(state, row, state.release(&row.key, row.release))).or(benign_reason)
 }

@@ -52,8 +52,8 @@ pub(crate) struct Elector {
     pub clock: Arc<ElectionClock>,
     transport: Arc<dyn PeerTransport>,
     /// Whether this server is the leader and reaches a quorum.
-    leads: watch::Receiver<bool>,
-    allowed: Mutex<Option<TransferPermission>>,
+    is_leader: watch::Receiver<bool>,
+    transfer_permission: Mutex<Option<TransferPermission>>,
 }
 
 /// The state of openraft's core, read after it has processed everything queued earlier.
@@ -86,7 +86,7 @@ impl Elector {
         transport: Arc<dyn PeerTransport>,
         leads: watch::Receiver<bool>,
     ) -> Self {
-        Self { id, raft, log, clock, transport, leads, allowed: Mutex::default() }
+        Self { id, raft, log, clock, transport, is_leader: leads, transfer_permission: Mutex::default() }
     }
 
     pub(crate) async fn core_state(&self) -> Result<CoreState, RaftFatal<u64>> {
@@ -131,10 +131,10 @@ impl Elector {
             let now = Now::now();
             self.clock.advance(now - before, self.transport.round_trip());
             before = now;
-            if state != ServerState::Leader || *self.leads.borrow() {
+            if state != ServerState::Leader || *self.is_leader.borrow() {
                 last_healthy = now;
             }
-            let done = match state {
+            let result = match state {
                 ServerState::Leader if now - last_healthy > self.clock.timeout_max() => {
                     last_healthy = now;
                     self.step_down().await
@@ -150,7 +150,7 @@ impl Elector {
                 ServerState::Follower | ServerState::Candidate if voter && self.due_in().is_zero() => self.campaign().await,
                 _ => Ok(()),
             };
-            if let Err(e) = done {
+            if let Err(e) = result {
                 return e;
             }
         }
@@ -174,7 +174,7 @@ impl Elector {
     async fn step_down(&self) -> Result<(), RaftFatal<u64>> {
         let current = self.core_state().await?;
         let own = current.vote.committed && current.vote.leader_id.node_id == self.id;
-        if !own || *self.leads.borrow() {
+        if !own || *self.is_leader.borrow() {
             return Ok(());
         }
         tracing::warn!(term = current.vote.leader_id.term, "leader lost its quorum; stepping down");
@@ -210,12 +210,12 @@ impl Elector {
         if current.is_quorum(&agreed) {
             return true;
         }
-        let question = ElectionMessage::WouldVote { last: current.last.map(Into::into) };
+        let request = ElectionMessage::WouldVote { last: current.last.map(Into::into) };
         let ttl = self.clock.call_ttl();
         let others = current.voters().into_values().filter(|p| p.id != self.id);
-        let mut answers: FuturesUnordered<_> = others.map(|peer| self.request_consent(peer, &question, ttl)).collect();
-        while let Some((id, answer)) = answers.next().await {
-            match answer {
+        let mut responses: FuturesUnordered<_> = others.map(|peer| self.request_consent(peer, &request, ttl)).collect();
+        while let Some((id, response)) = responses.next().await {
+            match response {
                 Ok(consent) if consent.agreed => agreed.push(id),
                 Ok(consent) => tracing::debug!(peer = id, reason = consent.reason, "pre-vote rejected"),
                 Err(e) => tracing::debug!(peer = id, error = %e, "pre-vote request failed"),
@@ -238,8 +238,8 @@ impl Elector {
         let call = self.transport.call(peer, PeerRpc::Transfer, message.encode(id), ttl);
         async move {
             // Enforce the timeout here too, so that a transport that ignores it cannot delay an election.
-            let answer = Runtime::timeout(ttl, call).await.unwrap_or(Err(PeerError::Timeout));
-            (id, answer.and_then(|body| Consent::decode(&body)))
+            let response = Runtime::timeout(ttl, call).await.unwrap_or(Err(PeerError::Timeout));
+            (id, response.and_then(|body| Consent::decode(&body)))
         }
     }
 
@@ -257,23 +257,23 @@ impl Elector {
         if !current.vote.committed {
             return self.clock.voted_recently().then(|| format!("this server recently voted for server {leader}"));
         }
-        let held = match leader == self.id {
-            true => *self.leads.borrow(),
+        let lease_is_valid = match leader == self.id {
+            true => *self.is_leader.borrow(),
             false => self.clock.lease_holds(current.vote),
         };
-        held.then(|| format!("server {leader} is the leader"))
+        lease_is_valid.then(|| format!("server {leader} is the leader"))
     }
 
     /// Permits one vote for `target` within `ttl`, despite the lease of `leader`.
     pub(crate) fn allow(&self, leader: Vote, target: u64, ttl: Duration) {
         let allowed = TransferPermission { leader, target, until: self.clock.now() + ttl };
-        *self.allowed.lock().unwrap_or_else(PoisonError::into_inner) = Some(allowed);
+        *self.transfer_permission.lock().unwrap_or_else(PoisonError::into_inner) = Some(allowed);
     }
 
     /// Consumes the permission from `leader` for `target`, if there is one.
     fn take_permission(&self, leader: Vote, target: u64) -> bool {
         let now = self.clock.now();
-        let mut allowed = self.allowed.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut allowed = self.transfer_permission.lock().unwrap_or_else(PoisonError::into_inner);
         allowed.take_if(|a| a.leader == leader && a.target == target && now <= a.until).is_some()
     }
 
@@ -300,11 +300,11 @@ impl Elector {
                 self.advance_term(request.vote).await.map_err(RaftError::Fatal)?;
             }
         }
-        let answer = self.raft.vote(request).await?;
-        if answer.vote_granted {
+        let response = self.raft.vote(request).await?;
+        if response.vote_granted {
             self.clock.record_vote();
         }
-        Ok(answer)
+        Ok(response)
     }
 
     /// Moves openraft to a candidate's later term, so that openraft's own lease stops protecting the old leader. That
@@ -314,8 +314,8 @@ impl Elector {
     /// The term is delivered in an empty snapshot. openraft adopts the term of every snapshot it is offered, and
     /// ignores one that covers no more than what is committed.
     async fn advance_term(&self, later: Vote) -> Result<(), RaftFatal<u64>> {
-        let nothing = Snapshot { meta: SnapshotMeta::default(), snapshot: Box::new(SnapshotFile::default()) };
-        self.raft.install_full_snapshot(later, nothing).await.map(drop)
+        let empty_snapshot = Snapshot { meta: SnapshotMeta::default(), snapshot: Box::new(SnapshotFile::default()) };
+        self.raft.install_full_snapshot(later, empty_snapshot).await.map(drop)
     }
 
     /// Starts an election immediately, at the leader's request.

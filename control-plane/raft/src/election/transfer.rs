@@ -115,8 +115,8 @@ impl Consent {
     }
 
     pub(crate) fn decode(body: &[u8]) -> Result<Self, PeerError> {
-        let answer = decode(Kind::Reply, PeerRpc::Transfer as u64, body);
-        answer.map_err(|d| PeerError::Refused(format!("invalid response from the peer: {d}")))
+        let response = decode(Kind::Reply, PeerRpc::Transfer as u64, body);
+        response.map_err(|d| PeerError::Refused(format!("invalid response from the peer: {d}")))
     }
 
     fn encode(&self) -> Bytes {
@@ -156,12 +156,12 @@ impl Elector {
     /// Sends a harmless pre-vote to all other voters, to open connections before the election. A follower has only
     /// talked to its leader, and handshakes with the others would add milliseconds without a leader.
     async fn warm_connections(&self, current: &CoreState, me: u64) {
-        let question = ElectionMessage::WouldVote { last: current.last.map(Into::into) };
+        let request = ElectionMessage::WouldVote { last: current.last.map(Into::into) };
         // Keep this short: the leader waits for it even if one of the voters is dead.
         let ttl = (self.clock.call_ttl() / 2).min(STRAGGLER_WAIT);
         let others = current.voters().into_values().filter(|p| p.id != me);
-        let answers: FuturesUnordered<_> = others.map(|p| self.request_consent(p, &question, ttl)).collect();
-        answers.count().await;
+        let responses: FuturesUnordered<_> = others.map(|p| self.request_consent(p, &request, ttl)).collect();
+        responses.count().await;
     }
 }
 
@@ -179,8 +179,8 @@ fn candidacy_objection(current: &CoreState, me: u64, last: Option<LogId>) -> Opt
 
 /// Returns how many entries `server` is known to hold, including purged ones.
 fn replicated_count(m: &RaftMetrics<u64, BasicNode>, server: u64) -> u64 {
-    let held = m.replication.as_ref().and_then(|r| r.get(&server).copied().flatten());
-    held.map_or(0, |id| id.index + 1)
+    let matched = m.replication.as_ref().and_then(|r| r.get(&server).copied().flatten());
+    matched.map_or(0, |id| id.index + 1)
 }
 
 /// One leadership transfer, run on the leader.
@@ -203,7 +203,7 @@ impl LeadershipTransfer<'_> {
         let target = self.prepare(&current, to).await?;
 
         let transfer = async {
-            let nothing_proposed = self.gate.lock().await;
+            let gate_guard = self.gate.lock().await;
             let current = self.core_state().await?;
             self.check_leading(&current)?;
             self.wait_caught_up(target.id, 0, MAX_PAUSE).await?;
@@ -211,15 +211,15 @@ impl LeadershipTransfer<'_> {
             self.require_consent(&target, &lead).await?;
             self.wait_deposed().await?;
             // Nothing more is appended here. Release the proposers, which find the next leader faster on their own.
-            drop(nothing_proposed);
+            drop(gate_guard);
             self.wait_for_successor().await
         };
-        let done = Runtime::timeout(MAX_PAUSE, transfer).await.unwrap_or(Err(TransferError::Timeout { target: target.id }));
-        match &done {
+        let result = Runtime::timeout(MAX_PAUSE, transfer).await.unwrap_or(Err(TransferError::Timeout { target: target.id }));
+        match &result {
             Ok(leader) => tracing::info!(leader, "leadership transferred"),
             Err(e) => tracing::warn!(target = target.id, error = %e, "leadership transfer failed"),
         }
-        done
+        result
     }
 
     async fn core_state(&self) -> Result<CoreState, TransferError> {
@@ -236,7 +236,7 @@ impl LeadershipTransfer<'_> {
 
     /// Selects a target that has nearly caught up and that a quorum has permitted.
     async fn prepare(&self, current: &CoreState, to: Option<u64>) -> Result<Peer, TransferError> {
-        let mut refused = TransferError::NoOther;
+        let mut last_error = TransferError::NoOther;
         for target in self.candidates(current, to)? {
             let ready = async {
                 self.wait_caught_up(target.id, MAX_LAG, CATCH_UP_TIMEOUT).await?;
@@ -245,18 +245,18 @@ impl LeadershipTransfer<'_> {
             match ready.await {
                 Ok(()) => return Ok(target),
                 // Try the next candidate: without writes, a dead server appears as caught up as the others.
-                Err(e) => refused = e,
+                Err(e) => last_error = e,
             }
         }
-        Err(refused)
+        Err(last_error)
     }
 
     /// Returns `to`, or all other voters with the longest logs first.
     fn candidates(&self, current: &CoreState, to: Option<u64>) -> Result<Vec<Peer>, TransferError> {
         let mut voters = current.voters();
         if let Some(to) = to {
-            let known = voters.remove(&to).filter(|_| to != self.id);
-            return known.map(|peer| vec![peer]).ok_or(TransferError::NotVoter(to));
+            let voter = voters.remove(&to).filter(|_| to != self.id);
+            return voter.map(|peer| vec![peer]).ok_or(TransferError::NotVoter(to));
         }
         voters.remove(&self.id);
         let mut others: Vec<Peer> = voters.into_values().collect();
@@ -269,11 +269,11 @@ impl LeadershipTransfer<'_> {
     }
 
     /// Waits until the target lags by at most `lag` entries.
-    async fn wait_caught_up(&self, target: u64, lag: u64, patience: Duration) -> Result<(), TransferError> {
+    async fn wait_caught_up(&self, target: u64, lag: u64, limit: Duration) -> Result<(), TransferError> {
         let mut metrics = self.raft.metrics();
         let last = || self.elector.last().map_or(0, |id| id.index + 1);
-        let level = metrics.wait_for(|m| replicated_count(m, target) >= last().saturating_sub(lag));
-        let waited = Runtime::timeout(patience, level).await;
+        let caught_up = metrics.wait_for(|m| replicated_count(m, target) >= last().saturating_sub(lag));
+        let waited = Runtime::timeout(limit, caught_up).await;
         match waited {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(_)) => Err(TransferError::Fatal("openraft has stopped".to_owned())),
@@ -292,17 +292,17 @@ impl LeadershipTransfer<'_> {
         // The target contacts the other voters before it responds, and may wait for one of them.
         let ttl = self.elector.clock.call_ttl() + STRAGGLER_WAIT;
         let others = current.voters().into_values().filter(|p| p.id != self.id);
-        let mut answers: FuturesUnordered<_> = others.map(|p| self.elector.request_consent(p, &allow, ttl)).collect();
+        let mut responses: FuturesUnordered<_> = others.map(|p| self.elector.request_consent(p, &allow, ttl)).collect();
         let mut agreed = vec![self.id];
         let mut reason = "no response".to_owned();
-        while let Some((id, answer)) = answers.next().await {
-            match answer {
+        while let Some((id, response)) = responses.next().await {
+            match response {
                 Ok(Consent { agreed: true, .. }) => agreed.push(id),
                 Ok(Consent { reason: r, .. }) => reason = format!("server {id}: {r}"),
                 Err(e) => reason = format!("server {id}: {e}"),
             }
             if agreed.contains(&target.id) && current.is_quorum(&agreed) {
-                let _ = Runtime::timeout(STRAGGLER_WAIT, answers.count()).await; // slower voters take no part in this election
+                let _ = Runtime::timeout(STRAGGLER_WAIT, responses.count()).await; // slower voters take no part in this election
                 return Ok(());
             }
         }
@@ -310,8 +310,8 @@ impl LeadershipTransfer<'_> {
     }
 
     async fn require_consent(&self, target: &Peer, message: &ElectionMessage) -> Result<(), TransferError> {
-        let (_, answer) = self.elector.request_consent(target.clone(), message, MAX_PAUSE).await;
-        let reason = match answer {
+        let (_, response) = self.elector.request_consent(target.clone(), message, MAX_PAUSE).await;
+        let reason = match response {
             Ok(Consent { agreed: true, .. }) => return Ok(()),
             Ok(Consent { reason, .. }) => reason,
             Err(e) => e.to_string(),
@@ -329,8 +329,8 @@ impl LeadershipTransfer<'_> {
     /// Waits until another server is the leader.
     async fn wait_for_successor(&self) -> Result<u64, TransferError> {
         let mut metrics = self.raft.metrics();
-        let other = metrics.wait_for(|m| m.state != ServerState::Leader && m.current_leader.is_some_and(|l| l != self.id)).await;
-        let leader = other.ok().and_then(|m| m.current_leader);
+        let succession = metrics.wait_for(|m| m.state != ServerState::Leader && m.current_leader.is_some_and(|l| l != self.id)).await;
+        let leader = succession.ok().and_then(|m| m.current_leader);
         leader.ok_or_else(|| TransferError::Fatal("openraft has stopped".to_owned()))
     }
 }

@@ -29,13 +29,13 @@ const STEP_BYTES: usize = 512 << 10;
 pub(crate) struct Compactor {
     running: Option<Compaction>,
     /// Whether entries were deleted since the last check.
-    consider: bool,
+    needs_check: bool,
     /// Do not compact until the file reaches this size, because an earlier attempt ran out of space or freed little.
-    not_below: u64,
+    min_file_size: u64,
     /// Extra bytes to copy on top of [`STEP_BYTES`], so that compaction outpaces a growing log.
-    grown: usize,
+    extra_step_bytes: usize,
     /// Set by tests to compact regardless of size, in steps of this many bytes.
-    forced: Option<usize>,
+    forced_step_bytes: Option<usize>,
 }
 
 /// A compaction in progress and its new file.
@@ -46,7 +46,7 @@ struct Compaction {
     first: u64,
     next: u64,
     /// Entries from this index on were truncated after they had been copied.
-    cut: Option<u64>,
+    truncated_from: Option<u64>,
 }
 
 /// The result of a compaction step.
@@ -60,24 +60,24 @@ pub(crate) enum StepOutcome {
 
 impl Compactor {
     pub(crate) fn new(forced: Option<usize>) -> Self {
-        Self { consider: true, forced, ..Self::default() }
+        Self { needs_check: true, forced_step_bytes: forced, ..Self::default() }
     }
 
     /// Records that purged entries were deleted.
-    pub(crate) fn deleted(&mut self) {
-        self.consider = true;
+    pub(crate) fn on_delete(&mut self) {
+        self.needs_check = true;
     }
 
     /// Records that `bytes` of entries were appended.
-    pub(crate) fn appended(&mut self, bytes: usize) {
-        self.grown = self.grown.saturating_add(bytes.saturating_mul(2));
+    pub(crate) fn on_append(&mut self, bytes: usize) {
+        self.extra_step_bytes = self.extra_step_bytes.saturating_add(bytes.saturating_mul(2));
     }
 
     /// Records that the entries from `from` on were truncated.
-    pub(crate) fn truncated(&mut self, from: u64) {
+    pub(crate) fn on_truncate(&mut self, from: u64) {
         if let Some(running) = self.running.as_mut().filter(|r| from < r.next) {
             running.next = from;
-            running.cut = Some(running.cut.map_or(from, |c| c.min(from)));
+            running.truncated_from = Some(running.truncated_from.map_or(from, |c| c.min(from)));
         }
     }
 
@@ -87,14 +87,14 @@ impl Compactor {
     /// # Errors
     /// Returns disk errors. A full disk is not an error: the compaction is abandoned and the old file remains valid.
     pub(crate) fn step(&mut self, disk: &dyn Disk, old: &Database, live: u64, purged: Option<u64>) -> Result<StepOutcome, StoreError> {
-        if self.running.is_none() && !std::mem::take(&mut self.consider) {
+        if self.running.is_none() && !std::mem::take(&mut self.needs_check) {
             return Ok(StepOutcome::Idle);
         }
         let stepped = self.copy(disk, old, live, purged);
         match stepped {
             Err(StoreError::Full { .. }) => {
                 tracing::warn!(file = FILE, "not enough disk space to compact the log; compaction skipped");
-                self.not_below = file_size(disk)?.saturating_mul(5) / 4;
+                self.min_file_size = file_size(disk)?.saturating_mul(5) / 4;
                 self.running = None;
                 // The new file may be using space that is needed elsewhere.
                 tables::remove_if_exists(disk, COMPACTING)?;
@@ -109,16 +109,16 @@ impl Compactor {
             Some(running) => running,
             none => {
                 let size = file_size(disk)?;
-                if self.forced.is_none() && (size < MIN_FILE_SIZE.max(self.not_below) || size / RATIO < live) {
+                if self.forced_step_bytes.is_none() && (size < MIN_FILE_SIZE.max(self.min_file_size) || size / RATIO < live) {
                     return Ok(StepOutcome::Idle);
                 }
                 tracing::info!(file = FILE, size, live, "compacting the log");
                 tables::remove_if_exists(disk, COMPACTING)?;
-                self.grown = 0;
-                none.insert(Compaction { db: tables::open_database(disk, COMPACTING)?, first: 0, next: 0, cut: None })
+                self.extra_step_bytes = 0;
+                none.insert(Compaction { db: tables::open_database(disk, COMPACTING)?, first: 0, next: 0, truncated_from: None })
             }
         };
-        let budget = self.forced.unwrap_or(STEP_BYTES).saturating_add(std::mem::take(&mut self.grown));
+        let budget = self.forced_step_bytes.unwrap_or(STEP_BYTES).saturating_add(std::mem::take(&mut self.extra_step_bytes));
         if !running.copy(old, purged, budget)? {
             return Ok(StepOutcome::More);
         }
@@ -129,7 +129,7 @@ impl Compactor {
         failpoint::hit("compact.durable");
         let size = file_size(disk)?;
         tracing::info!(file = FILE, size, live, "log compaction finished");
-        self.not_below = size.saturating_mul(2);
+        self.min_file_size = size.saturating_mul(2);
         Ok(self.running.take().map_or(StepOutcome::Idle, |r| StepOutcome::Replaced(r.db)))
     }
 }
@@ -141,49 +141,50 @@ fn file_size(disk: &dyn Disk) -> Result<u64, StoreError> {
 impl Compaction {
     /// Durably copies about `budget` bytes of entries. Returns whether the new file is now complete.
     fn copy(&mut self, old: &Database, purged: Option<u64>, budget: usize) -> Result<bool, StoreError> {
-        let from = |e: redb::Error| StoreError::redb("read", FILE, e);
-        let to = |e: redb::Error| StoreError::redb("write", COMPACTING, e);
-        let read = old.begin_read().map_err(|e| from(e.into()))?;
-        let (log, meta) = (read.open_table(LOG).map_err(|e| from(e.into()))?, read.open_table(META).map_err(|e| from(e.into()))?);
-        let write = self.db.begin_write().map_err(|e| to(e.into()))?;
+        let read_error = |e: redb::Error| StoreError::redb("read", FILE, e);
+        let write_error = |e: redb::Error| StoreError::redb("write", COMPACTING, e);
+        let read = old.begin_read().map_err(|e| read_error(e.into()))?;
+        let (log, meta) =
+            (read.open_table(LOG).map_err(|e| read_error(e.into()))?, read.open_table(META).map_err(|e| read_error(e.into()))?);
+        let write = self.db.begin_write().map_err(|e| write_error(e.into()))?;
         let mut next = self.next.max(purged.map_or(0, |p| p + 1));
-        let mut whole = true;
+        let mut is_complete = true;
         {
-            let mut copy = write.open_table(LOG).map_err(|e| to(e.into()))?;
-            if let Some(cut) = self.cut {
-                copy.retain_in(cut.., |_, _| false).map_err(|e| to(e.into()))?;
+            let mut new_log = write.open_table(LOG).map_err(|e| write_error(e.into()))?;
+            if let Some(cut) = self.truncated_from {
+                new_log.retain_in(cut.., |_, _| false).map_err(|e| write_error(e.into()))?;
             }
             // Remove entries that were purged after they had been copied.
             if let Some(purged) = purged.filter(|p| *p >= self.first) {
-                copy.retain_in(..=purged, |_, _| false).map_err(|e| to(e.into()))?;
+                new_log.retain_in(..=purged, |_, _| false).map_err(|e| write_error(e.into()))?;
             }
             let mut bytes = 0;
-            for item in log.range(next..).map_err(|e| from(e.into()))? {
+            for item in log.range(next..).map_err(|e| read_error(e.into()))? {
                 if bytes >= budget {
-                    whole = false;
+                    is_complete = false;
                     break;
                 }
-                let (key, value) = item.map_err(|e| from(e.into()))?;
+                let (key, value) = item.map_err(|e| read_error(e.into()))?;
                 let (index, value) = (key.value(), value.value());
                 record::open(Kind::Entry, index, value).map_err(|d| StoreError::damaged(FILE, "log", index, d))?;
-                if next > 0 && index != next && copy.last().map_err(|e| to(e.into()))?.is_some() {
-                    let hole = Damage::Content(format!("the log has a gap, expected entry {next}"));
-                    return Err(StoreError::damaged(FILE, "log", index, hole));
+                if next > 0 && index != next && new_log.last().map_err(|e| write_error(e.into()))?.is_some() {
+                    let gap = Damage::Content(format!("the log has a gap, expected entry {next}"));
+                    return Err(StoreError::damaged(FILE, "log", index, gap));
                 }
-                copy.insert(index, value).map_err(|e| to(e.into()))?;
+                new_log.insert(index, value).map_err(|e| write_error(e.into()))?;
                 bytes += value.len();
                 next = index + 1;
             }
-            let mut marks = write.open_table(META).map_err(|e| to(e.into()))?;
-            if whole {
-                for item in meta.iter().map_err(|e| from(e.into()))? {
-                    let (key, value) = item.map_err(|e| from(e.into()))?;
-                    marks.insert(key.value(), value.value()).map_err(|e| to(e.into()))?;
+            let mut new_meta = write.open_table(META).map_err(|e| write_error(e.into()))?;
+            if is_complete {
+                for item in meta.iter().map_err(|e| read_error(e.into()))? {
+                    let (key, value) = item.map_err(|e| read_error(e.into()))?;
+                    new_meta.insert(key.value(), value.value()).map_err(|e| write_error(e.into()))?;
                 }
             }
         }
         write.commit().map_err(|e| StoreError::redb("flush", COMPACTING, e))?;
-        (self.first, self.next, self.cut) = (self.first.max(purged.map_or(0, |p| p + 1)), next, None);
-        Ok(whole)
+        (self.first, self.next, self.truncated_from) = (self.first.max(purged.map_or(0, |p| p + 1)), next, None);
+        Ok(is_complete)
     }
 }

@@ -32,10 +32,10 @@ pub(crate) const JOURNAL: &str = "raft.journal";
 const TEMP_FILE: &str = "raft.journal.tmp";
 /// Journal size on a server. It fits all small writes between two snapshots (`Tuning::snapshot_every`), so redb
 /// receives only the entries retained beyond the snapshot.
-pub(super) const BYTES: u64 = 8 << 20;
+pub(super) const JOURNAL_SIZE: u64 = 8 << 20;
 /// Journal size in the simulator and in tests, small enough to fill up.
-pub(super) const BYTES_INLINE: u64 = 64 << 10;
-/// Largest file accepted at startup. This version writes at most [`BYTES`].
+pub(super) const JOURNAL_SIZE_INLINE: u64 = 64 << 10;
+/// Largest file accepted at startup. This version writes at most [`JOURNAL_SIZE`].
 const BYTES_MAX: u64 = 64 << 20;
 /// Offset of the first record. The header has its own page, which record writes never touch.
 const START: usize = 4096;
@@ -48,7 +48,7 @@ pub(super) struct Journal {
     file: Box<dyn DiskFile>,
     salt: u64,
     size: u64,
-    at: u64,
+    write_offset: u64,
 }
 
 impl Journal {
@@ -62,20 +62,20 @@ impl Journal {
         let file = disk.open(JOURNAL).map_err(fail)?;
         let size = file.len().map_err(fail)?;
         let salt = read_header(&*file, size, node)?;
-        Ok(Self { file, salt, size, at: START as u64 })
+        Ok(Self { file, salt, size, write_offset: START as u64 })
     }
 
     /// Encodes a record, or returns `None` if it does not fit.
     pub(super) fn encode_record(&self, number: u64, content: &JournalV1) -> Option<Vec<u8>> {
-        let mark = number ^ self.salt;
-        let bytes = [mark.to_le_bytes().as_slice(), &encode(Kind::Journal, mark, content)].concat();
-        (self.at + bytes.len() as u64 <= self.size).then_some(bytes)
+        let salted_number = number ^ self.salt;
+        let bytes = [salted_number.to_le_bytes().as_slice(), &encode(Kind::Journal, salted_number, content)].concat();
+        (self.write_offset + bytes.len() as u64 <= self.size).then_some(bytes)
     }
 
     /// Writes a record without a flush.
     pub(super) fn write(&mut self, record: &[u8]) -> std::io::Result<()> {
-        self.file.write_at(self.at, record)?;
-        self.at += record.len() as u64;
+        self.file.write_at(self.write_offset, record)?;
+        self.write_offset += record.len() as u64;
         Ok(())
     }
 
@@ -85,14 +85,14 @@ impl Journal {
 
     /// Rewinds to the first record. Call this once everything is durable in redb.
     pub(super) fn restart(&mut self) {
-        self.at = START as u64;
+        self.write_offset = START as u64;
     }
 }
 
 /// Creates the file under a temporary name and renames it, so that an invalid header can only mean corruption.
 fn create(disk: &dyn Disk, node: u64, size: u64, salt: u64) -> Result<(), StoreError> {
     tables::remove_if_exists(disk, TEMP_FILE)?;
-    let made = || {
+    let write_file = || {
         let file = disk.open(TEMP_FILE)?;
         let mut page = encode(Kind::JournalHead, 0, &JournalHeadV1 { node, salt });
         page.resize(START, 0);
@@ -100,15 +100,15 @@ fn create(disk: &dyn Disk, node: u64, size: u64, salt: u64) -> Result<(), StoreE
         let zeroes = vec![0; 256 << 10];
         let mut at = START as u64;
         while at < size {
-            let some = (size - at).min(zeroes.len() as u64);
-            file.write_at(at, &zeroes[..some as usize])?;
-            at += some;
+            let chunk_len = (size - at).min(zeroes.len() as u64);
+            file.write_at(at, &zeroes[..chunk_len as usize])?;
+            at += chunk_len;
         }
         file.sync_data()?;
         disk.rename(TEMP_FILE, JOURNAL)?;
         disk.sync_dir()
     };
-    made().map_err(|e| StoreError::io("create", JOURNAL, e))
+    write_file().map_err(|e| StoreError::io("create", JOURNAL, e))
 }
 
 /// Verifies the header and returns the salt.
@@ -143,41 +143,41 @@ pub(super) fn replay(disk: &dyn Disk, db: &Database, node: u64) -> Result<(), St
     let mut bytes = vec![0; size as usize - START];
     file.read_at(START as u64, &mut bytes).map_err(fail)?;
 
-    let (held, next) = db_position(db)?;
-    let records: Vec<_> = read_records(&bytes, salt, held)?.into_iter().filter(|(number, _)| *number > held).collect();
+    let (db_commit, next) = db_position(db)?;
+    let records: Vec<_> = read_records(&bytes, salt, db_commit)?.into_iter().filter(|(number, _)| *number > db_commit).collect();
     let Some((newest, _)) = records.last() else { return Ok(()) };
     check_contiguous(&records, next)?;
-    let to = |e: redb::Error| StoreError::redb("write", FILE, e);
-    let write = db.begin_write().map_err(|e| to(e.into()))?;
+    let write_error = |e: redb::Error| StoreError::redb("write", FILE, e);
+    let write = db.begin_write().map_err(|e| write_error(e.into()))?;
     {
-        let mut log = write.open_table(LOG).map_err(|e| to(e.into()))?;
-        let mut meta = write.open_table(META).map_err(|e| to(e.into()))?;
+        let mut log = write.open_table(LOG).map_err(|e| write_error(e.into()))?;
+        let mut meta = write.open_table(META).map_err(|e| write_error(e.into()))?;
         for (_, content) in &records {
             for entry in &content.entries {
-                log.insert(entry.index, &*entry.record.0).map_err(|e| to(e.into()))?;
+                log.insert(entry.index, &*entry.record.0).map_err(|e| write_error(e.into()))?;
             }
             if let Some(vote) = &content.vote {
-                meta.insert(VOTE, encode(Kind::Vote, 0, vote).as_slice()).map_err(|e| to(e.into()))?;
+                meta.insert(VOTE, encode(Kind::Vote, 0, vote).as_slice()).map_err(|e| write_error(e.into()))?;
             }
             if let Some(committed) = &content.committed {
-                meta.insert(COMMITTED, encode(Kind::Committed, 0, committed).as_slice()).map_err(|e| to(e.into()))?;
+                meta.insert(COMMITTED, encode(Kind::Committed, 0, committed).as_slice()).map_err(|e| write_error(e.into()))?;
             }
         }
         let mark = encode(Kind::Generation, 0, &GenerationV1 { number: *newest });
-        meta.insert(GENERATION, mark.as_slice()).map_err(|e| to(e.into()))?;
+        meta.insert(GENERATION, mark.as_slice()).map_err(|e| write_error(e.into()))?;
     }
     write.commit().map_err(|e| StoreError::redb("flush", FILE, e))
 }
 
 /// Returns the number of redb's last commit and the next log index, which is `None` for an empty log.
 fn db_position(db: &Database) -> Result<(u64, Option<u64>), StoreError> {
-    let from = |e: redb::Error| StoreError::redb("read", FILE, e);
-    let read = db.begin_read().map_err(|e| from(e.into()))?;
-    let meta = read.open_table(META).map_err(|e| from(e.into()))?;
-    let log = read.open_table(LOG).map_err(|e| from(e.into()))?;
+    let read_error = |e: redb::Error| StoreError::redb("read", FILE, e);
+    let read = db.begin_read().map_err(|e| read_error(e.into()))?;
+    let meta = read.open_table(META).map_err(|e| read_error(e.into()))?;
+    let log = read.open_table(LOG).map_err(|e| read_error(e.into()))?;
     let number = tables::read_meta::<GenerationV1>(&meta, Kind::Generation, GENERATION)?.map_or(0, |g| g.number);
     let purged = tables::read_meta::<LogIdV1>(&meta, Kind::PurgeMark, PURGED)?.map(|id| LogId::from(id).index);
-    let last = log.last().map_err(|e| from(e.into()))?.map(|(key, _)| key.value());
+    let last = log.last().map_err(|e| read_error(e.into()))?.map(|(key, _)| key.value());
     Ok((number, last.max(purged).and_then(|l| l.checked_add(1))))
 }
 
@@ -186,20 +186,20 @@ fn check_contiguous(records: &[(u64, JournalV1)], mut next: Option<u64>) -> Resu
     for entry in records.iter().flat_map(|(_, content)| &content.entries) {
         record::open(Kind::Entry, entry.index, &entry.record.0).map_err(|d| StoreError::damaged(JOURNAL, "entries", entry.index, d))?;
         if let Some(next) = next.filter(|n| *n != entry.index) {
-            let hole = Damage::Content(format!("the log has a gap, expected entry {next}"));
-            return Err(StoreError::damaged(JOURNAL, "entries", entry.index, hole));
+            let gap = Damage::Content(format!("the log has a gap, expected entry {next}"));
+            return Err(StoreError::damaged(JOURNAL, "entries", entry.index, gap));
         }
         next = entry.index.checked_add(1);
     }
     Ok(())
 }
 
-fn lost_record_error(number: u64, what: String) -> StoreError {
-    StoreError::damaged(JOURNAL, "records", number, Damage::Content(what))
+fn lost_record_error(number: u64, description: String) -> StoreError {
+    StoreError::damaged(JOURNAL, "records", number, Damage::Content(description))
 }
 
-/// Reads the consecutive records from the start, with their numbers. `held` is the number of redb's last commit.
-fn read_records(bytes: &[u8], salt: u64, held: u64) -> Result<Vec<(u64, JournalV1)>, StoreError> {
+/// Reads the consecutive records from the start, with their numbers. `db_commit` is the number of redb's last commit.
+fn read_records(bytes: &[u8], salt: u64, db_commit: u64) -> Result<Vec<(u64, JournalV1)>, StoreError> {
     let mut found: Vec<(u64, JournalV1)> = Vec::new();
     let mut at = 0;
     while let Some((number, length)) = valid_record(&bytes[at..], salt) {
@@ -211,10 +211,10 @@ fn read_records(bytes: &[u8], salt: u64, held: u64) -> Result<Vec<(u64, JournalV
         found.push((number, content));
         at += length;
     }
-    if let Some((first, _)) = found.first().filter(|(first, _)| first - 1 > held) {
-        return Err(lost_record_error(*first - 1, format!("{FILE} ends with commit {held}, but the journal begins with {first}")));
+    if let Some((first, _)) = found.first().filter(|(first, _)| first - 1 > db_commit) {
+        return Err(lost_record_error(*first - 1, format!("{FILE} ends with commit {db_commit}, but the journal begins with {first}")));
     }
-    let newest = found.last().map_or(held, |(last, _)| (*last).max(held));
+    let newest = found.last().map_or(db_commit, |(last, _)| (*last).max(db_commit));
     // Anything after these records must be older or unfinished.
     let rest = &bytes[at..];
     let ahead = newest.saturating_add(1)..newest.saturating_add(bytes.len() as u64);

@@ -185,10 +185,10 @@ pub(crate) struct WriterHandle {
 impl WriterHandle {
     /// Waits for the writer to drain its queue, close the file and exit.
     pub(crate) async fn stop(mut self) {
-        let (done, answer) = oneshot::channel();
+        let (done, response) = oneshot::channel();
         if self.queue.send(Op::Stop(done)).await.is_ok() {
             // An error means that the writer already exited after the fatal signal.
-            let _ = answer.await;
+            let _ = response.await;
         }
         if let Some(thread) = self.thread.take() {
             let joined = tokio::task::spawn_blocking(move || thread.join()).await;
@@ -229,8 +229,8 @@ impl LogStore {
     ) -> Result<(Self, WriterHandle), StoreError> {
         let opening = disk.clone();
         let (bytes, salt) = match io {
-            IoMode::Threads => (journal::BYTES, Runtime::thread_rng().next_u64()),
-            IoMode::Inline => (journal::BYTES_INLINE, Runtime::thread_rng().next_u64()),
+            IoMode::Threads => (journal::JOURNAL_SIZE, Runtime::thread_rng().next_u64()),
+            IoMode::Inline => (journal::JOURNAL_SIZE_INLINE, Runtime::thread_rng().next_u64()),
         };
         let (db, opened, journal) = io.run(move || tables::open(&*opening, node, bytes, salt)).await?;
         let view = DurableView { vote: opened.vote, purged: opened.purged, last: opened.last, tail: Tail::default() };
@@ -243,7 +243,7 @@ impl LogStore {
             strict: AtomicBool::new(true),
             busy: AtomicUsize::new(0),
         });
-        let (queue, waiting) = mpsc::channel(writer::QUEUE);
+        let (queue, waiting) = mpsc::channel(writer::QUEUE_CAPACITY);
         let writer = Writer::new(shared.clone(), disk, &opened, journal, forced);
         let mut handle = WriterHandle { queue: queue.clone(), thread: None, task: None };
         match io {
@@ -310,10 +310,10 @@ impl LogStore {
     /// Queues the operation and waits for it.
     async fn perform(&self, op: impl FnOnce(Done) -> Op) -> Result<(), StoreError> {
         let _busy = BusyGuard::new(&self.shared.busy);
-        let (done, answer) = oneshot::channel();
+        let (done, response) = oneshot::channel();
         let stopped = || StoreError::Stopped(self.shared.fatal.get().unwrap_or_else(|| "the log writer has stopped".to_owned()));
         self.queue.send(op(done)).await.map_err(|_| stopped())?;
-        answer.await.map_err(|_| stopped())?
+        response.await.map_err(|_| stopped())?
     }
 
     /// G2: waits until a snapshot that covers `index` is durable.
@@ -415,7 +415,7 @@ impl RaftLogStorage<Types> for LogStore {
         let entries: Vec<Entry> = entries.into_iter().collect();
         // openraft 0.9 waits for the callback before it continues, so waiting here costs nothing. It also means that
         // entries become readable and durable at the same moment.
-        let marks: Option<Vec<EntrySummary>> = has_hooks().then(|| entries.iter().map(EntrySummary::from).collect());
+        let summaries: Option<Vec<EntrySummary>> = has_hooks().then(|| entries.iter().map(EntrySummary::from).collect());
         let (vote, prev) = {
             let view = self.shared.view();
             (view.vote, view.last)
@@ -424,11 +424,11 @@ impl RaftLogStorage<Types> for LogStore {
             pipeline.send(vote, prev, self.committed, entries.clone());
             // Let the packets go out first. A follower has the longer path to its flush, and with few cores the local
             // writer would occupy the core that the follower needs to wake up on.
-            runtime::let_others_run().await;
+            runtime::yield_once().await;
         }
         match self.perform(|done| Op::Append(entries, done)).await {
             Ok(()) => {
-                emit_store_event(|| StoreEvent::Appended(marks.unwrap_or_default()));
+                emit_store_event(|| StoreEvent::Appended(summaries.unwrap_or_default()));
                 callback.log_io_completed(Ok(()));
                 Ok(())
             }
@@ -441,8 +441,8 @@ impl RaftLogStorage<Types> for LogStore {
 
     async fn truncate(&mut self, log_id: LogId) -> Result<(), StorageError> {
         emit_store_event(|| StoreEvent::Truncating(log_id.index));
-        let cut = self.perform(|done| Op::Truncate(log_id.index, done)).await;
-        cut.map_err(|e| storage_error(ErrorSubject::Logs, ErrorVerb::Delete, &e))
+        let truncated = self.perform(|done| Op::Truncate(log_id.index, done)).await;
+        truncated.map_err(|e| storage_error(ErrorSubject::Logs, ErrorVerb::Delete, &e))
     }
 
     async fn purge(&mut self, mut log_id: LogId) -> Result<(), StorageError> {

@@ -48,7 +48,7 @@ pub(crate) struct OpenedState {
     /// First index still in the file, purged or not.
     pub oldest: Option<u64>,
     /// Size of all entries in the file, purged ones that wait to be deleted included.
-    pub live: u64,
+    pub entry_bytes: u64,
     /// Number of the last commit.
     pub generation: u64,
 }
@@ -79,10 +79,10 @@ pub(crate) fn open(disk: &dyn Disk, node: u64, bytes: u64, salt: u64) -> Result<
 /// Refuses a file that has lost flushed commits. redb silently falls back to the previous commit if a page of the last
 /// one is damaged.
 fn check_witness(disk: &dyn Disk, generation: u64) -> Result<(), StoreError> {
-    let known = last_flushed(disk);
-    if generation < known {
+    let flushed = last_flushed(disk);
+    if generation < flushed {
         let lost = Damage::Content(format!(
-            "the latest commit in the file is {generation}, but commit {known} was flushed: the last vote or entries are lost"
+            "the latest commit in the file is {generation}, but commit {flushed} was flushed: the last vote or entries are lost"
         ));
         return Err(StoreError::damaged(FILE, "(pages)", "(newest commit)", lost));
     }
@@ -188,7 +188,7 @@ pub(crate) fn without_panic<T>(work: impl FnOnce() -> Result<T, StoreError>) -> 
 }
 
 pub(crate) fn remove_if_exists(disk: &dyn Disk, name: &str) -> Result<(), StoreError> {
-    let removed = disk.exists(name).and_then(|there| if there { disk.remove(name) } else { Ok(()) });
+    let removed = disk.exists(name).and_then(|is_present| if is_present { disk.remove(name) } else { Ok(()) });
     removed.map_err(|e| StoreError::io("remove", name, e))
 }
 
@@ -239,7 +239,7 @@ fn check(db: &Database) -> Result<OpenedState, StoreError> {
         vote: read_meta::<VoteV1>(&meta, Kind::Vote, VOTE)?.map(Vote::from),
         committed: read_meta(&meta, Kind::Committed, COMMITTED)?.map(id),
         last: purged,
-        live: 0,
+        entry_bytes: 0,
         generation: read_meta::<GenerationV1>(&meta, Kind::Generation, GENERATION)?.map_or(0, |g| g.number),
         oldest: log.first().map_err(|e| StoreError::redb("read", FILE, e))?.map(|(k, _)| k.value()),
         purged,
@@ -248,14 +248,14 @@ fn check(db: &Database) -> Result<OpenedState, StoreError> {
     for item in log.iter().map_err(|e| StoreError::redb("read", FILE, e))? {
         let (key, value) = item.map_err(|e| StoreError::redb("read", FILE, e))?;
         let index = key.value();
-        opened.live += value.value().len() as u64;
+        opened.entry_bytes += value.value().len() as u64;
         if purged.is_some_and(|p| index <= p.index) {
             continue; // logically gone, waiting to be deleted
         }
         record::open(Kind::Entry, index, value.value()).map_err(|d| StoreError::damaged(FILE, "log", index, d))?;
         if let Some(expected) = expected.filter(|e| *e != index) {
-            let hole = Damage::Content(format!("the log has a gap, expected entry {expected}"));
-            return Err(StoreError::damaged(FILE, "log", index, hole));
+            let gap = Damage::Content(format!("the log has a gap, expected entry {expected}"));
+            return Err(StoreError::damaged(FILE, "log", index, gap));
         }
         expected = Some(index + 1);
     }
@@ -279,8 +279,8 @@ fn valid_commit_mark(log: &impl ReadableTable<u64, &'static [u8]>, opened: &Open
     if opened.purged.is_some_and(|p| committed.index <= p.index) {
         return Ok((opened.purged == Some(committed)).then_some(committed));
     }
-    let Some(held) = log.get(committed.index).map_err(|e| StoreError::redb("read", FILE, e))? else { return Ok(None) };
-    let entry = decode_entry(committed.index, held.value()).map_err(|d| StoreError::damaged(FILE, "log", committed.index, d))?;
+    let Some(stored) = log.get(committed.index).map_err(|e| StoreError::redb("read", FILE, e))? else { return Ok(None) };
+    let entry = decode_entry(committed.index, stored.value()).map_err(|d| StoreError::damaged(FILE, "log", committed.index, d))?;
     Ok((entry.log_id == committed).then_some(committed))
 }
 
@@ -289,8 +289,8 @@ pub(super) fn read_meta<T: serde::de::DeserializeOwned>(
     kind: Kind,
     key: &'static str,
 ) -> Result<Option<T>, StoreError> {
-    let Some(held) = meta.get(key).map_err(|e| StoreError::redb("read", FILE, e))? else { return Ok(None) };
-    decode(kind, 0, held.value()).map(Some).map_err(|d| StoreError::damaged(FILE, "meta", key, d))
+    let Some(stored) = meta.get(key).map_err(|e| StoreError::redb("read", FILE, e))? else { return Ok(None) };
+    decode(kind, 0, stored.value()).map(Some).map_err(|d| StoreError::damaged(FILE, "meta", key, d))
 }
 
 /// Reads entries of `range` in order, stopping after about `max_bytes` (at least one entry).

@@ -31,8 +31,8 @@ impl Tail {
 
     fn shrink(&mut self) {
         let full = |tail: &Self| tail.entries.len() > MAX_ENTRIES || (tail.bytes > MAX_BYTES && tail.entries.len() > 1);
-        let free = |tail: &Self| tail.entries.front().is_some_and(|(e, _)| tail.pinned.is_none_or(|p| e.log_id.index < p));
-        while full(self) && free(self) {
+        let can_evict = |tail: &Self| tail.entries.front().is_some_and(|(e, _)| tail.pinned.is_none_or(|p| e.log_id.index < p));
+        while full(self) && can_evict(self) {
             self.drop_first();
         }
     }
@@ -80,10 +80,10 @@ impl Tail {
     pub(crate) fn read(&self, range: RangeInclusive<u64>, max_bytes: usize) -> Vec<Entry> {
         let Some(first) = self.first() else { return Vec::new() };
         let skip = range.start().saturating_sub(first) as usize;
-        let held = self.entries.iter().skip(skip).take_while(|(e, _)| e.log_id.index <= *range.end());
+        let cached = self.entries.iter().skip(skip).take_while(|(e, _)| e.log_id.index <= *range.end());
         let mut bytes = 0usize;
         let mut out = Vec::new();
-        for (entry, size) in held {
+        for (entry, size) in cached {
             bytes = bytes.saturating_add(*size);
             if bytes > max_bytes && !out.is_empty() {
                 break;

@@ -66,7 +66,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_highest_number_is_known_also_after_a_torn_write() {
+    fn highest_number_survives_a_torn_write() {
         let disk = MemDisk::new();
         let witness = Witness::open(&disk).unwrap();
         assert_eq!(witness.newest().unwrap(), 0);

@@ -31,7 +31,7 @@ use crate::type_config::Entry;
 use crate::types::{Blob, LogId, Vote};
 
 /// Capacity of the writer's queue. Callers wait when it is full.
-pub(crate) const QUEUE: usize = 1024;
+pub(crate) const QUEUE_CAPACITY: usize = 1024;
 /// Maximum number of operations in one transaction.
 const GROUP_MAX: usize = 256;
 /// Number of purged entries deleted per transaction, so that a large purge never delays an append by much.
@@ -73,9 +73,9 @@ pub(crate) struct Writer {
     journaled: JournalV1,
     compactor: Compactor,
     /// Start time of this group's disk work. Set with a simulated disk, whose delay precedes the work.
-    began: Option<Now>,
+    io_started_at: Option<Now>,
     /// Whether the writer may spawn threads.
-    threads: bool,
+    may_spawn_threads: bool,
     closing: Option<std::thread::JoinHandle<()>>,
 }
 
@@ -89,7 +89,7 @@ impl Writer {
     ) -> Self {
         let stale_from = opened.oldest.filter(|o| opened.purged.is_some_and(|p| *o <= p.index));
         let witness = Witness::open(&*disk).map_err(|e| tracing::warn!(error = %e, "failed to open the witness file of the raft log")).ok();
-        let (live, generation) = (opened.live, opened.generation);
+        let (live, generation) = (opened.entry_bytes, opened.generation);
         Self {
             shared,
             disk,
@@ -100,8 +100,8 @@ impl Writer {
             journal,
             journaled: JournalV1::default(),
             compactor: Compactor::new(forced),
-            began: None,
-            threads: false,
+            io_started_at: None,
+            may_spawn_threads: false,
             closing: None,
         }
     }
@@ -109,7 +109,7 @@ impl Writer {
     /// The loop of the writer thread.
     pub(crate) fn run_blocking(mut self, mut queue: mpsc::Receiver<Op>) {
         let mut group = Vec::with_capacity(GROUP_MAX);
-        self.threads = true;
+        self.may_spawn_threads = true;
         loop {
             match queue.try_recv() {
                 Ok(op) => group.push(op),
@@ -147,7 +147,7 @@ impl Writer {
             if queue.recv_many(&mut group, GROUP_MAX).await == 0 {
                 break;
             }
-            self.began = Some(Now::now());
+            self.io_started_at = Some(Now::now());
             runtime::disk_delay().await;
             if self.process(&mut group) {
                 break;
@@ -164,8 +164,8 @@ impl Writer {
         if self.stale_from.is_none() || self.shared.fatal.get().is_some() {
             return self.compact();
         }
-        let mut nothing = Vec::new();
-        self.process(&mut nothing);
+        let mut empty_group = Vec::new();
+        self.process(&mut empty_group);
         true
     }
 
@@ -203,7 +203,7 @@ impl Writer {
     /// frees its blocks. With a large file, writes should not wait for that.
     fn close_replaced(&mut self, old: Option<Database>) -> Result<(), StoreError> {
         self.join_closing();
-        if !self.threads {
+        if !self.may_spawn_threads {
             drop(old);
             return Ok(());
         }
@@ -256,8 +256,8 @@ impl Writer {
             return self.transact(group); // deletes purged entries
         }
         // At shutdown everything moves to redb, because older versions of Optimus do not read the journal.
-        let nothing = self.journaled == JournalV1::default() && self.shared.committed().is_none();
-        if nothing && matches!(group, [Op::Stop(_)]) {
+        let nothing_pending = self.journaled == JournalV1::default() && self.shared.committed().is_none();
+        if nothing_pending && matches!(group, [Op::Stop(_)]) {
             return Ok(());
         }
         match self.journal_record(group)? {
@@ -278,14 +278,14 @@ impl Writer {
                     changes.vote = Some(*vote);
                 }
                 Op::Append(entries, _) if is_contiguous(entries, &changes) => {
-                    let mut kept = Vec::with_capacity(entries.len());
+                    let mut cached = Vec::with_capacity(entries.len());
                     for entry in entries {
                         let record = encode(Kind::Entry, entry.log_id.index, &EntryV1::from(entry));
-                        kept.push((entry.clone(), record.len()));
+                        cached.push((entry.clone(), record.len()));
                         content.entries.push(JournalEntryV1 { index: entry.log_id.index, record: Blob(record.into()) });
                         changes.last = Some(entry.log_id);
                     }
-                    changes.tail.push(TailChange::Append(kept));
+                    changes.tail.push(TailChange::Append(cached));
                 }
                 // A non-contiguous append is either an error or comes from a test.
                 Op::Append(..) | Op::Truncate(..) | Op::Purge(..) | Op::Stop(_) => return Ok(None),
@@ -299,7 +299,7 @@ impl Writer {
     /// Makes a group durable in the journal.
     fn write_journal(&mut self, group: &[Op], record: &[u8], mut changes: PendingChanges) -> Result<(), StoreError> {
         let fail = |e| StoreError::io("write and flush", JOURNAL, e);
-        let started = self.began.take().unwrap_or_else(Now::now);
+        let started = self.io_started_at.take().unwrap_or_else(Now::now);
         let votes = group.iter().any(|op| matches!(op, Op::Vote(..)));
         self.journal.write(record).map_err(fail)?;
         before_flush(votes, false)?;
@@ -334,20 +334,20 @@ impl Writer {
         let purges = changes.stale_from != self.stale_from || changes.purged != shared.view().purged;
         let votes = group.iter().any(|op| matches!(op, Op::Vote(..)));
         before_flush(votes, purges)?;
-        let started = self.began.take().unwrap_or_else(Now::now);
+        let started = self.io_started_at.take().unwrap_or_else(Now::now);
         write.commit().map_err(|e| StoreError::redb("flush", FILE, e))?;
         shared.flushes.record(Now::now() - started);
         after_flush(votes, purges);
         if self.stale_from.is_some() && changes.stale_from.is_none() || changes.purged != shared.view().purged {
-            self.compactor.deleted();
+            self.compactor.on_delete();
         }
         // Order matters: the journaled entries precede the group in the file.
         let bytes = self.journaled.entries.iter().map(|e| e.record.0.len()).sum();
-        self.compactor.appended(bytes);
+        self.compactor.on_append(bytes);
         for change in &changes.tail {
             match change {
-                TailChange::Append(new) => self.compactor.appended(new.iter().map(|(_, bytes)| bytes).sum()),
-                TailChange::Truncate(from) => self.compactor.truncated(*from),
+                TailChange::Append(new) => self.compactor.on_append(new.iter().map(|(_, bytes)| bytes).sum()),
+                TailChange::Truncate(from) => self.compactor.on_truncate(*from),
                 TailChange::Purge(_) => {}
             }
         }
@@ -424,8 +424,8 @@ impl Writer {
 
 /// Failpoints that simulate a failed flush.
 fn before_flush(votes: bool, purges: bool) -> Result<(), StoreError> {
-    for (here, point) in [(true, "log.before_sync"), (votes, "vote.before_sync"), (purges, "purge.before_sync")] {
-        if here {
+    for (applies, point) in [(true, "log.before_sync"), (votes, "vote.before_sync"), (purges, "purge.before_sync")] {
+        if applies {
             failpoint::try_hit(point).map_err(|e| StoreError::io("flush", FILE, e))?;
         }
     }
@@ -433,8 +433,8 @@ fn before_flush(votes: bool, purges: bool) -> Result<(), StoreError> {
 }
 
 fn after_flush(votes: bool, purges: bool) {
-    for (here, point) in [(true, "log.after_sync"), (votes, "vote.after_sync"), (purges, "purge.after_sync")] {
-        if here {
+    for (applies, point) in [(true, "log.after_sync"), (votes, "vote.after_sync"), (purges, "purge.after_sync")] {
+        if applies {
             failpoint::hit(point);
         }
     }
@@ -477,7 +477,7 @@ impl PendingChanges {
 }
 
 fn append(log: &mut Table<'_, u64, &'static [u8]>, entries: &[Entry], changes: &mut PendingChanges) -> Result<(), StoreError> {
-    let mut kept = Vec::with_capacity(entries.len());
+    let mut cached = Vec::with_capacity(entries.len());
     for entry in entries {
         let index = entry.log_id.index;
         // The last line of defence after guard G3: a gap on disk would be found only at the next start, when it is too
@@ -486,8 +486,8 @@ fn append(log: &mut Table<'_, u64, &'static [u8]>, entries: &[Entry], changes: &
             && index != last.index + 1
             && changes.strict
         {
-            let hole = Damage::Content(format!("refused to append entry {index} after {}", last.index));
-            return Err(StoreError::damaged(FILE, "log", index, hole));
+            let gap = Damage::Content(format!("refused to append entry {index} after {}", last.index));
+            return Err(StoreError::damaged(FILE, "log", index, gap));
         }
         let bytes = encode(Kind::Entry, index, &EntryV1::from(entry));
         let replaced = log.insert(index, bytes.as_slice()).map_err(|e| StoreError::redb("append to", FILE, e))?;
@@ -495,9 +495,9 @@ fn append(log: &mut Table<'_, u64, &'static [u8]>, entries: &[Entry], changes: &
         if changes.last.is_none_or(|last| last.index < index) {
             changes.last = Some(entry.log_id);
         }
-        kept.push((entry.clone(), bytes.len()));
+        cached.push((entry.clone(), bytes.len()));
     }
-    changes.tail.push(TailChange::Append(kept));
+    changes.tail.push(TailChange::Append(cached));
     Ok(())
 }
 
@@ -507,8 +507,8 @@ fn truncate(log: &mut Table<'_, u64, &'static [u8]>, from: u64, changes: &mut Pe
     let live = &mut changes.live;
     log.retain_in(from.., |_, value| discount(live, value)).map_err(|e| fail(e.into()))?;
     changes.tail.push(TailChange::Truncate(from));
-    let held = log.range(..from).map_err(|e| fail(e.into()))?.next_back().transpose().map_err(|e| fail(e.into()))?;
-    changes.last = match held {
+    let last_kept = log.range(..from).map_err(|e| fail(e.into()))?.next_back().transpose().map_err(|e| fail(e.into()))?;
+    changes.last = match last_kept {
         Some((key, value)) if changes.purged.is_none_or(|p| key.value() > p.index) => {
             let index = key.value();
             let entry = crate::type_config::decode_entry(index, value.value());

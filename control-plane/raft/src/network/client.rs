@@ -22,7 +22,7 @@ use crate::types::{LogId, Vote};
 
 /// Pause before retrying an unreachable peer. It is short because it also delays the next heartbeat to a peer that has
 /// returned or lost a message.
-pub(super) const RETRY: Duration = Duration::from_millis(50);
+pub(super) const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 type CallError = RPCError<u64, BasicNode, RaftError<u64>>;
 
@@ -45,7 +45,7 @@ pub(crate) struct PeerNetwork {
 type Instant = <Runtime as AsyncRuntime>::Instant;
 
 /// A failed call is not logged if the peer responded within this time, because networks lose some packets.
-const MISSED_AFTER: Duration = Duration::from_secs(1);
+const UNREACHABLE_AFTER: Duration = Duration::from_secs(1);
 
 /// Tracks when each peer last responded. Logs once when a peer becomes unreachable and once when it returns.
 #[derive(Clone, Default)]
@@ -53,15 +53,15 @@ pub(crate) struct Contacts(Arc<Mutex<BTreeMap<u64, Contact>>>);
 
 #[derive(Default)]
 struct Contact {
-    heard: Option<Instant>,
-    missed: bool,
+    last_response: Option<Instant>,
+    unreachable: bool,
 }
 
 impl Contacts {
     fn record_success(&self, peer: &Peer) {
-        let now = Contact { heard: Some(Instant::now()), missed: false };
+        let now = Contact { last_response: Some(Instant::now()), unreachable: false };
         let before = self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(peer.id, now);
-        if before.is_some_and(|contact| contact.missed) {
+        if before.is_some_and(|contact| contact.unreachable) {
             tracing::info!(peer = peer.id, address = %peer.addr, "server is responding again");
         }
     }
@@ -69,7 +69,7 @@ impl Contacts {
     fn record_failure(&self, peer: &Peer, error: &PeerError) {
         let mut contacts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let contact = contacts.entry(peer.id).or_default();
-        if contact.missed || contact.heard.is_some_and(|at| Instant::now() - at < MISSED_AFTER) {
+        if contact.missed || contact.heard.is_some_and(|at| Instant::now() - at < UNREACHABLE_AFTER) {
             return;
         }
         contact.missed = true;
@@ -82,7 +82,7 @@ impl Contacts {
         let now = Instant::now();
         let contacts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let age = |at: Instant| u64::try_from((now - at).as_millis()).unwrap_or(u64::MAX);
-        contacts.iter().filter_map(|(peer, contact)| Some((*peer, age(contact.heard?)))).collect()
+        contacts.iter().filter_map(|(peer, contact)| Some((*peer, age(contact.last_response?)))).collect()
     }
 }
 
@@ -130,12 +130,12 @@ impl PeerClient {
     pub(super) async fn call(&self, kind: PeerRpc, body: bytes::Bytes, ttl: Duration) -> Result<bytes::Bytes, PeerError> {
         let call = self.transport.call(self.peer.clone(), kind, body, ttl);
         // Enforce the timeout here too, so that a transport that ignores it cannot delay replication.
-        let answer = Runtime::timeout(ttl, call).await.unwrap_or(Err(PeerError::Timeout));
-        match &answer {
+        let response = Runtime::timeout(ttl, call).await.unwrap_or(Err(PeerError::Timeout));
+        match &response {
             Ok(_) => self.contacts.record_success(&self.peer),
             Err(error) => self.contacts.record_failure(&self.peer, error),
         }
-        answer
+        response
     }
 }
 
@@ -152,33 +152,33 @@ impl RaftNetwork<Types> for PeerClient {
             return Err(unreachable(PeerError::Refused(refusal.to_string())));
         }
         // Only a commit notification may wait. Heartbeats and read confirmations, which use their own client, must not.
-        let notice = self.sends_entries && rpc.entries.is_empty() && rpc.leader_commit > self.sent_commit;
+        let is_commit_notice = self.sends_entries && rpc.entries.is_empty() && rpc.leader_commit > self.sent_commit;
         self.sends_entries |= !rpc.entries.is_empty();
         self.sent_commit = self.sent_commit.max(rpc.leader_commit);
         let matching = (rpc.vote, rpc.entries.last().map(|e| e.log_id).or(rpc.prev_log_id));
-        let answer = match self.pipeline.try_respond(self.peer.id, &rpc, notice).await {
-            Some(answer) => {
+        let response = match self.pipeline.try_respond(self.peer.id, &rpc, is_commit_notice).await {
+            Some(response) => {
                 self.contacts.record_success(&self.peer);
-                answer
+                response
             }
             None => {
                 let body = Request::encode_append(self.peer.id, &rpc);
-                let answer = self.call(PeerRpc::Append, body, self.clock.call_ttl()).await;
-                answer.and_then(|b| Reply::decode_append(&b)).map_err(unreachable)?
+                let response = self.call(PeerRpc::Append, body, self.clock.call_ttl()).await;
+                response.and_then(|b| Reply::decode_append(&b)).map_err(unreachable)?
             }
         };
-        self.pipeline.on_append_response(&self.peer, matching, &answer);
-        Ok(answer)
+        self.pipeline.on_append_response(&self.peer, matching, &response);
+        Ok(response)
     }
 
     async fn vote(&mut self, rpc: VoteRequest<u64>, _: RPCOption) -> Result<VoteResponse<u64>, CallError> {
         let body = Request::encode_vote(self.peer.id, &rpc);
         let sent_at = Instant::now();
-        let answer = self.call(PeerRpc::Vote, body, self.clock.call_ttl()).await;
-        let answer = answer.and_then(|b| Reply::decode_vote(&b)).map_err(unreachable)?;
+        let response = self.call(PeerRpc::Vote, body, self.clock.call_ttl()).await;
+        let response = response.and_then(|b| Reply::decode_vote(&b)).map_err(unreachable)?;
         // Record this before openraft sees the response, which may make this server the leader.
-        self.pipeline.on_vote_response(&self.peer, sent_at, &rpc, &answer);
-        Ok(answer)
+        self.pipeline.on_vote_response(&self.peer, sent_at, &rpc, &response);
+        Ok(response)
     }
 
     async fn full_snapshot(
@@ -198,7 +198,7 @@ impl RaftNetwork<Types> for PeerClient {
     }
 
     fn backoff(&self) -> Backoff {
-        Backoff::new(std::iter::repeat(RETRY))
+        Backoff::new(std::iter::repeat(RETRY_DELAY))
     }
 }
 
@@ -224,7 +224,7 @@ mod tests {
 
     /// Guard G3 at the sender: a request that would leave a gap in the peer's log is never sent.
     #[tokio::test]
-    async fn g3_an_append_with_a_hole_is_not_sent() {
+    async fn g3_append_with_a_gap_is_not_sent() {
         let transport = Arc::new(CountingTransport::default());
         let mut network = PeerNetwork {
             transport: transport.clone(),

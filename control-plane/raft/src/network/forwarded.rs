@@ -105,8 +105,8 @@ pub(crate) fn decode_outcomes(body: &[u8]) -> Option<Vec<ForwardOutcome>> {
     decode::<ProposeReplyV1>(Kind::Reply, PeerRpc::Propose as u64, body).ok().map(|r| r.groups)
 }
 
-pub(crate) fn encode_read_index_response(at: ReadIndexResponse) -> Bytes {
-    encode(Kind::Reply, PeerRpc::ReadIndex as u64, &at).into()
+pub(crate) fn encode_read_index_response(response: ReadIndexResponse) -> Bytes {
+    encode(Kind::Reply, PeerRpc::ReadIndex as u64, &response).into()
 }
 
 pub(crate) fn decode_read_index_response(body: &[u8]) -> Option<ReadIndexResponse> {
@@ -130,16 +130,16 @@ mod tests {
         let groups = vec![vec![blob(b"one"), blob(&[0, 255])], vec![blob(b"two")]];
         assert_eq!(decode_propose(3, 1, &encode_propose(3, groups.clone())).unwrap(), groups);
         decode_read_index(3, 1, &encode_read_index(3)).unwrap();
-        let taken = vec![
+        let outcomes = vec![
             ForwardOutcome::Done { index: 9, answers: vec![blob(b"a")] },
             ForwardOutcome::NotLeader { leader: Some(2) },
             ForwardOutcome::Overloaded,
             ForwardOutcome::Refused("no".to_owned()),
             ForwardOutcome::Unknown,
         ];
-        assert_eq!(decode_outcomes(&encode_outcomes(taken.clone())).unwrap(), taken);
-        for at in [ReadIndexResponse::Index(u64::MAX), ReadIndexResponse::NotLeader { leader: None }] {
-            assert_eq!(decode_read_index_response(&encode_read_index_response(at)), Some(at));
+        assert_eq!(decode_outcomes(&encode_outcomes(outcomes.clone())).unwrap(), outcomes);
+        for response in [ReadIndexResponse::Index(u64::MAX), ReadIndexResponse::NotLeader { leader: None }] {
+            assert_eq!(decode_read_index_response(&encode_read_index_response(response)), Some(response));
         }
     }
 
@@ -158,7 +158,7 @@ mod tests {
     proptest! {
         /// A peer with a valid certificate may still send garbage in an intact envelope.
         #[test]
-        fn nonsense_is_refused_without_a_panic(payload in proptest::collection::vec(any::<u8>(), 0..200)) {
+        fn garbage_is_rejected_without_a_panic(payload in proptest::collection::vec(any::<u8>(), 0..200)) {
             for kind in [PeerRpc::Propose, PeerRpc::ReadIndex] {
                 let request = seal(Kind::Request, 1, kind as u64, &payload);
                 let reply = seal(Kind::Reply, 1, kind as u64, &payload);

@@ -45,10 +45,10 @@ pub enum InvalidAppend {
 /// # Errors
 /// Returns the first violation found.
 pub fn check_append(request: &AppendRequest) -> Result<(), InvalidAppend> {
-    let mut before = request.prev_log_id;
+    let mut previous = request.prev_log_id;
     for entry in &request.entries {
         let id = entry.log_id;
-        let expected = before.map_or(0, |b| b.index + 1);
+        let expected = previous.map_or(0, |b| b.index + 1);
         if id.index != expected {
             return Err(InvalidAppend::Hole { expected, found: id.index });
         }
@@ -56,10 +56,10 @@ pub fn check_append(request: &AppendRequest) -> Result<(), InvalidAppend> {
             let (entry_term, vote_term) = (id.leader_id.term, request.vote.leader_id.term);
             return Err(InvalidAppend::NewerThanVote { index: id.index, entry_term, vote_term });
         }
-        if let Some(b) = before.filter(|b| id.leader_id < b.leader_id) {
+        if let Some(b) = previous.filter(|b| id.leader_id < b.leader_id) {
             return Err(InvalidAppend::OlderThanBefore { index: id.index, entry_term: id.leader_id.term, before: b.leader_id.term });
         }
-        before = Some(id);
+        previous = Some(id);
     }
     Ok(())
 }
@@ -89,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn a_hole_is_refused_wherever_it_is() {
+    fn gap_is_rejected_at_any_position() {
         assert_eq!(check_append(&request(None, &[(1, 1)])), Err(InvalidAppend::Hole { expected: 0, found: 1 }));
         assert_eq!(check_append(&request(Some(id(2, 9)), &[(2, 11)])), Err(InvalidAppend::Hole { expected: 10, found: 11 }));
         assert_eq!(check_append(&request(Some(id(2, 9)), &[(2, 9)])), Err(InvalidAppend::Hole { expected: 10, found: 9 }));
@@ -103,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn an_entry_older_than_the_one_before_is_refused() {
+    fn entry_older_than_its_predecessor_is_rejected() {
         let refused = check_append(&request(Some(id(2, 9)), &[(1, 10)]));
         assert_eq!(refused, Err(InvalidAppend::OlderThanBefore { index: 10, entry_term: 1, before: 2 }));
     }

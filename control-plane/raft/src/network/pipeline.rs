@@ -54,7 +54,7 @@ struct FollowerState {
     /// The last entry that the follower has confirmed.
     matching: Option<LogId>,
     /// When the follower's vote was requested, if its response revealed its log position.
-    voted: Option<Instant>,
+    vote_requested_at: Option<Instant>,
     in_flight: Option<InflightAppend>,
     /// Notified when a request is sent.
     sent: Arc<Notify>,
@@ -65,19 +65,19 @@ impl FollowerState {
     /// them.
     fn local_response(&self, request: &AppendRequest, last: LogId, max_age: Duration) -> Option<AppendEntriesResponse<u64>> {
         // openraft treats the response as a current sign of life, so the vote must be recent.
-        let fresh = self.voted.is_some_and(|sent_at| Instant::now() - sent_at <= max_age);
-        let held = self.matching.filter(|_| fresh && self.vote == request.vote)?;
-        if last.index <= held.index {
+        let fresh = self.vote_requested_at.is_some_and(|sent_at| Instant::now() - sent_at <= max_age);
+        let matched = self.matching.filter(|_| fresh && self.vote == request.vote)?;
+        if last.index <= matched.index {
             return Some(AppendEntriesResponse::Success);
         }
-        let within = request.entries.iter().any(|entry| entry.log_id == held);
-        within.then_some(AppendEntriesResponse::PartialSuccess(Some(held)))
+        let within = request.entries.iter().any(|entry| entry.log_id == matched);
+        within.then_some(AppendEntriesResponse::PartialSuccess(Some(matched)))
     }
 }
 
 #[derive(Clone)]
 struct InflightAppend {
-    sent: Instant,
+    sent_at: Instant,
     vote: Vote,
     prev: Option<LogId>,
     last: LogId,
@@ -124,14 +124,14 @@ impl AppendPipeline {
         for follower in self.followers().values_mut().filter(|follower| follower.vote == vote && follower.matching == prev) {
             let body = Request::encode_append(follower.peer.id, &request);
             let call = self.transport.call(follower.peer.clone(), PeerRpc::Append, body, ttl);
-            let (told, taken) = oneshot::channel();
-            follower.in_flight = Some(InflightAppend { sent: Instant::now(), vote, prev, last, commit, accepted: taken.shared() });
+            let (accepted_tx, accepted_rx) = oneshot::channel();
+            follower.in_flight = Some(InflightAppend { sent_at: Instant::now(), vote, prev, last, commit, accepted: accepted_rx.shared() });
             follower.sent.notify_waiters();
             Runtime::spawn(async move {
-                let answer = Runtime::timeout(ttl, call).await.unwrap_or(Err(PeerError::Timeout));
-                let answer = answer.and_then(|body| Reply::decode_append(&body));
+                let response = Runtime::timeout(ttl, call).await.unwrap_or(Err(PeerError::Timeout));
+                let response = response.and_then(|body| Reply::decode_append(&body));
                 // The receiver is gone if openraft has moved on.
-                let _ = told.send(matches!(answer, Ok(AppendEntriesResponse::Success)));
+                let _ = accepted_tx.send(matches!(response, Ok(AppendEntriesResponse::Success)));
             });
         }
     }
@@ -148,14 +148,14 @@ impl AppendPipeline {
                 let inflight = {
                     let states = self.followers();
                     let follower = states.get(&peer)?;
-                    let told = follower.local_response(request, last.log_id, max_age);
-                    if told.is_some() {
-                        return told;
+                    let local = follower.local_response(request, last.log_id, max_age);
+                    if local.is_some() {
+                        return local;
                     }
                     follower.in_flight.clone()?
                 };
                 let same = inflight.vote == request.vote && inflight.prev == request.prev_log_id && inflight.last == last.log_id;
-                (same && Instant::now() - inflight.sent <= MAX_REUSE_AGE).then_some(inflight)?
+                (same && Instant::now() - inflight.sent_at <= MAX_REUSE_AGE).then_some(inflight)?
             }
         };
         matches!(inflight.accepted.await, Ok(true)).then_some(AppendEntriesResponse::Success)
@@ -171,35 +171,36 @@ impl AppendPipeline {
         covers.then_some(inflight)
     }
 
-    /// Records the log position that `peer` reported in its `answer` to a vote `request` sent at `sent_at`.
+    /// Records the log position that `peer` reported in its response to a vote `request` sent at `sent_at`.
     ///
     /// This applies if the voter's log ends with an entry from the same leader as the candidate's last entry, at no
     /// higher index. One leader's entries are contiguous, so the candidate holds that entry too, and both logs match up
     /// to it. The voter's log cannot change while the vote stands: appends under an earlier vote are refused, and after
     /// a later vote this server's appends are.
-    pub(crate) fn on_vote_response(&self, peer: &Peer, sent_at: Instant, request: &VoteRequest<u64>, answer: &VoteResponse<u64>) {
-        let (Some(last), Some(held)) = (request.last_log_id, answer.last_log_id) else { return };
-        let given = answer.vote_granted && answer.vote == request.vote;
-        if !given || held.leader_id != last.leader_id || held.index > last.index {
+    pub(crate) fn on_vote_response(&self, peer: &Peer, sent_at: Instant, request: &VoteRequest<u64>, response: &VoteResponse<u64>) {
+        let (Some(last), Some(voter_last)) = (request.last_log_id, response.last_log_id) else { return };
+        let granted = response.vote_granted && response.vote == request.vote;
+        if !granted || voter_last.leader_id != last.leader_id || voter_last.index > last.index {
             return;
         }
         let vote = Vote::new_committed(request.vote.leader_id.term, request.vote.leader_id.node_id);
-        let new = || FollowerState { peer: peer.clone(), vote, matching: None, voted: None, in_flight: None, sent: Arc::default() };
+        let new =
+            || FollowerState { peer: peer.clone(), vote, matching: None, vote_requested_at: None, in_flight: None, sent: Arc::default() };
         let mut states = self.followers();
         let follower = states.entry(peer.id).or_insert_with(new);
         // Ignore a late response if more is already known.
-        if follower.vote > vote || (follower.vote == vote && follower.matching >= Some(held)) {
+        if follower.vote > vote || (follower.vote == vote && follower.matching >= Some(voter_last)) {
             return;
         }
-        (follower.vote, follower.matching, follower.voted) = (vote, Some(held), Some(sent_at));
+        (follower.vote, follower.matching, follower.vote_requested_at) = (vote, Some(voter_last), Some(sent_at));
         follower.peer.clone_from(peer);
     }
 
     /// Records the position that `peer` has confirmed under the request's vote.
-    pub(crate) fn on_append_response(&self, peer: &Peer, request: (Vote, Option<LogId>), answer: &AppendEntriesResponse<u64>) {
+    pub(crate) fn on_append_response(&self, peer: &Peer, request: (Vote, Option<LogId>), response: &AppendEntriesResponse<u64>) {
         let mut states = self.followers();
         let (vote, matching) = request;
-        match (states.get_mut(&peer.id), answer) {
+        match (states.get_mut(&peer.id), response) {
             (Some(follower), AppendEntriesResponse::Success) => {
                 if follower.vote != vote || follower.matching < matching {
                     (follower.vote, follower.matching) = (vote, matching);
@@ -209,7 +210,8 @@ impl AppendPipeline {
                 }
             }
             (None, AppendEntriesResponse::Success) => {
-                let new = FollowerState { peer: peer.clone(), vote, matching, voted: None, in_flight: None, sent: Arc::default() };
+                let new =
+                    FollowerState { peer: peer.clone(), vote, matching, vote_requested_at: None, in_flight: None, sent: Arc::default() };
                 states.insert(peer.id, new);
             }
             // This response was generated locally; see `FollowerState::local_response`.
@@ -258,12 +260,12 @@ mod tests {
     }
 
     /// Server 1's pipeline after server 3 has responded to its vote request.
-    fn after_a_vote(granted: bool, held: LogId) -> (AppendPipeline, Arc<Follower>) {
+    fn after_a_vote(granted: bool, voter_last: LogId) -> (AppendPipeline, Arc<Follower>) {
         let transport = Arc::new(Follower::default());
         let pipeline = AppendPipeline::new(1, transport.clone(), Arc::new(ElectionClock::new(&Tuning::fast(), Arc::default())));
         let request = VoteRequest::new(Vote::new(4, 1), Some(id(20)));
-        let answer = VoteResponse { vote: Vote::new(4, 1), vote_granted: granted, last_log_id: Some(held) };
-        pipeline.on_vote_response(&Peer { id: 3, addr: String::new() }, Instant::now(), &request, &answer);
+        let response = VoteResponse { vote: Vote::new(4, 1), vote_granted: granted, last_log_id: Some(voter_last) };
+        pipeline.on_vote_response(&Peer { id: 3, addr: String::new() }, Instant::now(), &request, &response);
         (pipeline, transport)
     }
 
@@ -273,7 +275,7 @@ mod tests {
         assert_eq!(pipeline.try_respond(3, &append(5, 12), false).await, Some(AppendEntriesResponse::Success));
         assert_eq!(pipeline.try_respond(3, &append(13, 20), false).await, Some(AppendEntriesResponse::Success));
         assert_eq!(pipeline.try_respond(3, &append(13, 21), false).await, Some(AppendEntriesResponse::PartialSuccess(Some(id(20)))));
-        assert_eq!(pipeline.try_respond(3, &append(21, 21), false).await, None, "it has to be sent");
+        assert_eq!(pipeline.try_respond(3, &append(21, 21), false).await, None, "an entry that the voter lacks must be sent");
 
         // The new leader's first entry is sent too, while the leader writes it.
         let vote = Vote::new_committed(4, 1);
@@ -289,7 +291,10 @@ mod tests {
         assert_eq!(pipeline.try_respond(3, &append(5, 12), false).await, Some(AppendEntriesResponse::Success));
         assert_eq!(pipeline.try_respond(3, &append(13, 20), false).await, Some(AppendEntriesResponse::PartialSuccess(Some(id(15)))));
         assert_eq!(pipeline.try_respond(3, &append(16, 20), false).await, None);
-        assert!(!pipeline.should_send(Some(Vote::new_committed(4, 1)), Some(id(20)), &entries(21, 21)), "it would not follow there");
+        assert!(
+            !pipeline.should_send(Some(Vote::new_committed(4, 1)), Some(id(20)), &entries(21, 21)),
+            "an entry must not be sent to a voter that lacks its predecessor"
+        );
     }
 
     #[tokio::test(start_paused = true)]

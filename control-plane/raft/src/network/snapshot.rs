@@ -13,7 +13,7 @@ use std::time::Duration;
 use openraft::AsyncRuntime;
 use openraft::storage::Snapshot;
 
-use super::client::{PeerClient, RETRY};
+use super::client::{PeerClient, RETRY_DELAY};
 use super::wire::{Reply, Request, SnapshotChunk, SnapshotKey};
 use super::{PeerError, PeerRpc};
 use crate::error::{StoreError, chain};
@@ -35,24 +35,24 @@ type Moment = <Runtime as AsyncRuntime>::Instant;
 pub(crate) struct SnapshotThrottle {
     bytes_per_second: u64,
     /// The time at which all bytes admitted so far will have been sent.
-    free: Mutex<Option<Moment>>,
+    next_send_at: Mutex<Option<Moment>>,
 }
 
 impl SnapshotThrottle {
     pub(crate) fn new(bytes_per_second: u64) -> Self {
-        Self { bytes_per_second: bytes_per_second.max(1), free: Mutex::new(None) }
+        Self { bytes_per_second: bytes_per_second.max(1), next_send_at: Mutex::new(None) }
     }
 
     /// Waits until `bytes` more may be sent.
     pub(crate) async fn acquire(&self, bytes: usize) {
         let cost = Duration::from_secs_f64(bytes as f64 / self.bytes_per_second as f64);
-        let turn = {
-            let mut free = self.free.lock().unwrap_or_else(PoisonError::into_inner);
-            let turn = free.map_or_else(Moment::now, |f| f.max(Moment::now()));
-            *free = Some(turn + cost);
-            turn
+        let send_at = {
+            let mut free = self.next_send_at.lock().unwrap_or_else(PoisonError::into_inner);
+            let send_at = free.map_or_else(Moment::now, |f| f.max(Moment::now()));
+            *free = Some(send_at + cost);
+            send_at
         };
-        Runtime::sleep_until(turn).await;
+        Runtime::sleep_until(send_at).await;
     }
 }
 
@@ -60,27 +60,27 @@ impl PeerClient {
     /// Sends a snapshot until the peer has installed it, and returns the peer's vote. A vote above `vote` means that
     /// this server has been deposed.
     pub(super) async fn send_snapshot(&self, vote: Vote, snapshot: Snapshot<Types>) -> Result<Vote, PeerError> {
-        let Some(held) = snapshot.snapshot.0 else {
+        let Some(open_snapshot) = snapshot.snapshot.0 else {
             return Err(PeerError::Refused("the snapshot to send has no file".to_owned()));
         };
         // Verify first, so that local corruption is not blamed on the peer, which would refuse the file forever.
-        let file = held.clone();
+        let file = open_snapshot.clone();
         self.io.run(move || file.verify()).await.map_err(|e| self.on_store_error(&e))?;
-        let head = held.head();
-        let key = SnapshotKey { id: head.id.clone(), last: head.last.map(Into::into), hash: head.hash, total: held.file_len() };
+        let head = open_snapshot.head();
+        let key = SnapshotKey { id: head.id.clone(), last: head.last.map(Into::into), hash: head.hash, total: open_snapshot.file_len() };
 
         let (mut at, mut failures, mut last_progress) = (0, 0, Moment::now());
         loop {
             // Send only the header first, because the peer may already have most of the file.
-            let limit = if at == 0 { held.header_len().min(CHUNK_SIZE as u64) as usize } else { CHUNK_SIZE };
-            let file = held.clone();
+            let limit = if at == 0 { open_snapshot.header_len().min(CHUNK_SIZE as u64) as usize } else { CHUNK_SIZE };
+            let file = open_snapshot.clone();
             let bytes = self.io.run(move || file.read(at, limit)).await.map_err(|e| self.on_store_error(&e))?;
             self.throttle.acquire(bytes.len()).await;
-            let ends = at + bytes.len() as u64 == key.total;
-            let ttl = if ends { self.snapshot_ttl } else { self.snapshot_ttl.min(CHUNK_TIMEOUT) };
+            let is_last = at + bytes.len() as u64 == key.total;
+            let ttl = if is_last { self.snapshot_ttl } else { self.snapshot_ttl.min(CHUNK_TIMEOUT) };
             let body = Request::encode_snapshot(self.peer.id, vote, &SnapshotChunk { key: key.clone(), offset: at, bytes });
-            let answer = self.call(PeerRpc::Snapshot, body, ttl).await.and_then(|b| Reply::decode_snapshot(&b));
-            match answer {
+            let response = self.call(PeerRpc::Snapshot, body, ttl).await.and_then(|b| Reply::decode_snapshot(&b));
+            match response {
                 Ok(progress) if progress.done || progress.vote > vote => return Ok(progress.vote),
                 Ok(progress) if progress.next_offset > key.total => {
                     return Err(PeerError::Refused(format!(
@@ -94,7 +94,7 @@ impl PeerClient {
                         last_progress = Moment::now();
                     } else {
                         // The peer has restarted the transfer, or has everything and is installing it.
-                        Runtime::sleep(RETRY).await;
+                        Runtime::sleep(RETRY_DELAY).await;
                     }
                     at = progress.next_offset;
                 }
@@ -103,7 +103,7 @@ impl PeerClient {
                     if failures == MAX_ATTEMPTS {
                         return Err(e);
                     }
-                    Runtime::sleep(RETRY).await;
+                    Runtime::sleep(RETRY_DELAY).await;
                 }
             }
             if Moment::now() - last_progress > self.snapshot_ttl {
@@ -132,7 +132,7 @@ mod tests {
         for _ in 0..11 {
             throttle.acquire(100).await;
         }
-        assert_eq!((Moment::now() - started).as_millis(), 1000, "the first one leaves at once");
+        assert_eq!((Moment::now() - started).as_millis(), 1000, "the first chunk must be sent without delay");
         Runtime::sleep(Duration::from_secs(60)).await;
         let started = Moment::now();
         for _ in 0..11 {

@@ -101,11 +101,11 @@ impl Request {
         encode(Kind::Request, PeerRpc::Vote as u64, &request).into()
     }
 
-    pub(crate) fn encode_snapshot(to: u64, vote: Vote, part: &SnapshotChunk) -> Bytes {
-        let SnapshotChunk { key, offset, bytes } = part;
+    pub(crate) fn encode_snapshot(to: u64, vote: Vote, chunk: &SnapshotChunk) -> Bytes {
+        let SnapshotChunk { key, offset, bytes } = chunk;
         let (id, last, bytes) = (key.id.clone(), key.last.map(Into::into), Blob(bytes.clone()));
-        let part = SnapshotPartV1 { to, vote: vote.into(), id, last, hash: key.hash, total: key.total, offset: *offset, bytes };
-        encode(Kind::Request, PeerRpc::Snapshot as u64, &part).into()
+        let chunk = SnapshotPartV1 { to, vote: vote.into(), id, last, hash: key.hash, total: key.total, offset: *offset, bytes };
+        encode(Kind::Request, PeerRpc::Snapshot as u64, &chunk).into()
     }
 
     /// Decodes a request meant for server `me`, sent by the authenticated server `from`.
@@ -133,8 +133,8 @@ impl Request {
                     return Err(PeerError::Refused(format!("server {from} sent a snapshot but is not the leader")));
                 }
                 let key = SnapshotKey { id: r.id, last: r.last.map(Into::into), hash: r.hash, total: r.total };
-                let part = SnapshotChunk { key, offset: r.offset, bytes: r.bytes.0 };
-                (r.to, r.vote, Self::Snapshot { vote: r.vote.into(), part })
+                let chunk = SnapshotChunk { key, offset: r.offset, bytes: r.bytes.0 };
+                (r.to, r.vote, Self::Snapshot { vote: r.vote.into(), part: chunk })
             }
             other => return Err(PeerError::Refused(format!("{other:?} requests are not supported yet"))),
         };
@@ -168,6 +168,7 @@ struct VoteReplyV1 {
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
 struct SnapshotReplyV1 {
     vote: VoteV1,
+    /// The offset that the receiver needs next.
     wants: u64,
     done: bool,
 }
@@ -247,17 +248,20 @@ mod tests {
     #[test]
     fn append_request_round_trips() {
         let body = Request::encode_append(1, &sample());
-        let Request::Append(back) = Request::decode(1, 2, PeerRpc::Append, &body).unwrap() else { panic!("another kind") };
-        assert_eq!(back.entries, sample().entries);
-        assert_eq!((back.vote, back.prev_log_id, back.leader_commit), (sample().vote, sample().prev_log_id, sample().leader_commit));
+        let Request::Append(decoded) = Request::decode(1, 2, PeerRpc::Append, &body).unwrap() else { panic!("expected an append request") };
+        assert_eq!(decoded.entries, sample().entries);
+        assert_eq!(
+            (decoded.vote, decoded.prev_log_id, decoded.leader_commit),
+            (sample().vote, sample().prev_log_id, sample().leader_commit)
+        );
     }
 
     #[test]
-    fn a_request_for_another_server_or_in_anothers_name_is_refused() {
+    fn misaddressed_or_forged_request_is_rejected() {
         let body = Request::encode_append(1, &sample());
-        assert!(Request::decode(3, 2, PeerRpc::Append, &body).is_err(), "meant for server 1");
-        assert!(Request::decode(1, 3, PeerRpc::Append, &body).is_err(), "the vote is server 2's");
-        assert!(Request::decode(1, 2, PeerRpc::Vote, &body).is_err(), "another kind");
+        assert!(Request::decode(3, 2, PeerRpc::Append, &body).is_err(), "a request for another server must be rejected");
+        assert!(Request::decode(1, 3, PeerRpc::Append, &body).is_err(), "a request with another server's vote must be rejected");
+        assert!(Request::decode(1, 2, PeerRpc::Vote, &body).is_err(), "a request of the wrong kind must be rejected");
     }
 
     #[test]
@@ -282,7 +286,7 @@ mod tests {
 
         /// A peer with a valid certificate may still send garbage in an intact envelope.
         #[test]
-        fn intact_envelopes_of_nonsense_are_refused_without_a_panic(payload in proptest::collection::vec(any::<u8>(), 0..200)) {
+        fn garbage_in_a_valid_envelope_is_rejected_without_a_panic(payload in proptest::collection::vec(any::<u8>(), 0..200)) {
             for kind in [PeerRpc::Append, PeerRpc::Vote, PeerRpc::Snapshot] {
                 let body = crate::record::seal(Kind::Request, 1, kind as u64, &payload);
                 let _ = Request::decode(1, 2, kind, &body);

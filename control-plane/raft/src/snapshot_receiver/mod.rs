@@ -20,7 +20,7 @@ use optimus_common::disk::{Disk, DiskFile};
 use crate::error::{StoreError, chain};
 use crate::fatal::FatalSignal;
 use crate::network::{CHUNK_SIZE, PeerError, Reply, SnapshotChunk, SnapshotKey, SnapshotProgress};
-use crate::record::HEADER;
+use crate::record::HEADER_LEN;
 use crate::runtime::Runtime;
 use crate::snapshots::{OpenSnapshot, RECEIVING, SnapshotFile};
 use crate::tuning::IoMode;
@@ -56,7 +56,7 @@ struct Incoming {
     vote: Vote,
     file: Box<dyn DiskFile>,
     /// Bytes written so far.
-    at: u64,
+    received: u64,
     unflushed: u64,
     /// Seconds since the last chunk.
     idle_secs: u32,
@@ -65,9 +65,9 @@ struct Incoming {
 /// The result of accepting a chunk.
 #[derive(Debug)]
 enum Outcome {
-    Wants(u64),
+    NextOffset(u64),
     /// All bytes are present, verified and flushed, and the snapshot can be installed.
-    Whole(Box<OpenSnapshot>),
+    Complete(Box<OpenSnapshot>),
     Done,
 }
 
@@ -97,14 +97,14 @@ impl SnapshotReceiver {
     /// server's disk or Raft node has failed.
     pub(crate) async fn receive_chunk(self: &Arc<Self>, raft: &Raft, vote: Vote, chunk: SnapshotChunk) -> Result<Bytes, PeerError> {
         let stopped = |e: openraft::error::Fatal<u64>| PeerError::Stopped(self.fatal.get().unwrap_or_else(|| e.to_string()));
-        let own = raft.with_raft_state(|state| *state.vote_ref()).await.map_err(stopped)?;
-        if own > vote {
-            return Ok(Reply::encode_snapshot(&SnapshotProgress { vote: own, next_offset: 0, done: false }));
+        let own_vote = raft.with_raft_state(|state| *state.vote_ref()).await.map_err(stopped)?;
+        if own_vote > vote {
+            return Ok(Reply::encode_snapshot(&SnapshotProgress { vote: own_vote, next_offset: 0, done: false }));
         }
         let (this, key) = (self.clone(), chunk.key.clone());
         // Runs off the runtime's threads, and completes even if the caller is cancelled.
-        let taken = self.io.run(move || Ok(this.accept(vote, &chunk))).await;
-        let outcome = match taken.unwrap_or_else(|e| Err(Failure::Disk(e))) {
+        let accepted = self.io.run(move || Ok(this.accept(vote, &chunk))).await;
+        let outcome = match accepted.unwrap_or_else(|e| Err(Failure::Disk(e))) {
             Ok(outcome) => outcome,
             Err(Failure::Refused(why)) => return Err(PeerError::Refused(why)),
             Err(Failure::Disk(e)) => {
@@ -112,18 +112,18 @@ impl SnapshotReceiver {
                 return Err(PeerError::Stopped(chain(&e)));
             }
         };
-        let answer = match outcome {
-            Outcome::Wants(wants) => SnapshotProgress { vote, next_offset: wants, done: false },
+        let response = match outcome {
+            Outcome::NextOffset(offset) => SnapshotProgress { vote, next_offset: offset, done: false },
             Outcome::Done => SnapshotProgress { vote, next_offset: key.total, done: true },
-            Outcome::Whole(held) => {
+            Outcome::Complete(received_snapshot) => {
                 // Use a separate task, so that a cancelled caller cannot leave the installation half done.
-                let task = Runtime::spawn(self.clone().install(raft.clone(), vote, key.clone(), *held));
-                let own = task.await.map_err(|e| PeerError::Stopped(format!("snapshot installation did not finish: {e}")))?;
-                let own = own.map_err(stopped)?;
-                SnapshotProgress { vote: own, next_offset: key.total, done: own <= vote }
+                let task = Runtime::spawn(self.clone().install(raft.clone(), vote, key.clone(), *received_snapshot));
+                let own_vote = task.await.map_err(|e| PeerError::Stopped(format!("snapshot installation did not finish: {e}")))?;
+                let own_vote = own_vote.map_err(stopped)?;
+                SnapshotProgress { vote: own_vote, next_offset: key.total, done: own_vote <= vote }
             }
         };
-        Ok(Reply::encode_snapshot(&answer))
+        Ok(Reply::encode_snapshot(&response))
     }
 
     async fn install(
@@ -131,12 +131,12 @@ impl SnapshotReceiver {
         raft: Raft,
         vote: Vote,
         key: SnapshotKey,
-        held: OpenSnapshot,
+        received_snapshot: OpenSnapshot,
     ) -> Result<Vote, openraft::error::Fatal<u64>> {
-        let snapshot = Snapshot { meta: held.meta(), snapshot: Box::new(SnapshotFile(Some(Arc::new(held)))) };
+        let snapshot = Snapshot { meta: received_snapshot.meta(), snapshot: Box::new(SnapshotFile(Some(Arc::new(received_snapshot)))) };
         let installed = raft.install_full_snapshot(vote, snapshot).await;
         let next = match &installed {
-            Ok(answer) if answer.vote <= vote => State::Done(key),
+            Ok(response) if response.vote <= vote => State::Done(key),
             _ => State::Idle,
         };
         let this = self.clone();
@@ -144,7 +144,7 @@ impl SnapshotReceiver {
         if let Err(e) = cleaned {
             self.fatal.raise(chain(&e));
         }
-        installed.map(|answer| answer.vote)
+        installed.map(|response| response.vote)
     }
 
     /// Moves to state `next` and removes the file, unless it has been renamed to become the newest snapshot.
@@ -155,7 +155,7 @@ impl SnapshotReceiver {
     }
 
     fn remove(&self) -> Result<(), StoreError> {
-        match self.disk.exists(RECEIVING).and_then(|there| if there { self.disk.remove(RECEIVING) } else { Ok(()) }) {
+        match self.disk.exists(RECEIVING).and_then(|is_present| if is_present { self.disk.remove(RECEIVING) } else { Ok(()) }) {
             Ok(()) => Ok(()),
             Err(e) => Err(StoreError::io("remove", RECEIVING, e)),
         }
@@ -185,7 +185,7 @@ impl SnapshotReceiver {
             State::Receiving(incoming) if incoming.idle_secs >= IDLE_TIMEOUT_SECS => {
                 tracing::info!(
                     snapshot = incoming.key.id,
-                    received = incoming.at,
+                    received = incoming.received,
                     "abandoned an incoming snapshot because its sender stopped responding"
                 );
                 *state = State::Idle;
@@ -199,7 +199,7 @@ impl SnapshotReceiver {
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
         match &mut *state {
             State::Done(key) if *key == chunk.key => return Ok(Outcome::Done),
-            State::Finishing(key) if *key == chunk.key => return Ok(Outcome::Wants(chunk.key.total)),
+            State::Finishing(key) if *key == chunk.key => return Ok(Outcome::NextOffset(chunk.key.total)),
             State::Finishing(key) => {
                 return Err(Failure::Refused(format!("snapshot {} is being installed", key.id)));
             }
@@ -207,24 +207,24 @@ impl SnapshotReceiver {
             State::Receiving(incoming) if is_newer((incoming.vote, incoming.key.last), (vote, chunk.key.last)) => {
                 return Err(Failure::Refused(format!("the newer snapshot {} is being received", incoming.key.id)));
             }
-            _ if chunk.offset != 0 => return Ok(Outcome::Wants(0)),
+            _ if chunk.offset != 0 => return Ok(Outcome::NextOffset(0)),
             _ => {
                 *state = State::Idle;
                 *state = State::Receiving(self.begin(vote, &chunk.key)?);
             }
         }
-        let State::Receiving(incoming) = &mut *state else { return Ok(Outcome::Wants(0)) };
+        let State::Receiving(incoming) = &mut *state else { return Ok(Outcome::NextOffset(0)) };
         incoming.idle_secs = 0;
         let written = incoming.write(chunk);
-        let at = incoming.at;
+        let at = incoming.received;
         if written.is_ok() && at < chunk.key.total {
-            return Ok(Outcome::Wants(at));
+            return Ok(Outcome::NextOffset(at));
         }
         // Either way this transfer is over.
         match written.and_then(|()| self.check(incoming)) {
-            Ok(held) => {
+            Ok(received_snapshot) => {
                 *state = State::Finishing(chunk.key.clone());
-                Ok(Outcome::Whole(Box::new(held)))
+                Ok(Outcome::Complete(Box::new(received_snapshot)))
             }
             Err(e) => {
                 *state = State::Idle;
@@ -237,7 +237,7 @@ impl SnapshotReceiver {
     /// Accepts a chunk and returns whether the snapshot is now complete.
     #[cfg(test)]
     pub(crate) fn accepts_for_test(&self, vote: Vote, chunk: &SnapshotChunk) -> bool {
-        matches!(self.accept(vote, chunk), Ok(Outcome::Whole(_)))
+        matches!(self.accept(vote, chunk), Ok(Outcome::Complete(_)))
     }
 
     #[cfg(test)]
@@ -246,12 +246,12 @@ impl SnapshotReceiver {
     }
 
     fn begin(&self, vote: Vote, key: &SnapshotKey) -> Result<Incoming, Failure> {
-        if key.total <= HEADER as u64 || key.total > MAX_TOTAL {
+        if key.total <= HEADER_LEN as u64 || key.total > MAX_TOTAL {
             return Err(Failure::Refused(format!("invalid snapshot size of {} bytes; the limit is {MAX_TOTAL}", key.total)));
         }
         let file = self.disk.open(RECEIVING).map_err(|e| disk_failure("create", e))?;
         file.set_len(0).map_err(|e| disk_failure("empty", e))?;
-        Ok(Incoming { key: key.clone(), vote, file, at: 0, unflushed: 0, idle_secs: 0 })
+        Ok(Incoming { key: key.clone(), vote, file, received: 0, unflushed: 0, idle_secs: 0 })
     }
 
     /// Flushes the file and compares it with what was announced.
@@ -262,19 +262,19 @@ impl SnapshotReceiver {
             StoreError::Damaged { reason, .. } => Failure::Refused(format!("received snapshot {} is corrupt: {reason}", key.id)),
             e => Failure::Disk(e),
         };
-        let held = OpenSnapshot::open(&*self.disk, RECEIVING).map_err(refused)?;
-        let head = held.head();
+        let received_snapshot = OpenSnapshot::open(&*self.disk, RECEIVING).map_err(refused)?;
+        let head = received_snapshot.head();
         if head.id != key.id || head.hash != key.hash || head.last.map(LogId::from) != key.last {
             return Err(Failure::Refused(format!("expected snapshot {}, received {}", key.id, head.id)));
         }
-        held.verify().map_err(refused)?;
-        Ok(held)
+        received_snapshot.verify().map_err(refused)?;
+        Ok(received_snapshot)
     }
 }
 
 /// Whether `current` is newer than `offered`: from a later leader, or from the same leader at a later index.
-fn is_newer(held: (Vote, Option<LogId>), offered: (Vote, Option<LogId>)) -> bool {
-    held.0 > offered.0 || (held.0 == offered.0 && held.1 > offered.1)
+fn is_newer(current: (Vote, Option<LogId>), offered: (Vote, Option<LogId>)) -> bool {
+    current.0 > offered.0 || (current.0 == offered.0 && current.1 > offered.1)
 }
 
 impl Incoming {
@@ -283,11 +283,11 @@ impl Incoming {
         if end > self.key.total || chunk.bytes.len() > CHUNK_SIZE {
             return Err(Failure::Refused(format!("invalid chunk ending at byte {end} of a snapshot of {} bytes", self.key.total)));
         }
-        if chunk.offset != self.at || chunk.bytes.is_empty() {
+        if chunk.offset != self.received || chunk.bytes.is_empty() {
             return Ok(());
         }
-        self.file.write_at(self.at, &chunk.bytes).map_err(|e| disk_failure("write", e))?;
-        self.at = end;
+        self.file.write_at(self.received, &chunk.bytes).map_err(|e| disk_failure("write", e))?;
+        self.received = end;
         self.unflushed += chunk.bytes.len() as u64;
         if self.unflushed >= FLUSH_EVERY {
             self.file.sync_data().map_err(|e| Failure::Disk(StoreError::io("flush", RECEIVING, e)))?;

@@ -32,9 +32,9 @@ impl Cluster {
     }
 
     pub(super) async fn start(&mut self, id: u64) {
-        let (node, seen) = start(id, self.disks[&id].clone(), self.tuning.clone(), self.network.transport(id)).await.unwrap();
+        let (node, published) = start(id, self.disks[&id].clone(), self.tuning.clone(), self.network.transport(id)).await.unwrap();
         self.network.connect(&node);
-        self.nodes.insert(id, (node, seen));
+        self.nodes.insert(id, (node, published));
     }
 
     /// Stops a server as a power cut would, losing everything that was not flushed.
@@ -71,13 +71,13 @@ impl Cluster {
                     Err(e) => panic!("{e}"),
                 }
             }
-            assert!(Instant::now() < deadline, "{command:?}: no server took it within 20 s");
+            assert!(Instant::now() < deadline, "{command:?}: no server accepted the command within 20 s");
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     }
 
     pub(super) async fn converged(&self) -> State {
-        eventually("all servers hold the same", || {
+        eventually("all servers have the same state", || {
             let states: Vec<_> = self.nodes.values().map(|(_, s)| s.lock().unwrap().clone()).collect();
             states.windows(2).all(|w| w[0] == w[1])
         })
@@ -167,7 +167,7 @@ async fn acknowledged_writes_survive_the_power_loss_of_all_servers() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_server_that_was_away_is_caught_up_by_a_snapshot() {
+async fn lagging_server_catches_up_from_a_snapshot() {
     let mut cluster = Cluster::bootstrap(Tuning { snapshot_every: 30, keep_logs: 5, ..Tuning::fast() }).await;
     let leader = cluster.leader().await;
     let away = cluster.nodes.keys().copied().find(|id| *id != leader).unwrap();
@@ -191,8 +191,8 @@ async fn a_server_that_was_away_is_caught_up_by_a_snapshot() {
 /// A transport that loses and duplicates snapshot chunks in a fixed pattern, and counts them.
 #[derive(Debug)]
 struct UnreliableTransport {
-    wire: Arc<dyn crate::PeerTransport>,
-    parts: Arc<std::sync::atomic::AtomicUsize>,
+    inner: Arc<dyn crate::PeerTransport>,
+    chunks: Arc<std::sync::atomic::AtomicUsize>,
     largest: Arc<std::sync::atomic::AtomicUsize>,
 }
 
@@ -206,9 +206,9 @@ impl crate::PeerTransport for UnreliableTransport {
     ) -> futures_util::future::BoxFuture<'static, Result<Bytes, PeerError>> {
         use std::sync::atomic::Ordering::Relaxed;
         if kind != PeerRpc::Snapshot {
-            return self.wire.call(to, kind, body, ttl);
+            return self.inner.call(to, kind, body, ttl);
         }
-        let (n, wire) = (self.parts.fetch_add(1, Relaxed), self.wire.clone());
+        let (n, wire) = (self.chunks.fetch_add(1, Relaxed), self.inner.clone());
         self.largest.fetch_max(body.len(), Relaxed);
         Box::pin(async move {
             match n % 5 {
@@ -235,10 +235,10 @@ async fn large_snapshot_arrives_over_an_unreliable_network_during_writes() {
     let (parts, largest) = (Arc::default(), Arc::default());
     let network = MemoryNetwork::new();
     let tuning = Tuning { snapshot_every: 60, keep_logs: 2, ..Tuning::fast() };
-    let rough = |id| -> Arc<dyn crate::PeerTransport> {
-        Arc::new(UnreliableTransport { wire: network.transport(id), parts: Arc::clone(&parts), largest: Arc::clone(&largest) })
+    let unreliable = |id| -> Arc<dyn crate::PeerTransport> {
+        Arc::new(UnreliableTransport { inner: network.transport(id), chunks: Arc::clone(&parts), largest: Arc::clone(&largest) })
     };
-    let (leader, seen) = start(1, MemDisk::new(), tuning.clone(), rough(1)).await.unwrap();
+    let (leader, published) = start(1, MemDisk::new(), tuning.clone(), unreliable(1)).await.unwrap();
     network.connect(&leader);
     leader.initialize_single("s1:1").await.unwrap();
     eventually("leads", || *leader.is_leader().borrow()).await;
@@ -248,7 +248,7 @@ async fn large_snapshot_arrives_over_an_unreliable_network_during_writes() {
     eventually("purges", || leader.status().purged.is_some_and(|p| p > 20)).await;
 
     let disk = MemDisk::new();
-    let (learner, learned) = start(2, disk.clone(), tuning, rough(2)).await.unwrap();
+    let (learner, learner_state) = start(2, disk.clone(), tuning, unreliable(2)).await.unwrap();
     network.connect(&learner);
     leader.add_learner(2, "s2:1").await.unwrap();
     let mut slowest = Duration::ZERO;
@@ -257,8 +257,8 @@ async fn large_snapshot_arrives_over_an_unreliable_network_during_writes() {
         leader.propose(set(&format!("after {n}"), n)).await.unwrap();
         slowest = slowest.max(started.elapsed());
     }
-    let same = || learned.lock().unwrap().1 == seen.lock().unwrap().1;
-    eventually("the learner holds the same", same).await;
+    let same = || learner_state.lock().unwrap().1 == published.lock().unwrap().1;
+    eventually("the learner has the leader's state", same).await;
     let (parts, largest) = (parts.load(std::sync::atomic::Ordering::Relaxed), largest.load(std::sync::atomic::Ordering::Relaxed));
     println!("{parts} parts, the largest of {largest} bytes; slowest write meanwhile {slowest:?}");
     assert!(parts > 8 && largest < (1 << 20) + 1000, "{parts} parts, the largest of {largest} bytes");
@@ -271,25 +271,25 @@ async fn large_snapshot_arrives_over_an_unreliable_network_during_writes() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_snapshot_part_of_a_deposed_leader_is_answered_with_the_newer_vote() {
+async fn snapshot_chunk_from_a_deposed_leader_gets_the_newer_vote() {
     use crate::network::{Reply, SnapshotChunk, SnapshotKey};
     let (node, _) = start(1, MemDisk::new(), Tuning::fast(), Arc::new(crate::NoPeers)).await.unwrap();
     let request = AppendRequest { vote: Vote::new_committed(5, 2), prev_log_id: None, entries: Vec::new(), leader_commit: None };
     node.handle_peer_rpc(2, PeerRpc::Append, Request::encode_append(1, &request)).await.unwrap();
     let key = SnapshotKey { id: "s".to_owned(), last: None, hash: [0; 32], total: 1000 };
     let part = SnapshotChunk { key, offset: 0, bytes: Bytes::from_static(b"x") };
-    let answer = node.handle_peer_rpc(3, PeerRpc::Snapshot, Request::encode_snapshot(1, Vote::new_committed(4, 3), &part)).await;
-    let progress = Reply::decode_snapshot(&answer.unwrap()).unwrap();
+    let response = node.handle_peer_rpc(3, PeerRpc::Snapshot, Request::encode_snapshot(1, Vote::new_committed(4, 3), &part)).await;
+    let progress = Reply::decode_snapshot(&response.unwrap()).unwrap();
     assert_eq!((progress.vote, progress.done), (Vote::new_committed(5, 2), false));
     let not_leading = node.handle_peer_rpc(3, PeerRpc::Snapshot, Request::encode_snapshot(1, Vote::new(9, 3), &part)).await;
     assert!(matches!(not_leading, Err(PeerError::Refused(_))), "{not_leading:?}");
-    let answer = node.handle_peer_rpc(2, PeerRpc::Snapshot, Request::encode_snapshot(1, Vote::new_committed(5, 2), &part)).await;
-    assert_eq!(Reply::decode_snapshot(&answer.unwrap()).unwrap().next_offset, 1);
+    let response = node.handle_peer_rpc(2, PeerRpc::Snapshot, Request::encode_snapshot(1, Vote::new_committed(5, 2), &part)).await;
+    assert_eq!(Reply::decode_snapshot(&response.unwrap()).unwrap().next_offset, 1);
     node.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_cut_off_from_its_peers_answers_neither_writes_nor_reads() {
+async fn partitioned_leader_serves_neither_writes_nor_reads() {
     let tuning = Tuning { request_timeout: Duration::from_millis(500), ..Tuning::fast() };
     let cluster = Cluster::bootstrap(tuning).await;
     let old = cluster.leader().await;
@@ -306,8 +306,8 @@ async fn a_leader_cut_off_from_its_peers_answers_neither_writes_nor_reads() {
     let refused = Instant::now();
     // Proposals are refused after twice the election timeout, which grows with slow flushes. The status omits fractions
     // of a millisecond.
-    let alone = |status: Status| status.quorum_age_ms.is_none_or(|ms| ms > 2 * (status.election_timeout_ms + 1));
-    eventually("refused at once", || alone(cluster.nodes[&old].0.status())).await;
+    let has_lost_quorum = |status: Status| status.quorum_age_ms.is_none_or(|ms| ms > 2 * (status.election_timeout_ms + 1));
+    eventually("the old leader has lost its quorum", || has_lost_quorum(cluster.nodes[&old].0.status())).await;
     let answer = cluster.nodes[&old].0.propose(set("lost", 2)).await;
     assert!(matches!(answer, Err(ProposeError::NoLeader { .. })), "{answer:?} after {:?}", refused.elapsed());
     cluster.network.heal();
@@ -323,9 +323,9 @@ async fn servers_join_as_learners_become_voters_and_leave() {
     let network = MemoryNetwork::new();
     let mut nodes = BTreeMap::new();
     for id in 1..=3 {
-        let (node, seen) = start(id, MemDisk::new(), Tuning::fast(), network.transport(id)).await.unwrap();
+        let (node, published) = start(id, MemDisk::new(), Tuning::fast(), network.transport(id)).await.unwrap();
         network.connect(&node);
-        nodes.insert(id, (node, seen));
+        nodes.insert(id, (node, published));
     }
     nodes[&1].0.initialize_single("s1:1").await.unwrap();
     eventually("leads", || *nodes[&1].0.is_leader().borrow()).await;
@@ -334,23 +334,23 @@ async fn servers_join_as_learners_become_voters_and_leave() {
         nodes[&1].0.add_learner(id, &format!("s{id}:1")).await.unwrap();
         eventually("the learner has caught up", || nodes[&id].1.lock().unwrap().1.values.get("a") == Some(&1)).await;
     }
-    let newest = || nodes.values().map(|(node, _)| node.is_up_to_date()).collect::<Vec<_>>();
-    assert_eq!(newest(), [true, false, false], "those that learn acknowledge nothing");
+    let up_to_date = || nodes.values().map(|(node, _)| node.is_up_to_date()).collect::<Vec<_>>();
+    assert_eq!(up_to_date(), [true, false, false], "only the sole voter may count as up to date");
     nodes[&1].0.change_voters(BTreeSet::from([1, 2, 3])).await.unwrap();
-    assert_eq!(newest(), [false; 3], "any of them may lead now");
+    assert_eq!(up_to_date(), [false; 3], "no server may count as up to date with several voters");
     assert_eq!(nodes[&1].0.status().members[&3], "s3:1");
-    eventually("it knows of its vote", || !nodes[&3].0.status().is_voteless()).await;
+    eventually("server 3 learns that it is a voter", || !nodes[&3].0.status().is_voteless()).await;
     nodes[&1].0.change_voters(BTreeSet::from([1, 2])).await.unwrap();
-    eventually("it is told that it has no vote", || nodes[&3].0.status().is_voteless()).await;
+    eventually("server 3 learns that it has no vote", || nodes[&3].0.status().is_voteless()).await;
     nodes[&1].0.remove_learner(3).await.unwrap();
-    eventually("it is gone", || !nodes[&1].0.status().members.contains_key(&3)).await;
+    eventually("server 3 is removed", || !nodes[&1].0.status().members.contains_key(&3)).await;
     assert!(nodes[&1].0.change_voters(BTreeSet::from([1, 9])).await.is_err(), "server 9 is no member");
     // The leader leaves last. The other server may not have applied what the leader acknowledged on its way out.
     let _ = nodes[&1].0.change_voters(BTreeSet::from([2])).await; // it may step down before it can respond
-    eventually("the last one is the newest", || {
-        let (newest, leads) = (nodes[&2].0.is_up_to_date(), nodes[&2].0.status().role == Role::Leader);
-        assert!(leads || !newest, "it does not lead yet");
-        newest
+    eventually("the last voter is up to date", || {
+        let (up_to_date, leads) = (nodes[&2].0.is_up_to_date(), nodes[&2].0.status().role == Role::Leader);
+        assert!(leads || !up_to_date, "a server must not count as up to date before it is the leader");
+        up_to_date
     })
     .await;
     for (id, (node, _)) in &nodes {
@@ -365,10 +365,10 @@ async fn last_voter_is_up_to_date_only_once_it_is_the_leader() {
     let (cluster, leader, others) = super::forward::cluster_with_leader().await;
     let last = cluster.node(others[0]);
     cluster.node(leader).change_voters(BTreeSet::from([others[0]])).await.unwrap();
-    eventually("it knows its state to be the newest", || {
-        let newest = last.is_up_to_date();
-        assert!(!newest || last.leader() == Some(others[0]), "server {leader} still leads");
-        newest
+    eventually("the last voter is up to date", || {
+        let up_to_date = last.is_up_to_date();
+        assert!(!up_to_date || last.leader() == Some(others[0]), "server {leader} still leads");
+        up_to_date
     })
     .await;
     cluster.stop().await;
@@ -376,7 +376,7 @@ async fn last_voter_is_up_to_date_only_once_it_is_the_leader() {
 
 /// Guard G3 at the receiver: the request is refused even though it is intact and its sender is authentic.
 #[tokio::test]
-async fn g3_an_append_with_a_hole_is_refused_by_the_receiver() {
+async fn g3_append_with_a_gap_is_rejected_by_the_receiver() {
     use openraft::{CommittedLeaderId, EntryPayload, LogId};
     let (node, _) = start(1, MemDisk::new(), Tuning::fast(), Arc::new(crate::NoPeers)).await.unwrap();
     let entry = |term, index| openraft::Entry { log_id: LogId::new(CommittedLeaderId::new(term, 2), index), payload: EntryPayload::Blank };

@@ -39,12 +39,12 @@ async fn every_server_accepts_writes_and_reads_them_back() {
     let mut last = 0;
     for round in 0..20 {
         for id in 1..=3 {
-            let (index, answer) = cluster.node(id).propose(add("n", 1)).await.unwrap();
-            assert!(index > last, "entries follow each other");
+            let (index, response) = cluster.node(id).propose(add("n", 1)).await.unwrap();
+            assert!(index > last, "log indexes must increase");
             last = index;
             let total = round * 3 + id;
-            assert_eq!(answer, Answer { before: (total > 1).then(|| total - 1), after: total });
-            assert_eq!(cluster.published_value(id, "n"), Some(total), "server {id} shows what it wrote");
+            assert_eq!(response, Answer { before: (total > 1).then(|| total - 1), after: total });
+            assert_eq!(cluster.published_value(id, "n"), Some(total), "server {id} must read its own write");
         }
     }
     for id in 1..=3 {
@@ -65,14 +65,14 @@ async fn queued_proposals_are_forwarded_in_batches() {
     let node = cluster.node(others[0]);
     let all = (0..1000).map(|n| node.propose_many(vec![set(&format!("a{n}"), n), set(&format!("b{n}"), n + 1)]));
     for (n, done) in futures_util::future::join_all(all).await.into_iter().enumerate() {
-        let (_, answers) = done.unwrap();
-        let after: Vec<u64> = answers.iter().map(|a| a.after).collect();
-        assert_eq!(after, [n as u64, n as u64 + 1], "everybody gets its own answers");
+        let (_, responses) = done.unwrap();
+        let after: Vec<u64> = responses.iter().map(|a| a.after).collect();
+        assert_eq!(after, [n as u64, n as u64 + 1], "each proposer must get its own responses");
     }
     let traffic = node.traffic();
     assert_eq!(traffic.forwarded, 1000);
-    let least = 2000_u64.div_ceil(MAX_BATCH_COMMANDS as u64);
-    assert!((least..=least + 4).contains(&traffic.forwards), "{traffic:?}");
+    let min_requests = 2000_u64.div_ceil(MAX_BATCH_COMMANDS as u64);
+    assert!((min_requests..=min_requests + 4).contains(&traffic.forwards), "{traffic:?}");
     cluster.stop().await;
 }
 
@@ -97,12 +97,12 @@ async fn follower_never_forwards_a_forwarded_request() {
     let (follower, other) = (others[0], others[1]);
     let command = Blob(codec::to_msgpack(&set("x", 1)).into());
     let request = forwarded::encode_propose(follower, vec![vec![command.clone()], vec![command]]);
-    let answer = cluster.node(follower).handle_peer_rpc(other, PeerRpc::Propose, request).await.unwrap();
+    let response = cluster.node(follower).handle_peer_rpc(other, PeerRpc::Propose, request).await.unwrap();
     let not_leader = ForwardOutcome::NotLeader { leader: Some(leader) };
-    assert_eq!(forwarded::decode_outcomes(&answer).unwrap(), vec![not_leader.clone(), not_leader]);
+    assert_eq!(forwarded::decode_outcomes(&response).unwrap(), vec![not_leader.clone(), not_leader]);
     let request = forwarded::encode_read_index(follower);
-    let answer = cluster.node(follower).handle_peer_rpc(other, PeerRpc::ReadIndex, request).await.unwrap();
-    assert_eq!(forwarded::decode_read_index_response(&answer), Some(ReadIndexResponse::NotLeader { leader: Some(leader) }));
+    let response = cluster.node(follower).handle_peer_rpc(other, PeerRpc::ReadIndex, request).await.unwrap();
+    assert_eq!(forwarded::decode_read_index_response(&response), Some(ReadIndexResponse::NotLeader { leader: Some(leader) }));
     assert_eq!(cluster.node(follower).propose_local(set("x", 1)).await, Err(ProposeError::NoLeader { leader: Some(leader) }));
     assert_eq!(cluster.node(follower).read_index().await, Err(ReadError::NoLeader { leader: Some(leader) }));
     assert_eq!((cluster.node(follower).traffic().forwards, cluster.published_value(leader, "x")), (0, None));
@@ -114,10 +114,10 @@ async fn follower_never_forwards_a_forwarded_request() {
 async fn leader_refuses_a_command_it_cannot_decode() {
     let (cluster, leader, others) = cluster_with_leader().await;
     let good = || Blob(codec::to_msgpack(&set("good", 1)).into());
-    let strange = Blob(codec::to_msgpack(&BTreeMap::from([("Multiply", 3)])).into());
-    let request = forwarded::encode_propose(leader, vec![vec![good(), strange], vec![good()]]);
-    let answer = cluster.node(leader).handle_peer_rpc(others[0], PeerRpc::Propose, request).await.unwrap();
-    let taken = forwarded::decode_outcomes(&answer).unwrap();
+    let undecodable = Blob(codec::to_msgpack(&BTreeMap::from([("Multiply", 3)])).into());
+    let request = forwarded::encode_propose(leader, vec![vec![good(), undecodable], vec![good()]]);
+    let response = cluster.node(leader).handle_peer_rpc(others[0], PeerRpc::Propose, request).await.unwrap();
+    let taken = forwarded::decode_outcomes(&response).unwrap();
     assert!(matches!(&taken[..], [ForwardOutcome::Refused(_), ForwardOutcome::Done { .. }]), "{taken:?}");
     for groups in [vec![vec![]], vec![vec![good(); MAX_BATCH_COMMANDS], vec![good()]]] {
         let request = forwarded::encode_propose(leader, groups);
@@ -141,8 +141,8 @@ async fn leader_age_grows_while_the_leader_is_silent() {
         cluster.network.cut(other, lost);
         cluster.network.cut(lost, other);
     }
-    eventually("it has heard nothing for long", || age(lost).is_some_and(|ms| ms > 3000)).await;
+    eventually("the leader age exceeds 3 s", || age(lost).is_some_and(|ms| ms > 3000)).await;
     cluster.network.heal();
-    eventually("it hears a leader again", || age(lost).is_some_and(|ms| ms <= 200)).await;
+    eventually("the server hears from a leader again", || age(lost).is_some_and(|ms| ms <= 200)).await;
     cluster.stop().await;
 }

@@ -19,25 +19,25 @@ async fn timed_requests(cluster: &Cluster, id: u64, seq: u64) -> [Result<(), Str
     let began = Clock::now();
     let timed = |limit: Duration, what: &str| assert!(began.elapsed() <= limit, "{what} at server {id} took {:?}", began.elapsed());
     let safe = async {
-        let done = node.propose(add_once(id, seq, "safe", 1)).await;
+        let result = node.propose(add_once(id, seq, "safe", 1)).await;
         timed(WRITE_MAX, "a repeatable write");
-        done.map(drop).map_err(|e| e.to_string())
+        result.map(drop).map_err(|e| e.to_string())
     };
     let plain = async {
-        let done = node.propose(add("plain", 1)).await;
+        let result = node.propose(add("plain", 1)).await;
         timed(WRITE_MAX, "a plain write");
-        done.map(drop).map_err(|e| e.to_string())
+        result.map(drop).map_err(|e| e.to_string())
     };
     let read = async {
-        let done = node.linearizable().await;
+        let result = node.linearizable().await;
         timed(READ_MAX, "a read");
-        done.map(drop).map_err(|e| e.to_string())
+        result.map(drop).map_err(|e| e.to_string())
     };
     tokio::join!(safe, plain, read).into()
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_killed_leader_costs_an_election_and_no_error() {
+async fn requests_succeed_after_the_leader_is_killed() {
     let (mut cluster, leader, others) = cluster_with_leader().await;
     cluster.kill(leader).await;
     let began = Clock::now();
@@ -69,7 +69,7 @@ async fn requests_move_from_a_frozen_leader_to_the_next() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_server_cut_off_from_everybody_answers_in_time() {
+async fn isolated_server_responds_in_time() {
     let (cluster, leader, others) = cluster_with_leader().await;
     let lost = others[0];
     for other in [leader, others[1]] {
@@ -78,15 +78,15 @@ async fn a_server_cut_off_from_everybody_answers_in_time() {
     }
     for seq in 0..3 {
         let began = Clock::now();
-        let answers = timed_requests(&cluster, lost, seq).await;
-        assert!(answers.iter().all(Result::is_err), "{answers:?}");
+        let results = timed_requests(&cluster, lost, seq).await;
+        assert!(results.iter().all(Result::is_err), "{results:?}");
         assert!(began.elapsed() <= LEADERLESS_MAX, "{:?}", began.elapsed());
     }
     let refused = cluster.node(lost).propose(add("plain", 1)).await;
     assert!(matches!(refused, Err(ProposeError::NoLeader { .. })), "nothing was sent: {refused:?}");
     assert!(matches!(cluster.node(lost).linearizable().await, Err(ReadError::NoLeader { .. })));
     cluster.network.heal();
-    let read = soon(async { while cluster.node(lost).linearizable().await.is_err() {} });
+    let read = with_timeout(async { while cluster.node(lost).linearizable().await.is_err() {} });
     read.await;
     assert_eq!(cluster.converged().await.values.get("plain"), None);
     cluster.stop().await;
@@ -114,11 +114,11 @@ async fn one_way_partitions_leave_no_request_hanging() {
             acknowledged += [a, b, c].iter().filter(|[safe, ..]| safe.is_ok()).count();
         }
         cluster.network.heal();
-        soon(async { while cluster.node(x).linearizable().await.is_err() {} }).await;
+        with_timeout(async { while cluster.node(x).linearizable().await.is_err() {} }).await;
         let state = cluster.converged().await;
         let safe = state.values.get("safe").copied().unwrap_or(0);
         assert!(safe >= acknowledged as u64, "case {case}: {acknowledged} acknowledged, {safe} applied");
-        assert_eq!(safe, state.answered.len() as u64, "case {case}: each once");
+        assert_eq!(safe, state.answered.len() as u64, "case {case}: each write must be applied once");
         cluster.stop().await;
     }
 }
@@ -128,13 +128,13 @@ async fn requests_fail_in_time_without_a_quorum() {
     let (mut cluster, leader, others) = cluster_with_leader().await;
     cluster.kill(others[0]).await;
     cluster.kill(others[1]).await;
-    let answers = timed_requests(&cluster, leader, 1).await;
-    assert!(answers.iter().all(Result::is_err), "{answers:?}");
+    let results = timed_requests(&cluster, leader, 1).await;
+    assert!(results.iter().all(Result::is_err), "{results:?}");
     cluster.start(others[0]).await;
-    soon(async { while cluster.node(others[0]).propose(add_once(9, 9, "again", 1)).await.is_err() {} }).await;
+    with_timeout(async { while cluster.node(others[0]).propose(add_once(9, 9, "again", 1)).await.is_err() {} }).await;
     cluster.kill(leader).await;
-    let answers = timed_requests(&cluster, others[0], 2).await;
-    assert!(answers.iter().all(Result::is_err), "{answers:?}");
+    let results = timed_requests(&cluster, others[0], 2).await;
+    assert!(results.iter().all(Result::is_err), "{results:?}");
     cluster.stop().await;
 }
 

@@ -41,17 +41,17 @@ async fn client(cluster: &Cluster, id: u64, choices: &[u64]) {
         let server = loop {
             let server = next();
             match cluster.node(server).propose(add_once(id, seq, &key, 1)).await {
-                Ok((_, answer)) => {
-                    assert_eq!(answer, Answer { before: (seq > 1).then(|| seq - 1), after: seq }, "client {id}, write {seq}");
+                Ok((_, response)) => {
+                    assert_eq!(response, Answer { before: (seq > 1).then(|| seq - 1), after: seq }, "client {id}, write {seq}");
                     break server;
                 }
                 Err(_) => continue,
             }
         };
-        assert_eq!(cluster.published_value(server, &key), Some(seq), "server {server} acknowledged it and does not show it");
+        assert_eq!(cluster.published_value(server, &key), Some(seq), "server {server} must show the write that it acknowledged");
         let reader = next();
         if cluster.node(reader).linearizable().await.is_ok() {
-            assert_eq!(cluster.published_value(reader, &key), Some(seq), "a confirmed read at server {reader} does not show it");
+            assert_eq!(cluster.published_value(reader, &key), Some(seq), "a linearizable read on server {reader} must show the write");
         }
         tokio::time::sleep(Duration::from_millis(next() * 20)).await;
     }
@@ -59,7 +59,7 @@ async fn client(cluster: &Cluster, id: u64, choices: &[u64]) {
 
 async fn run(faults: Vec<Fault>, choices: Vec<u64>) -> u64 {
     let (cluster, ..) = cluster_with_leader().await;
-    let trouble = async {
+    let inject_faults = async {
         for fault in faults {
             let ms = match fault {
                 Fault::Cut { pairs, ms } => {
@@ -77,13 +77,13 @@ async fn run(faults: Vec<Fault>, choices: Vec<u64>) -> u64 {
         }
     };
     let clients = (1..=CLIENTS).map(|id| client(&cluster, id, &choices[id as usize..]));
-    let ends = async { tokio::join!(trouble, futures_util::future::join_all(clients)) };
+    let ends = async { tokio::join!(inject_faults, futures_util::future::join_all(clients)) };
     tokio::time::timeout(Duration::from_secs(300), ends).await.expect("within 300 s of the cluster's time");
     let state = cluster.converged().await;
     for id in 1..=CLIENTS {
         assert_eq!(state.values.get(&format!("c{id}")), Some(&WRITES), "client {id}");
     }
-    assert_eq!(state.history.len() as u64, CLIENTS * WRITES, "every write once");
+    assert_eq!(state.history.len() as u64, CLIENTS * WRITES, "every write must be applied exactly once");
     let retries = (1..=3).map(|id| cluster.node(id).traffic().retries).sum();
     cluster.stop().await;
     retries
@@ -102,5 +102,5 @@ fn acknowledged_writes_apply_once_and_are_read_back() {
     });
     outcome.unwrap();
     println!("{} tries were repeated inside the servers", retries.get());
-    assert!(retries.get() > 0, "no fault met a request");
+    assert!(retries.get() > 0, "no fault affected a request");
 }

@@ -59,7 +59,7 @@ struct State {
 #[derive(Default)]
 struct Kv {
     state: State,
-    seen: Arc<Mutex<(u64, State)>>,
+    published: Arc<Mutex<(u64, State)>>,
 }
 
 impl Machine for Kv {
@@ -75,8 +75,8 @@ impl Machine for Kv {
             Command::AddOnce { client, seq, .. } => Some((*client, *seq)),
             _ => None,
         };
-        if let Some((_, answer)) = self.state.answered.iter().find(|(id, _)| Some(*id) == request) {
-            return answer.clone();
+        if let Some((_, response)) = self.state.answered.iter().find(|(id, _)| Some(*id) == request) {
+            return response.clone();
         }
         self.state.history.push((index, format!("{command:?}")));
         let (key, after): (String, Box<dyn Fn(u64) -> u64>) = match command {
@@ -86,9 +86,9 @@ impl Machine for Kv {
         let before = self.state.values.get(&key).copied();
         let after = after(before.unwrap_or(0));
         self.state.values.insert(key, after);
-        let answer = Answer { before, after };
-        self.state.answered.extend(request.map(|id| (id, answer.clone())));
-        answer
+        let response = Answer { before, after };
+        self.state.answered.extend(request.map(|id| (id, response.clone())));
+        response
     }
 
     fn snapshot(&self) -> Capture {
@@ -106,7 +106,7 @@ impl Machine for Kv {
     }
 
     fn published(&mut self, index: u64) {
-        *self.seen.lock().unwrap() = (index, self.state.clone());
+        *self.published.lock().unwrap() = (index, self.state.clone());
     }
 }
 
@@ -132,21 +132,21 @@ async fn start(
     network: Arc<dyn crate::PeerTransport>,
 ) -> Result<(Node, PublishedKv), crate::StartError> {
     let machine = Kv::default();
-    let seen = machine.seen.clone();
+    let published = machine.published.clone();
     let node = RaftNode::start(RaftConfig { node_id, disk: Arc::new(disk), machine, tuning, network }).await?;
-    Ok((node, seen))
+    Ok((node, published))
 }
 
 /// Polls until `condition` holds.
-async fn eventually(what: &str, mut condition: impl FnMut() -> bool) {
+async fn eventually(description: &str, mut condition: impl FnMut() -> bool) {
     let deadline = Instant::now() + Duration::from_secs(20);
     while !condition() {
-        assert!(Instant::now() < deadline, "{what}: not within 20 s");
+        assert!(Instant::now() < deadline, "{description}: not within 20 s");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }
 
 /// Awaits a future with a 20-second timeout.
-async fn soon<T>(what: impl Future<Output = T>) -> T {
-    tokio::time::timeout(Duration::from_secs(20), what).await.expect("within 20 s")
+async fn with_timeout<T>(future: impl Future<Output = T>) -> T {
+    tokio::time::timeout(Duration::from_secs(20), future).await.expect("within 20 s")
 }

@@ -28,31 +28,31 @@ async fn seeded_server_leads_continues_at_its_index_and_accepts_learners() {
     assert!(matches!(wrong, Err(StartError::Store(StoreError::WrongOwner { owner: INDEX, .. }))));
 
     let network = MemoryNetwork::new();
-    let (node, seen) = start(INDEX, disk.clone(), Tuning::fast(), network.transport(INDEX)).await.unwrap();
+    let (node, published) = start(INDEX, disk.clone(), Tuning::fast(), network.transport(INDEX)).await.unwrap();
     network.connect(&node);
     node.initialize_single("new:1").await.unwrap(); // no-op: the server is already a member
     eventually("the seeded server leads", || node.status().role == Role::Leader).await;
     assert!(node.status().term > 9);
-    let (index, answer) = node.propose(add("k", 1)).await.unwrap();
+    let (index, response) = node.propose(add("k", 1)).await.unwrap();
     assert!(index > INDEX, "{index}");
-    assert_eq!(answer, Answer { before: Some(7), after: 8 });
+    assert_eq!(response, Answer { before: Some(7), after: 8 });
 
-    let (learner, learned) = start(index, MemDisk::new(), Tuning::fast(), network.transport(index)).await.unwrap();
+    let (learner, learner_state) = start(index, MemDisk::new(), Tuning::fast(), network.transport(index)).await.unwrap();
     network.connect(&learner);
     node.add_learner(index, "second:1").await.unwrap();
     node.change_voters([INDEX, index].into()).await.unwrap();
     let (last, _) = node.propose(add("k", 1)).await.unwrap();
     learner.wait_applied(last).await.unwrap();
-    eventually("both hold the same", || learned.lock().unwrap().1 == seen.lock().unwrap().1).await;
-    assert_eq!(seen.lock().unwrap().1.values["k"], 9);
+    eventually("both servers have the same state", || learner_state.lock().unwrap().1 == published.lock().unwrap().1).await;
+    assert_eq!(published.lock().unwrap().1.values["k"], 9);
 
     node.shutdown().await;
     learner.shutdown().await;
     // Salvage the same store again.
-    let again = salvage(Arc::new(disk), Kv::default()).unwrap();
-    assert_eq!(again.machine.state.values["k"], 9);
-    assert_eq!(again.voters, [[INDEX, index].into()]);
-    assert_eq!(again.members[&index], "second:1");
+    let salvaged = salvage(Arc::new(disk), Kv::default()).unwrap();
+    assert_eq!(salvaged.machine.state.values["k"], 9);
+    assert_eq!(salvaged.voters, [[INDEX, index].into()]);
+    assert_eq!(salvaged.members[&index], "second:1");
 }
 
 /// Simulates a power loss after every single change to the disk.
@@ -83,7 +83,7 @@ async fn interrupted_seed_is_empty_complete_or_refused() {
                     whole += 1;
                 }
                 Err(StoreError::HalfSeeded { .. }) => {
-                    assert!(done.is_err(), "step {step}: said to be done");
+                    assert!(done.is_err(), "step {step}: an incomplete seed was reported as done");
                     let started = start(INDEX, disk, Tuning::fast(), Arc::new(NoPeers)).await;
                     assert!(matches!(started, Err(StartError::Store(StoreError::HalfSeeded { .. }))));
                     refused += 1;
@@ -106,7 +106,7 @@ fn seed_requires_an_empty_disk() {
 
 /// redb would turn the file into a database with no vote. A server checks the store's owner before it opens it.
 #[test]
-fn a_store_that_was_emptied_is_refused_and_left_as_it_is() {
+fn emptied_store_is_rejected_and_left_unchanged() {
     let disk = MemDisk::new();
     seed(Arc::new(disk.clone()), &sample_seed()).unwrap();
     disk.open("raft.redb").unwrap().set_len(0).unwrap();
@@ -133,7 +133,7 @@ async fn salvage_applies_uncommitted_entries_too() {
     let leader = nodes.iter().find(|n| n.status().role == Role::Leader).unwrap().clone();
     let mut last = 0;
     for value in 1..=50 {
-        last = soon(leader.propose(set("k", value))).await.unwrap().0;
+        last = with_timeout(leader.propose(set("k", value))).await.unwrap().0;
         if value == 25 {
             nodes[0].trigger_snapshot().await.unwrap();
         }
@@ -162,8 +162,8 @@ async fn salvage_applies_uncommitted_entries_too() {
         assert!(found.committed < found.last.1);
     }
     // Salvaging changes nothing, so the store can be read again and the server could still start.
-    let again = salvage(Arc::new(disk), Kv::default()).unwrap();
-    assert_eq!((again.last, again.machine.state), (found.last, found.machine.state));
+    let salvaged = salvage(Arc::new(disk), Kv::default()).unwrap();
+    assert_eq!((salvaged.last, salvaged.machine.state), (found.last, found.machine.state));
 }
 
 #[tokio::test]
@@ -171,7 +171,7 @@ async fn entries_are_read_by_range_and_reveal_purges() {
     let tuning = Tuning { keep_logs: 0, ..Tuning::fast() };
     let (node, _) = start(1, MemDisk::new(), tuning, Arc::new(NoPeers)).await.unwrap();
     node.initialize_single("a:1").await.unwrap();
-    eventually("it leads", || node.status().role == Role::Leader).await;
+    eventually("the server is the leader", || node.status().role == Role::Leader).await;
     let mut indexes = Vec::new();
     for value in 0..10 {
         indexes.push(node.propose(set("k", value)).await.unwrap().0);

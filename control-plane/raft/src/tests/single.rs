@@ -20,15 +20,15 @@ async fn start_single(disk: impl Disk) -> (Node, PublishedKv) {
 #[tokio::test]
 async fn single_server_bootstraps_and_leads_immediately_after_a_restart() {
     let dir = tempfile::tempdir().unwrap();
-    let (node, seen) = start_single(HostDisk::open(dir.path()).unwrap()).await;
+    let (node, published) = start_single(HostDisk::open(dir.path()).unwrap()).await;
     node.initialize_single("here:1").await.unwrap();
     node.initialize_single("here:1").await.unwrap();
     eventually("leads", || *node.is_leader().borrow()).await;
     assert_eq!(node.propose(set("a", 1)).await.unwrap().1, Answer { before: None, after: 1 });
-    let (index, answers) = node.propose_many(vec![add("a", 2), add("a", 3)]).await.unwrap();
-    assert_eq!(answers, [Answer { before: Some(1), after: 3 }, Answer { before: Some(3), after: 6 }]);
+    let (index, responses) = node.propose_many(vec![add("a", 2), add("a", 3)]).await.unwrap();
+    assert_eq!(responses, [Answer { before: Some(1), after: 3 }, Answer { before: Some(3), after: 6 }]);
     assert_eq!(node.linearizable().await.unwrap(), index);
-    let before = seen.lock().unwrap().clone();
+    let before = published.lock().unwrap().clone();
     assert_eq!(before.0, index);
     node.shutdown().await;
     node.shutdown().await;
@@ -42,12 +42,12 @@ async fn single_server_bootstraps_and_leads_immediately_after_a_restart() {
         ..Tuning::default()
     };
     let started = Instant::now();
-    let (node, seen) = start(1, HostDisk::open(dir.path()).unwrap(), slow, Arc::new(NoPeers)).await.unwrap();
+    let (node, published) = start(1, HostDisk::open(dir.path()).unwrap(), slow, Arc::new(NoPeers)).await.unwrap();
     let opened = started.elapsed();
     eventually("leads", || *node.is_leader().borrow()).await;
     println!("start {opened:?}, leader after {:?}", started.elapsed());
     node.linearizable().await.unwrap();
-    let after = seen.lock().unwrap().1.clone();
+    let after = published.lock().unwrap().1.clone();
     assert_eq!(after, before.1, "a replay gives the same state");
     let status = node.status();
     assert_eq!((status.role, status.leader, status.voters, status.fatal), (Role::Leader, Some(1), vec![1], None));
@@ -64,29 +64,29 @@ async fn a_server_without_a_cluster_refuses_and_names_no_leader() {
 #[tokio::test]
 async fn sole_voter_knows_its_state_is_up_to_date() {
     let disk = MemDisk::new();
-    let (node, seen) = start_single(disk.clone()).await;
-    assert!(!node.is_up_to_date(), "it has no cluster");
+    let (node, published) = start_single(disk.clone()).await;
+    assert!(!node.is_up_to_date(), "a server without a cluster must not be up to date");
     node.initialize_single("here:1").await.unwrap();
-    eventually("knows it", || node.is_up_to_date()).await;
+    eventually("the server is up to date", || node.is_up_to_date()).await;
     for _ in 0..20 {
         let (index, _) = node.propose(add("n", 1)).await.unwrap();
-        assert!(node.is_up_to_date() && seen.lock().unwrap().0 >= index);
+        assert!(node.is_up_to_date() && published.lock().unwrap().0 >= index);
     }
     // After a power cut, the disk has no commit mark for the last write.
     disk.crash(Crash::LoseAll);
     node.shutdown().await;
-    assert!(!node.is_up_to_date(), "it has stopped");
+    assert!(!node.is_up_to_date(), "a stopped server must not be up to date");
 
-    let (node, seen) = start_single(disk).await;
-    eventually("knows it again", || node.is_up_to_date()).await;
-    assert_eq!(seen.lock().unwrap().1.values["n"], 20, "not before the whole log is applied once more");
+    let (node, published) = start_single(disk).await;
+    eventually("the restarted server is up to date", || node.is_up_to_date()).await;
+    assert_eq!(published.lock().unwrap().1.values["n"], 20, "the whole log must be applied before the server is up to date");
     node.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn many_proposers_share_entries_and_each_gets_its_own_answer() {
+async fn concurrent_proposers_share_entries_and_get_their_own_responses() {
     let dir = tempfile::tempdir().unwrap();
-    let (node, seen) = start_single(HostDisk::open(dir.path()).unwrap()).await;
+    let (node, published) = start_single(HostDisk::open(dir.path()).unwrap()).await;
     node.initialize_single("here:1").await.unwrap();
     eventually("leads", || *node.is_leader().borrow()).await;
     let started = Instant::now();
@@ -95,9 +95,9 @@ async fn many_proposers_share_entries_and_each_gets_its_own_answer() {
         let node = node.clone();
         tasks.spawn(async move {
             for n in 0..20u64 {
-                let (_, answer) = node.propose(add(&format!("c{client}"), n + 1)).await.unwrap();
+                let (_, response) = node.propose(add(&format!("c{client}"), n + 1)).await.unwrap();
                 let before = (n > 0).then(|| n * (n + 1) / 2);
-                assert_eq!(answer, Answer { before, after: (n + 1) * (n + 2) / 2 });
+                assert_eq!(response, Answer { before, after: (n + 1) * (n + 2) / 2 });
             }
         });
     }
@@ -105,7 +105,7 @@ async fn many_proposers_share_entries_and_each_gets_its_own_answer() {
         done.unwrap();
     }
     let took = started.elapsed();
-    let state = seen.lock().unwrap().1.clone();
+    let state = published.lock().unwrap().1.clone();
     println!("1280 durable commands of 64 proposers in {took:?}, {} entries", node.status().last_log.unwrap());
     assert_eq!(state.history.len(), 64 * 20);
     assert!((0..64).all(|c| state.values[&format!("c{c}")] == 210));
@@ -141,27 +141,27 @@ async fn snapshots_purge_the_log_and_a_restart_begins_with_them() {
     for io in [IoMode::Threads, IoMode::Inline] {
         let disk = MemDisk::new();
         let tuning = Tuning { io, ..tuning.clone() };
-        let (node, seen) = start(1, disk.clone(), tuning.clone(), Arc::new(NoPeers)).await.unwrap();
+        let (node, published) = start(1, disk.clone(), tuning.clone(), Arc::new(NoPeers)).await.unwrap();
         node.initialize_single("here:1").await.unwrap();
         eventually("leads", || *node.is_leader().borrow()).await;
         for n in 0..200 {
             node.propose(add("n", n)).await.unwrap();
         }
         eventually("purges", || node.status().purged.is_some_and(|p| p > 100)).await;
-        let before = seen.lock().unwrap().1.clone();
+        let before = published.lock().unwrap().1.clone();
         drop(node);
         disk.crash(Crash::LoseAll);
-        let (node, seen) = start(1, disk, tuning, Arc::new(NoPeers)).await.unwrap();
-        assert!(seen.lock().unwrap().0 > 100, "restored from a snapshot before the log is read");
+        let (node, published) = start(1, disk, tuning, Arc::new(NoPeers)).await.unwrap();
+        assert!(published.lock().unwrap().0 > 100, "restored from a snapshot before the log is read");
         eventually("leads", || *node.is_leader().borrow()).await;
         node.linearizable().await.unwrap();
-        assert_eq!(seen.lock().unwrap().1, before);
+        assert_eq!(published.lock().unwrap().1, before);
         node.shutdown().await;
     }
 }
 
 #[tokio::test]
-async fn a_failed_flush_ends_the_node_with_its_reason() {
+async fn failed_flush_stops_the_node_with_its_reason() {
     let disk = MemDisk::new();
     let (node, _) = start_single(disk.clone()).await;
     node.initialize_single("here:1").await.unwrap();
@@ -170,17 +170,17 @@ async fn a_failed_flush_ends_the_node_with_its_reason() {
     disk.fail_sync(1);
     let failed = node.propose(set("a", 2)).await;
     assert!(matches!(&failed, Err(ProposeError::Fatal(reason)) if reason.contains("simulated sync failure")), "{failed:?}");
-    assert!(soon(node.fatal()).await.contains("simulated sync failure"));
+    assert!(with_timeout(node.fatal()).await.contains("simulated sync failure"));
     assert!(node.status().fatal.is_some());
     eventually("stops leading", || !*node.is_leader().borrow()).await;
     assert!(matches!(node.propose(set("a", 3)).await, Err(ProposeError::Fatal(_))));
     node.shutdown().await;
 
     disk.crash(Crash::LoseAll);
-    let (node, seen) = start_single(disk).await;
+    let (node, published) = start_single(disk).await;
     eventually("leads", || *node.is_leader().borrow()).await;
     node.linearizable().await.unwrap();
-    assert_eq!(seen.lock().unwrap().1.values["a"], 1);
+    assert_eq!(published.lock().unwrap().1.values["a"], 1);
     node.shutdown().await;
 }
 
@@ -222,7 +222,7 @@ async fn a_committed_command_that_does_not_decode_stops_the_server() {
         Err(StartError::Raft(reason)) => reason,
         Err(other) => panic!("{other}"),
         Ok(node) => {
-            let reason = soon(node.fatal()).await;
+            let reason = with_timeout(node.fatal()).await;
             node.shutdown().await;
             reason
         }
@@ -236,14 +236,14 @@ async fn a_committed_command_that_does_not_decode_stops_the_server() {
 #[tokio::test]
 async fn state_that_needs_a_newer_binary_stops_the_server_unpublished() {
     let disk = MemDisk::new();
-    let (node, seen) = start_single(disk.clone()).await;
+    let (node, published) = start_single(disk.clone()).await;
     node.initialize_single("here:1").await.unwrap();
     eventually("leads", || *node.is_leader().borrow()).await;
     node.propose(set("a", 1)).await.unwrap();
-    let failed = soon(node.propose(set("newer", 1))).await;
+    let failed = with_timeout(node.propose(set("newer", 1))).await;
     assert!(matches!(&failed, Err(ProposeError::Fatal(reason)) if reason.contains("a later version")), "{failed:?}");
-    assert!(soon(node.fatal()).await.contains("a later version"));
-    assert!(!seen.lock().unwrap().1.values.contains_key("newer"));
+    assert!(with_timeout(node.fatal()).await.contains("a later version"));
+    assert!(!published.lock().unwrap().1.values.contains_key("newer"));
     node.shutdown().await;
     assert!(matches!(salvage(Arc::new(disk), Kv::default()), Err(SalvageError::Outgrown(_))));
 }
@@ -272,7 +272,7 @@ impl Machine for PanickingMachine {
 
 /// openraft 0.9.25 leaves proposals hanging when the task of the state machine dies (upstream fix dd29c2e9).
 #[tokio::test]
-async fn a_panic_of_the_machine_ends_the_server_and_answers_every_proposal() {
+async fn state_machine_panic_stops_the_server_and_fails_every_proposal() {
     for io in [IoMode::Threads, IoMode::Inline] {
         for at in ["apply", "snapshot"] {
             let disk = MemDisk::new();
@@ -290,16 +290,16 @@ async fn a_panic_of_the_machine_ends_the_server_and_answers_every_proposal() {
             node.propose("fine".to_owned()).await.unwrap();
             if at == "apply" {
                 let all = futures_util::future::join_all((0..3).map(|_| node.propose(at.to_owned())));
-                for answer in soon(all).await {
+                for answer in with_timeout(all).await {
                     assert!(matches!(&answer, Err(ProposeError::Fatal(r)) if r.contains("cannot apply apply")), "{answer:?}");
                 }
             } else {
                 node.trigger_snapshot().await.unwrap();
             }
-            let reason = soon(node.fatal()).await;
+            let reason = with_timeout(node.fatal()).await;
             assert!(reason.contains("panicked") && reason.contains("cannot"), "{reason}");
-            assert!(matches!(soon(node.propose("later".to_owned())).await, Err(ProposeError::Fatal(_))));
-            soon(node.shutdown()).await;
+            assert!(matches!(with_timeout(node.propose("later".to_owned())).await, Err(ProposeError::Fatal(_))));
+            with_timeout(node.shutdown()).await;
 
             // A binary without the bug can open the store again.
             disk.crash(Crash::LoseAll);
@@ -316,7 +316,7 @@ async fn a_panic_of_the_machine_ends_the_server_and_answers_every_proposal() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 3)]
-async fn a_core_that_dies_or_hangs_ends_the_server() {
+async fn dead_or_hung_core_stops_the_server() {
     for hangs in [false, true] {
         let tuning = Tuning { request_timeout: Duration::from_secs(600), ..Tuning::default() };
         let (node, _) = start(1, MemDisk::new(), tuning, Arc::new(NoPeers)).await.unwrap();
@@ -331,22 +331,22 @@ async fn a_core_that_dies_or_hangs_ends_the_server() {
             };
             raft.with_raft_state(hang).await
         });
-        let (asked, proposer) = (tokio::sync::oneshot::channel::<()>(), node.clone());
+        let (proposing, proposer) = (tokio::sync::oneshot::channel::<()>(), node.clone());
         let waiting = tokio::spawn(async move {
-            let _ = asked.0.send(());
+            let _ = proposing.0.send(());
             proposer.propose(set("a", 1)).await
         });
-        soon(asked.1).await.unwrap();
-        let reason = soon(node.fatal()).await;
-        let answer = soon(waiting).await.unwrap();
+        with_timeout(proposing.1).await.unwrap();
+        let reason = with_timeout(node.fatal()).await;
+        let answer = with_timeout(waiting).await.unwrap();
         assert!(matches!(answer, Err(ProposeError::Fatal(_) | ProposeError::NoLeader { .. })), "{answer:?}");
         let expected = if hangs { "has not responded for 5 s" } else { "a bug in the core|panicked|has stopped|exited unexpectedly" };
         assert!(expected.split('|').any(|e| reason.contains(e)), "{reason}");
-        assert!(matches!(soon(node.propose(set("a", 1))).await, Err(ProposeError::Fatal(_))));
+        assert!(matches!(with_timeout(node.propose(set("a", 1))).await, Err(ProposeError::Fatal(_))));
         // Shutdown must finish while the core hangs, because no replacement starts until this process exits.
-        soon(node.shutdown()).await;
+        with_timeout(node.shutdown()).await;
         drop(release);
-        let _ = soon(inside).await;
+        let _ = with_timeout(inside).await;
     }
 }
 
@@ -357,7 +357,7 @@ type FlushGate = Arc<(std::sync::Mutex<bool>, std::sync::Condvar)>;
 #[derive(Debug)]
 struct SlowDisk {
     disk: MemDisk,
-    held: FlushGate,
+    gate: FlushGate,
 }
 
 #[derive(Debug)]
@@ -386,7 +386,7 @@ impl Disk for SlowDisk {
     fn open(&self, name: &str) -> std::io::Result<Box<dyn optimus_common::disk::DiskFile>> {
         let file = self.disk.open(name)?;
         // Only snapshots are slow. The log flushes normally.
-        Ok(if name.starts_with("snapshot") { Box::new(SlowFile(file, self.held.clone())) } else { file })
+        Ok(if name.starts_with("snapshot") { Box::new(SlowFile(file, self.gate.clone())) } else { file })
     }
     fn exists(&self, name: &str) -> std::io::Result<bool> {
         self.disk.exists(name)
@@ -406,15 +406,15 @@ impl Disk for SlowDisk {
 }
 
 #[tokio::test]
-async fn writes_go_on_while_a_snapshot_is_written() {
+async fn writes_continue_while_a_snapshot_is_written() {
     let held: FlushGate = Arc::new((std::sync::Mutex::new(true), std::sync::Condvar::new()));
-    let disk = SlowDisk { disk: MemDisk::new(), held: held.clone() };
+    let disk = SlowDisk { disk: MemDisk::new(), gate: held.clone() };
     let tuning = Tuning { snapshot_every: 50, keep_logs: 5, ..Tuning::default() };
     let (node, _) = start(1, disk, tuning, Arc::new(NoPeers)).await.unwrap();
     node.initialize_single("here:1").await.unwrap();
     eventually("leads", || *node.is_leader().borrow()).await;
     for n in 0..200 {
-        soon(node.propose(add("n", n))).await.unwrap();
+        with_timeout(node.propose(add("n", n))).await.unwrap();
     }
     let status = node.status();
     assert_eq!((status.snapshot, status.purged), (None, None), "the snapshot is not durable, so nothing is purged");
@@ -424,7 +424,7 @@ async fn writes_go_on_while_a_snapshot_is_written() {
     // The slow snapshot did not stop the snapshot policy (upstream d0e245a2), so later ones follow.
     let first = node.status().snapshot;
     for n in 0..120 {
-        soon(node.propose(add("n", n))).await.unwrap();
+        with_timeout(node.propose(add("n", n))).await.unwrap();
     }
     eventually("a later snapshot", || node.status().snapshot > first).await;
     node.shutdown().await;
@@ -445,7 +445,7 @@ async fn a_log_purged_beyond_its_snapshots_is_refused() {
     for name in disk.list().unwrap().iter().filter(|n| n.ends_with(".snap")) {
         disk.remove(name).unwrap();
     }
-    let Err(e) = start(1, disk, Tuning::default(), Arc::new(NoPeers)).await else { panic!("it started") };
+    let Err(e) = start(1, disk, Tuning::default(), Arc::new(NoPeers)).await else { panic!("the server must not start") };
     assert!(matches!(e, StartError::SnapshotMissing { snapshot: 0, .. }), "{e}");
 }
 
@@ -453,26 +453,26 @@ async fn a_log_purged_beyond_its_snapshots_is_refused() {
 #[tokio::test]
 async fn a_restored_state_is_shown_to_readers() {
     let disk = MemDisk::new();
-    let (node, seen) = start_single(disk.clone()).await;
+    let (node, published) = start_single(disk.clone()).await;
     node.initialize_single("here:1").await.unwrap();
     eventually("leads", || *node.is_leader().borrow()).await;
     node.propose(set("a", 1)).await.unwrap();
     node.trigger_snapshot().await.unwrap();
     eventually("the snapshot is taken", || node.status().snapshot == node.status().applied).await;
     node.shutdown().await;
-    let expected = seen.lock().unwrap().clone();
+    let expected = published.lock().unwrap().clone();
 
     let (snapshots, newest) = SnapshotStore::open(Arc::new(disk)).unwrap();
     let (machine, applied) = (Kv::default(), tokio::sync::watch::Sender::new(0));
-    let (seen, index) = (machine.seen.clone(), applied.subscribe());
+    let (published, index) = (machine.published.clone(), applied.subscribe());
     StateMachine::new(machine, newest, Arc::new(snapshots), applied, FatalSignal::new(), IoMode::Inline).unwrap();
-    assert_eq!(*seen.lock().unwrap(), expected);
+    assert_eq!(*published.lock().unwrap(), expected);
     assert_eq!(*index.borrow(), expected.0);
 }
 
 #[tokio::test]
 async fn timers_that_contradict_each_other_are_refused() {
     let tuning = Tuning { heartbeat: Duration::from_millis(600), ..Tuning::default() };
-    let Err(e) = start(1, MemDisk::new(), tuning, Arc::new(NoPeers)).await else { panic!("it started") };
+    let Err(e) = start(1, MemDisk::new(), tuning, Arc::new(NoPeers)).await else { panic!("the server must not start") };
     assert!(e.to_string().contains("`heartbeat` 600ms must be at most half"), "{e}");
 }

@@ -18,7 +18,7 @@ struct Cluster {
 
 impl Cluster {
     async fn bootstrap(voters: u64, tuning: Tuning) -> Self {
-        Self::bootstrap_with(voters, tuning, |end| end).await
+        Self::bootstrap_with(voters, tuning, |inner| inner).await
     }
 
     /// Bootstraps a cluster in which each server's transport is wrapped by `wrap`.
@@ -26,9 +26,9 @@ impl Cluster {
         let network = MemoryNetwork::new();
         let mut nodes = BTreeMap::new();
         for id in 1..=voters {
-            let (node, seen) = start(id, MemDisk::new(), tuning.clone(), wrap(network.transport(id))).await.unwrap();
+            let (node, published) = start(id, MemDisk::new(), tuning.clone(), wrap(network.transport(id))).await.unwrap();
             network.connect(&node);
-            nodes.insert(id, (node, seen));
+            nodes.insert(id, (node, published));
         }
         nodes[&1].0.initialize((1..=voters).map(|id| (id, format!("s{id}:1"))).collect()).await.unwrap();
         let cluster = Self { network, nodes };
@@ -64,7 +64,7 @@ impl Cluster {
 
     /// Waits until all servers have the same state, and returns it.
     async fn converged(&self) -> State {
-        eventually("all servers hold the same", || {
+        eventually("all servers have the same state", || {
             let states: Vec<_> = self.nodes.values().map(|(_, s)| s.lock().unwrap().clone()).collect();
             states.windows(2).all(|w| w[0] == w[1])
         })
@@ -113,14 +113,14 @@ impl Load {
     /// Waits for this many more acknowledged writes.
     async fn wait_for_writes(&self, n: u64) {
         let from = self.count.load(Ordering::Relaxed);
-        eventually("writes go on", || self.count.load(Ordering::Relaxed) >= from + n).await;
+        eventually("writes continue", || self.count.load(Ordering::Relaxed) >= from + n).await;
     }
 
     async fn end(self) -> Vec<String> {
         self.stop.store(true, Ordering::Relaxed);
         let mut all = Vec::new();
         for writer in self.writers {
-            all.extend(soon(writer).await.unwrap());
+            all.extend(with_timeout(writer).await.unwrap());
         }
         all
     }
@@ -128,7 +128,7 @@ impl Load {
 
 fn assert_none_lost(state: &State, acknowledged: &[String]) {
     for key in acknowledged {
-        assert!(state.values.contains_key(key), "{key} was acknowledged and is gone");
+        assert!(state.values.contains_key(key), "{key} was acknowledged but is lost");
     }
 }
 
@@ -184,9 +184,9 @@ async fn leader_transfers_leadership_on_shutdown() {
 async fn targets_that_cannot_lead_are_refused_and_nothing_changes() {
     let mut cluster = Cluster::bootstrap(3, Tuning::fast()).await;
     let leader = cluster.leader().await;
-    let (learner, seen) = start(4, MemDisk::new(), Tuning::fast(), cluster.network.transport(4)).await.unwrap();
+    let (learner, published) = start(4, MemDisk::new(), Tuning::fast(), cluster.network.transport(4)).await.unwrap();
     cluster.network.connect(&learner);
-    cluster.nodes.insert(4, (learner, seen));
+    cluster.nodes.insert(4, (learner, published));
     cluster.node(leader).add_learner(4, "s4:1").await.unwrap();
     let term = cluster.term();
     let other = (1..=3).find(|id| *id != leader).unwrap();
@@ -207,7 +207,7 @@ async fn targets_that_cannot_lead_are_refused_and_nothing_changes() {
     let behind = node.transfer_leader(Some(other)).await;
     assert!(matches!(behind, Err(TransferError::Behind { target, .. }) if target == other), "{behind:?}");
     // Without an explicit target, leadership goes to the up-to-date voter.
-    assert_eq!((cluster.leader().await, cluster.term()), (leader, term), "nothing has changed");
+    assert_eq!((cluster.leader().await, cluster.term()), (leader, term), "the leader and term must not change");
     let third = (1..=3).find(|id| *id != leader && *id != other).unwrap();
     assert_eq!(node.transfer_leader(None).await, Ok(third));
     cluster.network.connect(cluster.node(other));
@@ -239,27 +239,27 @@ async fn single_server_has_no_transfer_target() {
     node.shutdown().await;
 }
 
-/// Drops requests of one kind, to one server or to all (0), while `on` is set.
+/// Drops requests of one kind, to one server or to all (0), while `enabled` is set.
 #[derive(Debug)]
 struct LossyTransport {
-    end: Arc<dyn PeerTransport>,
+    inner: Arc<dyn PeerTransport>,
     kind: PeerRpc,
     to: Arc<AtomicU64>,
-    on: Arc<AtomicBool>,
-    /// Number of pre-votes requested while `on` is set.
+    enabled: Arc<AtomicBool>,
+    /// Number of pre-votes requested while `enabled` is set.
     pre_votes: Arc<AtomicU64>,
 }
 
 impl PeerTransport for LossyTransport {
     fn call(&self, to: Peer, kind: PeerRpc, body: bytes::Bytes, ttl: Duration) -> BoxFuture<'static, Result<bytes::Bytes, PeerError>> {
         let only = self.to.load(Ordering::Relaxed);
-        if kind == PeerRpc::Transfer && self.on.load(Ordering::Relaxed) {
+        if kind == PeerRpc::Transfer && self.enabled.load(Ordering::Relaxed) {
             self.pre_votes.fetch_add(1, Ordering::Relaxed);
         }
-        if kind == self.kind && self.on.load(Ordering::Relaxed) && (only == 0 || only == to.id) {
+        if kind == self.kind && self.enabled.load(Ordering::Relaxed) && (only == 0 || only == to.id) {
             return Box::pin(async { Err(PeerError::Unreachable("lost".to_owned())) });
         }
-        self.end.call(to, kind, body, ttl)
+        self.inner.call(to, kind, body, ttl)
     }
 }
 
@@ -268,7 +268,7 @@ async fn proposals_resume_after_the_target_fails_mid_transfer() {
     // Simulates the target dying right after it is told to campaign: its vote requests are lost.
     let mute = Arc::new(AtomicBool::new(false));
     let lossy = |end| -> Arc<dyn PeerTransport> {
-        Arc::new(LossyTransport { end, kind: PeerRpc::Vote, to: Arc::default(), on: mute.clone(), pre_votes: Arc::default() })
+        Arc::new(LossyTransport { inner: end, kind: PeerRpc::Vote, to: Arc::default(), enabled: mute.clone(), pre_votes: Arc::default() })
     };
     let cluster = Cluster::bootstrap_with(3, Tuning::fast(), lossy).await;
     let load = Load::start(&cluster.nodes);
@@ -293,10 +293,10 @@ async fn transfer_needs_no_particular_servers_vote() {
     let silent = Arc::new(AtomicU64::new(u64::MAX));
     let lossy = |end| -> Arc<dyn PeerTransport> {
         Arc::new(LossyTransport {
-            end,
+            inner: end,
             kind: PeerRpc::Vote,
             to: silent.clone(),
-            on: Arc::new(AtomicBool::new(true)),
+            enabled: Arc::new(AtomicBool::new(true)),
             pre_votes: Arc::default(),
         })
     };
@@ -315,9 +315,15 @@ async fn transfer_needs_no_particular_servers_vote() {
 /// On a real network, this opens the connections that the target's election needs.
 #[tokio::test(start_paused = true)]
 async fn target_contacts_all_voters_before_its_election() {
-    let (on, asked) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
+    let (on, pre_vote_count) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
     let counted = |end| -> Arc<dyn PeerTransport> {
-        Arc::new(LossyTransport { end, kind: PeerRpc::Snapshot, to: Arc::default(), on: on.clone(), pre_votes: asked.clone() })
+        Arc::new(LossyTransport {
+            inner: end,
+            kind: PeerRpc::Snapshot,
+            to: Arc::default(),
+            enabled: on.clone(),
+            pre_votes: pre_vote_count.clone(),
+        })
     };
     let cluster = Cluster::bootstrap_with(5, Tuning { io: IoMode::Inline, ..Tuning::fast() }, counted).await;
     let leader = cluster.leader().await;
@@ -326,9 +332,9 @@ async fn target_contacts_all_voters_before_its_election() {
     let (target, vote) = (leader % 5 + 1, Vote::new_committed(cluster.term(), leader));
     on.store(true, Ordering::Relaxed);
     let allow = ElectionMessage::Allow { leader: vote.into(), target, ttl_ms: 1000 }.encode(target);
-    let answer = cluster.node(target).handle_peer_rpc(leader, PeerRpc::Transfer, allow).await.unwrap();
-    assert!(crate::election::transfer::Consent::decode(&answer).unwrap().agreed);
-    assert_eq!(asked.load(Ordering::Relaxed), 4);
+    let response = cluster.node(target).handle_peer_rpc(leader, PeerRpc::Transfer, allow).await.unwrap();
+    assert!(crate::election::transfer::Consent::decode(&response).unwrap().agreed);
+    assert_eq!(pre_vote_count.load(Ordering::Relaxed), 4);
     cluster.stop().await;
 }
 
@@ -338,13 +344,13 @@ struct SlowTransport(Arc<dyn PeerTransport>);
 
 impl PeerTransport for SlowTransport {
     fn call(&self, to: Peer, kind: PeerRpc, body: bytes::Bytes, ttl: Duration) -> BoxFuture<'static, Result<bytes::Bytes, PeerError>> {
-        let answer = self.0.call(to, kind, body, ttl);
+        let response = self.0.call(to, kind, body, ttl);
         if kind != PeerRpc::Transfer {
-            return answer;
+            return response;
         }
         Box::pin(async move {
             tokio::time::sleep(Duration::from_millis(60)).await;
-            answer.await
+            response.await
         })
     }
 }
@@ -352,7 +358,7 @@ impl PeerTransport for SlowTransport {
 /// The target contacts the other voters before it responds, which must not count against its timeout.
 #[tokio::test(start_paused = true)]
 async fn a_target_has_as_long_to_agree_as_the_other_voters() {
-    let slow = |end| -> Arc<dyn PeerTransport> { Arc::new(SlowTransport(end)) };
+    let slow = |inner| -> Arc<dyn PeerTransport> { Arc::new(SlowTransport(inner)) };
     let cluster = Cluster::bootstrap_with(3, Tuning { io: IoMode::Inline, ..Tuning::fast() }, slow).await;
     let from = cluster.leader().await;
     let target = from % 3 + 1;
@@ -378,7 +384,7 @@ impl PeerTransport for MeasuringTransport {
 #[tokio::test(start_paused = true)]
 async fn new_leader_does_not_resend_entries_that_followers_hold() {
     let longest = Arc::new(AtomicU64::new(0));
-    let measured = |end| -> Arc<dyn PeerTransport> { Arc::new(MeasuringTransport(end, longest.clone())) };
+    let measured = |inner| -> Arc<dyn PeerTransport> { Arc::new(MeasuringTransport(inner, longest.clone())) };
     let cluster = Cluster::bootstrap_with(2, Tuning { io: IoMode::Inline, ..Tuning::fast() }, measured).await;
     let old = cluster.leader().await;
     for n in 0..600 {
@@ -415,15 +421,15 @@ async fn only_the_leader_can_waive_its_lease() {
     let last = None;
     let request = openraft::raft::VoteRequest::new(Vote::new(term + 7, forger), last);
     let body = crate::network::Request::encode_vote(voter, &request);
-    let answer = cluster.node(voter).handle_peer_rpc(forger, PeerRpc::Vote, body).await.unwrap();
-    assert!(!Reply::decode_vote(&answer).unwrap().vote_granted);
+    let response = cluster.node(voter).handle_peer_rpc(forger, PeerRpc::Vote, body).await.unwrap();
+    assert!(!Reply::decode_vote(&response).unwrap().vote_granted);
     assert_eq!((cluster.leader().await, cluster.term()), (leader, term));
     cluster.stop().await;
 }
 
 /// A server that alone has lost the leader must not depose it, either while partitioned or when it returns.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_server_that_was_cut_off_does_not_disturb_the_leader() {
+async fn partitioned_server_does_not_depose_the_leader() {
     let cluster = Cluster::bootstrap(3, Tuning::fast()).await;
     let leader = cluster.leader().await;
     let away = (1..=3).find(|id| *id != leader).unwrap();
@@ -439,17 +445,23 @@ async fn a_server_that_was_cut_off_does_not_disturb_the_leader() {
         node.propose(set("n", n)).await.unwrap();
     }
     cluster.network.heal();
-    eventually("it is back", || cluster.nodes[&away].1.lock().unwrap().1.values.get("n") == Some(&n)).await;
+    eventually("the partitioned server catches up", || cluster.nodes[&away].1.lock().unwrap().1.values.get("n") == Some(&n)).await;
     assert_eq!((cluster.leader().await, cluster.term()), (leader, term), "no election");
     cluster.stop().await;
 }
 
 /// The other servers still hear the leader, so they refuse the pre-vote.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_server_that_alone_misses_the_leader_gets_no_pre_vote() {
-    let (on, to, asked) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)), Arc::new(AtomicU64::new(0)));
+async fn server_that_alone_lost_the_leader_gets_no_pre_vote() {
+    let (on, to, pre_vote_count) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)), Arc::new(AtomicU64::new(0)));
     let lossy = |end| -> Arc<dyn PeerTransport> {
-        Arc::new(LossyTransport { end, kind: PeerRpc::Append, to: to.clone(), on: on.clone(), pre_votes: asked.clone() })
+        Arc::new(LossyTransport {
+            inner: end,
+            kind: PeerRpc::Append,
+            to: to.clone(),
+            enabled: on.clone(),
+            pre_votes: pre_vote_count.clone(),
+        })
     };
     let cluster = Cluster::bootstrap_with(3, Tuning::fast(), lossy).await;
     let (leader, term) = (cluster.leader().await, cluster.term());
@@ -458,7 +470,7 @@ async fn a_server_that_alone_misses_the_leader_gets_no_pre_vote() {
     cluster.converged().await;
     to.store((1..=3).find(|id| *id != leader).unwrap(), Ordering::Relaxed);
     on.store(true, Ordering::Relaxed);
-    eventually("it has asked several times", || asked.load(Ordering::Relaxed) >= 10).await;
+    eventually("the server has requested several pre-votes", || pre_vote_count.load(Ordering::Relaxed) >= 10).await;
     on.store(false, Ordering::Relaxed);
     cluster.node(leader).propose(set("b", 1)).await.unwrap();
     assert_eq!(cluster.converged().await.values["b"], 1);
@@ -469,15 +481,15 @@ async fn a_server_that_alone_misses_the_leader_gets_no_pre_vote() {
 /// The followers' responses are lost but the leader's messages are not. Without a step-down, nothing could be
 /// committed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_that_is_heard_but_does_not_hear_steps_down() {
+async fn leader_that_receives_no_responses_steps_down() {
     let cluster = Cluster::bootstrap(3, Tuning::fast()).await;
     let old = cluster.leader().await;
     for peer in (1..=3).filter(|id| *id != old) {
         cluster.network.cut(peer, old);
     }
-    eventually("it no longer counts as leader", || !*cluster.node(old).is_leader().borrow()).await;
-    eventually("another one leads", || cluster.nodes.iter().any(|(id, (n, _))| *id != old && *n.is_leader().borrow())).await;
-    eventually("it knows", || cluster.node(old).status().role != Role::Leader).await;
+    eventually("the old leader no longer counts as the leader", || !*cluster.node(old).is_leader().borrow()).await;
+    eventually("another server is the leader", || cluster.nodes.iter().any(|(id, (n, _))| *id != old && *n.is_leader().borrow())).await;
+    eventually("the old leader steps down", || cluster.node(old).status().role != Role::Leader).await;
     cluster.network.heal();
     let leader = cluster.leader().await;
     cluster.node(leader).propose(set("a", 1)).await.unwrap();
@@ -492,28 +504,28 @@ struct ResponseDroppingTransport(Arc<dyn PeerTransport>, Arc<AtomicBool>);
 
 impl PeerTransport for ResponseDroppingTransport {
     fn call(&self, to: Peer, kind: PeerRpc, body: bytes::Bytes, ttl: Duration) -> BoxFuture<'static, Result<bytes::Bytes, PeerError>> {
-        let answer = self.0.call(to, kind, body, ttl);
+        let response = self.0.call(to, kind, body, ttl);
         match kind {
-            _ if !self.1.load(Ordering::Relaxed) => answer,
-            PeerRpc::Append => Box::pin(async move { answer.await.and(Err(PeerError::Unreachable("the answer was lost".to_owned()))) }),
+            _ if !self.1.load(Ordering::Relaxed) => response,
+            PeerRpc::Append => Box::pin(async move { response.await.and(Err(PeerError::Unreachable("the answer was lost".to_owned()))) }),
             PeerRpc::Vote => Box::pin(async move {
-                let vote = Reply::decode_vote(&answer.await?)?;
+                let vote = Reply::decode_vote(&response.await?)?;
                 Ok(Reply::encode_vote(&openraft::raft::VoteResponse { last_log_id: None, ..vote }))
             }),
-            _ => answer,
+            _ => response,
         }
     }
 }
 
 /// Such a leader has no quorum confirmation that could expire.
 #[tokio::test(start_paused = true)]
-async fn a_leader_that_has_never_heard_an_answer_steps_down_too() {
+async fn leader_that_never_got_a_response_steps_down() {
     let lost = Arc::new(AtomicBool::new(false));
-    let deaf = |end| -> Arc<dyn PeerTransport> { Arc::new(ResponseDroppingTransport(end, lost.clone())) };
+    let deaf = |inner| -> Arc<dyn PeerTransport> { Arc::new(ResponseDroppingTransport(inner, lost.clone())) };
     let cluster = Cluster::bootstrap_with(3, Tuning { io: IoMode::Inline, ..Tuning::fast() }, deaf).await;
     let term = cluster.term();
     lost.store(true, Ordering::Relaxed);
-    eventually("whoever is elected meanwhile gives up", || cluster.term() >= term + 3).await;
+    eventually("each newly elected leader steps down", || cluster.term() >= term + 3).await;
     lost.store(false, Ordering::Relaxed);
     let leader = cluster.leader().await;
     cluster.node(leader).propose(set("a", 1)).await.unwrap();
@@ -522,16 +534,16 @@ async fn a_leader_that_has_never_heard_an_answer_steps_down_too() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_cut_off_stops_counting_as_one_before_long() {
+async fn partitioned_leader_soon_stops_counting_as_leader() {
     let cluster = Cluster::bootstrap(3, Tuning::fast()).await;
     let old = cluster.leader().await;
     cluster.network.disconnect(old);
     for peer in (1..=3).filter(|id| *id != old) {
         cluster.network.cut(old, peer);
     }
-    eventually("another one leads", || cluster.nodes.iter().any(|(id, (n, _))| *id != old && *n.is_leader().borrow())).await;
+    eventually("another server is the leader", || cluster.nodes.iter().any(|(id, (n, _))| *id != old && *n.is_leader().borrow())).await;
     let both = Instant::now();
-    eventually("the old one does not", || !*cluster.node(old).is_leader().borrow()).await;
+    eventually("the old leader no longer counts as the leader", || !*cluster.node(old).is_leader().borrow()).await;
     assert!(both.elapsed() < Duration::from_secs(2), "two leaders for {:?}", both.elapsed());
     cluster.stop().await;
 }
@@ -570,7 +582,7 @@ async fn simulate_leader_death(seed: u64) -> (u64, u64, Duration) {
     let hooks = Arc::new(SeededHooks(Mutex::new(seed)));
     crate::runtime::scope(hooks, async {
         let tuning = Tuning { io: IoMode::Inline, ..Tuning::fast() };
-        let silent = |end| -> Arc<dyn PeerTransport> { Arc::new(BlackholeTransport(end, gone.clone())) };
+        let silent = |inner| -> Arc<dyn PeerTransport> { Arc::new(BlackholeTransport(inner, gone.clone())) };
         let cluster = Cluster::bootstrap_with(5, tuning, silent).await;
         let old = cluster.leader().await;
         cluster.node(old).propose(set("a", 1)).await.unwrap();
@@ -599,6 +611,6 @@ async fn failover_takes_one_round_and_is_reproducible() {
         let first = simulate_leader_death(seed).await;
         assert_eq!(first.1, 2, "seed {seed}: {first:?} took more than one round");
         assert!(first.2 >= Duration::from_millis(120) && first.2 <= Duration::from_millis(460), "seed {seed}: {first:?}");
-        assert_eq!(first, simulate_leader_death(seed).await, "seed {seed} does not repeat");
+        assert_eq!(first, simulate_leader_death(seed).await, "seed {seed} is not reproducible");
     }
 }

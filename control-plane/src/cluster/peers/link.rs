@@ -121,7 +121,7 @@ impl Link {
 
     async fn call_with_retry(&self, kind: PeerRpc, body: Bytes) -> Result<Bytes, PeerError> {
         // Raft's own requests are safe to repeat. Retrying a proposal is up to its sender.
-        let mut again = matches!(kind, PeerRpc::Append | PeerRpc::Vote | PeerRpc::ReadIndex);
+        let mut may_retry = matches!(kind, PeerRpc::Append | PeerRpc::Vote | PeerRpc::ReadIndex);
         loop {
             let live = self.wait_for_connection().await?;
             let mut waiting = CallGuard { link: self, live: &live, answered: false };
@@ -129,13 +129,13 @@ impl Link {
             waiting.answered = true;
             drop(waiting);
             match outcome {
-                Ok(answer) => {
+                Ok(response) => {
                     live.answered.store(true, Ordering::Relaxed);
-                    return answer;
+                    return response;
                 }
-                Err(StreamError::Lost(_)) if again => {
+                Err(StreamError::Lost(_)) if may_retry => {
                     self.discard(&live);
-                    again = false;
+                    may_retry = false;
                 }
                 Err(StreamError::Lost(error)) => {
                     self.discard(&live);
@@ -218,7 +218,7 @@ impl Link {
         let now = Instant::now();
         let mut silence = self.silence.lock().unwrap_or_else(PoisonError::into_inner);
         match *silence {
-            Some((since, of, then)) if of == id && then == packets => {
+            Some((since, connection_id, packets_then)) if connection_id == id && packets_then == packets => {
                 if now - since >= SILENCE_THRESHOLD.max(live.connection.rtt() * 2) {
                     drop(silence);
                     self.mark_stale();

@@ -39,7 +39,7 @@ use link::Link;
 
 pub(crate) use serve::refuse;
 pub use serve::{PeerServe, PeerServer};
-pub use wire::{BODY_MAX, PART_MAX};
+pub use wire::{BODY_MAX, SNAPSHOT_CHUNK_MAX};
 
 /// Maximum number of peers that one server calls. A cluster has five servers, and a few more during membership changes.
 pub const LINKS_MAX: usize = 32;

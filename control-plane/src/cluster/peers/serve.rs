@@ -17,7 +17,7 @@ use tokio::sync::Semaphore;
 use tokio_util::task::{AbortOnDropHandle, TaskTracker};
 
 use super::QuicPeers;
-use super::wire::{self, BODY_MAX, PART_MAX, StreamError};
+use super::wire::{self, BODY_MAX, SNAPSHOT_CHUNK_MAX, StreamError};
 use crate::identity::PeerSettings;
 
 /// Maximum number of connections per peer. A peer uses one, but may have more while it redials. The oldest is closed
@@ -79,12 +79,12 @@ impl PeerServer {
     }
 
     /// Closes all peer connections and waits up to `timeout` for accepted requests to finish. Returns whether they did.
-    pub async fn close(&self, patience: Duration) -> bool {
+    pub async fn close(&self, timeout_after: Duration) -> bool {
         for connection in self.0.connections().values().flatten() {
             connection.close(VarInt::from_u32(close::GOING_AWAY), b"the server is stopping");
         }
         self.0.tasks.close();
-        tokio::time::timeout(patience, self.0.tasks.wait()).await.is_ok()
+        tokio::time::timeout(timeout_after, self.0.tasks.wait()).await.is_ok()
     }
 }
 
@@ -155,7 +155,7 @@ impl Shared {
         // The stream limit is not enough, because an abandoned request frees its stream while it is still being
         // handled.
         let permits = Arc::new(Semaphore::new(PEER_STREAMS as usize));
-        let large = Arc::new(Semaphore::new(LARGE_BODY_BUDGET_KIB));
+        let large_body_budget = Arc::new(Semaphore::new(LARGE_BODY_BUDGET_KIB));
         loop {
             let Ok(permit) = permits.clone().acquire_owned().await else { return };
             let streams = match connection.accept_bi().await {
@@ -165,10 +165,10 @@ impl Shared {
                     return;
                 }
             };
-            let (shared, connection, large) = (self.clone(), connection.clone(), large.clone());
+            let (shared, connection, large_body_budget) = (self.clone(), connection.clone(), large_body_budget.clone());
             self.tasks.spawn(async move {
                 let _permit = permit;
-                match shared.serve_stream(from, &connection, streams, &large).await {
+                match shared.serve_stream(from, &connection, streams, &large_body_budget).await {
                     Ok(()) => {}
                     Err(StreamError::Violation(what)) => {
                         tracing::warn!(peer = from, %address, error = what, "peer violated the protocol");
@@ -188,21 +188,21 @@ impl Shared {
         from: u64,
         connection: &Connection,
         (mut send, mut receive): (SendStream, RecvStream),
-        large: &Arc<Semaphore>,
+        large_body_budget: &Arc<Semaphore>,
     ) -> Result<(), StreamError> {
-        let begun =
+        let first_chunk =
             tokio::time::timeout(BODY_TIMEOUT, wire::read_first_chunk(&mut receive)).await.unwrap_or(Err(StreamError::Abandoned))?;
-        let mut begun = begun.ok_or_else(wire::truncated_error)?;
+        let mut first_chunk = first_chunk.ok_or_else(wire::truncated_error)?;
         loop {
             if let Err(reason) = self.check_member(from) {
                 refuse(connection, &reason);
                 return Ok(());
             }
             let read = async {
-                let (number, length, rest) = wire::read_head(&mut receive, begun).await?;
+                let (number, length, rest) = wire::read_head(&mut receive, first_chunk).await?;
                 let kind = PeerRpc::try_from(number);
                 // An unknown request kind gets an error response, unless it is too large.
-                let limit = kind.as_ref().map_or(PART_MAX, |kind| wire::body_max(*kind));
+                let limit = kind.as_ref().map_or(SNAPSHOT_CHUNK_MAX, |kind| wire::body_max(*kind));
                 if length > limit {
                     return Err(StreamError::Violation(format!("request {number} of {length} bytes is longer than {limit}")));
                 }
@@ -210,7 +210,7 @@ impl Shared {
                     0..=LARGE_BODY => None,
                     _ => {
                         let kib = u32::try_from(length.div_ceil(1024)).map_err(|e| StreamError::Violation(e.to_string()))?;
-                        Some(large.clone().acquire_many_owned(kib).await.map_err(|_| StreamError::Abandoned)?)
+                        Some(large_body_budget.clone().acquire_many_owned(kib).await.map_err(|_| StreamError::Abandoned)?)
                     }
                 };
                 let body = wire::read_body(&mut receive, length, rest).await?;
@@ -224,16 +224,16 @@ impl Shared {
                 Ok(kind) => kind,
                 Err(unknown) => return wire::reply(&mut send, PeerRpc::Append, Err(unknown), true).await,
             };
-            let answer = self.handler.handle(from, kind, body).await;
+            let response = self.handler.handle(from, kind, body).await;
             drop(reservation);
             let last = wire::has_ended(&mut receive)?;
-            wire::reply(&mut send, kind, answer, last).await?;
+            wire::reply(&mut send, kind, response, last).await?;
             if last {
                 return Ok(());
             }
             // A pooled stream may stay idle indefinitely.
             let Some(next) = wire::read_first_chunk(&mut receive).await? else { return Ok(()) };
-            begun = next;
+            first_chunk = next;
         }
     }
 }
@@ -255,13 +255,13 @@ impl ConnectionGuard {
     fn new(shared: Arc<Shared>, from: u64, connection: Connection) -> Self {
         {
             let mut connections = shared.connections();
-            let held = connections.entry(from).or_default();
-            if held.len() >= CONNECTIONS_MAX
-                && let Some(oldest) = held.pop_front()
+            let peer_connections = connections.entry(from).or_default();
+            if peer_connections.len() >= CONNECTIONS_MAX
+                && let Some(oldest) = peer_connections.pop_front()
             {
                 oldest.close(VarInt::from_u32(close::REPLACED), b"replaced by a newer connection");
             }
-            held.push_back(connection.clone());
+            peer_connections.push_back(connection.clone());
         }
         ConnectionGuard { shared, from, connection }
     }
@@ -272,9 +272,9 @@ impl Drop for ConnectionGuard {
         // Close explicitly, because idle streams would otherwise keep the connection and its port alive.
         self.connection.close(VarInt::from_u32(close::GOING_AWAY), b"no longer served");
         let mut connections = self.shared.connections();
-        if let Some(held) = connections.get_mut(&self.from) {
-            held.retain(|c| c.stable_id() != self.connection.stable_id());
-            if held.is_empty() {
+        if let Some(peer_connections) = connections.get_mut(&self.from) {
+            peer_connections.retain(|c| c.stable_id() != self.connection.stable_id());
+            if peer_connections.is_empty() {
                 connections.remove(&self.from);
             }
         }

@@ -17,17 +17,17 @@ use quinn::{Connection, ConnectionError, ReadError, RecvStream, SendStream, VarI
 /// Maximum size of a request or response body.
 pub const BODY_MAX: usize = 64 << 20;
 /// Maximum body size of a snapshot chunk: 4 MiB plus its envelope.
-pub const PART_MAX: usize = (4 << 20) + (64 << 10);
+pub const SNAPSHOT_CHUNK_MAX: usize = (4 << 20) + (64 << 10);
 /// Maximum length of the reason in an error response.
 const REASON_MAX: usize = 1 << 10;
 const HEADER_LEN: usize = 5;
 /// Maximum capacity allocated for a body up front. Beyond that, the buffer grows as data arrives.
-const PREALLOCATE_MAX: usize = PART_MAX;
+const PREALLOCATE_MAX: usize = SNAPSHOT_CHUNK_MAX;
 
 /// Returns the maximum body size for a request of `kind`.
 pub(super) fn body_max(kind: PeerRpc) -> usize {
     match kind {
-        PeerRpc::Snapshot => PART_MAX,
+        PeerRpc::Snapshot => SNAPSHOT_CHUNK_MAX,
         PeerRpc::Append
         | PeerRpc::Vote
         | PeerRpc::Propose
@@ -125,18 +125,18 @@ pub(super) async fn exchange(
         match call_on_stream(&mut streams, kind, body.clone(), false).await {
             // The stream ended just as it was taken from the pool. Appends are safe to repeat.
             Err(StreamError::Abandoned) => {}
-            answer => {
-                if answer.is_ok() {
+            response => {
+                if response.is_ok() {
                     pool.put(streams);
                 }
-                return answer;
+                return response;
             }
         }
     }
     let mut streams = connection.open_bi().await?;
-    let answer = call_on_stream(&mut streams, kind, body, false).await?;
+    let response = call_on_stream(&mut streams, kind, body, false).await?;
     pool.put(streams);
-    Ok(answer)
+    Ok(response)
 }
 
 /// Makes one call on a stream, and finishes the stream if it is the `last`.
@@ -147,8 +147,8 @@ async fn call_on_stream(
     last: bool,
 ) -> Result<Result<Bytes, PeerError>, StreamError> {
     write(send, kind, kind as u8, body, last).await?;
-    let begun = read_first_chunk(receive).await?.ok_or(StreamError::Abandoned)?;
-    let (status, length, rest) = read_head(receive, begun).await?;
+    let first_chunk = read_first_chunk(receive).await?.ok_or(StreamError::Abandoned)?;
+    let (status, length, rest) = read_head(receive, first_chunk).await?;
     if length > BODY_MAX {
         return Err(StreamError::Violation(format!("response of {length} bytes exceeds the limit of {BODY_MAX}")));
     }
@@ -168,8 +168,8 @@ async fn call_on_stream(
 }
 
 /// Sends the response to a request of `kind`, and finishes the stream if it is the `last`.
-pub(super) async fn reply(send: &mut SendStream, kind: PeerRpc, answer: Result<Bytes, PeerError>, last: bool) -> Result<(), StreamError> {
-    let (status, body) = match answer {
+pub(super) async fn reply(send: &mut SendStream, kind: PeerRpc, response: Result<Bytes, PeerError>, last: bool) -> Result<(), StreamError> {
+    let (status, body) = match response {
         Ok(body) if body.len() > BODY_MAX => (1, Bytes::from(format!("response of {} bytes exceeds the limit of {BODY_MAX}", body.len()))),
         Ok(body) => (0, body),
         Err(PeerError::Refused(reason)) => (1, truncate_reason(reason)),

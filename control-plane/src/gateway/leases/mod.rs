@@ -219,14 +219,14 @@ pub async fn expiry_loop<L: AgentConnection>(leases: Arc<Leases<L>>) {
             continue;
         };
         let down = {
-            let mut held = lock(&leases.table);
-            let fresh = held.is_none();
-            let table = held.get_or_insert_with(|| LeaseTable::new(now, serving_since));
+            let mut table_guard = lock(&leases.table);
+            let is_new_table = table_guard.is_none();
+            let table = table_guard.get_or_insert_with(|| LeaseTable::new(now, serving_since));
             // Nodes that were already up when this leadership began get no new lease; their heartbeats decide.
-            if !fresh && before.index > 0 {
+            if !is_new_table && before.index > 0 {
                 newly_up(&before, &state).for_each(|node| table.record_up(node, now));
             }
-            if fresh || now >= next_check || before.index == 0 {
+            if is_new_table || now >= next_check || before.index == 0 {
                 let others = other_members(&status);
                 table.prune(now, &others, |node| state.nodes.contains_key(&node));
                 let up = state.nodes.values().filter(|n| n.up).map(|n| n.id);
@@ -297,27 +297,27 @@ pub async fn report_loop<L: AgentConnection>(leases: Arc<Leases<L>>) {
         let serving_since = leases.serving_since(now, &status).unwrap_or(now);
         let report = reporter.report(now, serving_since, &leases.sessions.contacts(now));
         let request = peers.call_leader(report.encode().into(), REPORT_TIMEOUT);
-        let answer = tokio::select! {
+        let response = tokio::select! {
             () = leases.stop.cancelled() => return,
-            answer = request => answer,
+            response = request => response,
             // The new leader is waiting for this report, and the old one may never respond.
             () = leader_changed(&leases.store, status.leader) => Err(PeerError::Timeout),
         };
-        wait = match answer.map(|bytes| LeaseResponse::decode(&bytes)) {
-            Ok(Ok(answer)) => {
-                let again = reporter.on_response(&answer);
-                if !matches!(answer, LeaseResponse::NotLeading) {
+        wait = match response.map(|bytes| LeaseResponse::decode(&bytes)) {
+            Ok(Ok(response)) => {
+                let is_due_now = reporter.on_response(&response);
+                if !matches!(response, LeaseResponse::NotLeading) {
                     leases.record_contact(now);
                 }
-                if let LeaseResponse::Taken { replaced, .. } = &answer {
+                if let LeaseResponse::Taken { replaced, .. } = &response {
                     let now = clock.monotonic();
                     for &(node, age) in replaced {
                         leases.sessions.close_if_older(node, now.saturating_sub(Duration::from_millis(age.into())));
                     }
                 }
-                match answer {
+                match response {
                     LeaseResponse::NotLeading => REPORT_RETRY,
-                    _ if again => Duration::from_millis(1), // pause, so that a bug cannot cause a busy loop
+                    _ if is_due_now => Duration::from_millis(1), // pause, so that a bug cannot cause a busy loop
                     _ => REPORT_INTERVAL,
                 }
             }
@@ -346,11 +346,11 @@ struct ReportHandler<L>(Weak<Leases<L>>);
 
 impl<L: AgentConnection> PeerHandler for ReportHandler<L> {
     fn handle(&self, from: u64, kind: PeerRpc, body: Bytes) -> BoxFuture<'static, Result<Bytes, PeerError>> {
-        let answer = match self.0.upgrade() {
+        let response = match self.0.upgrade() {
             Some(leases) => handle_report(&leases, from, kind, &body),
             None => Err(PeerError::Stopped("the gateway has stopped".to_owned())),
         };
-        Box::pin(std::future::ready(answer.map(|answer| answer.encode().into())))
+        Box::pin(std::future::ready(response.map(|response| response.encode().into())))
     }
 }
 
@@ -374,18 +374,18 @@ fn handle_report<L: AgentConnection>(leases: &Leases<L>, from: u64, kind: PeerRp
     let joined: Vec<NodeId> = match &report.content {
         ReportContent::Full { nodes: joined, .. } | ReportContent::Changes { joined, .. } => joined.iter().map(|(node, _)| *node).collect(),
     };
-    let mut held = lock(&leases.table);
-    let table = held.get_or_insert_with(|| LeaseTable::new(now, serving_since));
-    let answer = table.apply_report(now, report);
-    if matches!(answer, LeaseResponse::Taken { .. }) {
+    let mut table_guard = lock(&leases.table);
+    let table = table_guard.get_or_insert_with(|| LeaseTable::new(now, serving_since));
+    let response = table.apply_report(now, report);
+    if matches!(response, LeaseResponse::Taken { .. }) {
         for node in joined {
-            let Some(own) = leases.sessions.started_at(node) else { continue };
+            let Some(local_start) = leases.sessions.started_at(node) else { continue };
             // Close the local session if it is the older one. Otherwise the next response tells the other server to
             // close its session.
-            if let Some(younger) = table.session_began(None, node, own) {
-                leases.sessions.close_if_older(node, younger);
+            if let Some(newer) = table.session_began(None, node, local_start) {
+                leases.sessions.close_if_older(node, newer);
             }
         }
     }
-    Ok(answer)
+    Ok(response)
 }

@@ -11,9 +11,9 @@ use super::wire::{LeaseReport, LeaseResponse, ReportContent, hash_of};
 /// A node that this server hears from, or heard from recently. Times are on this server's monotonic clock.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct NodeContact {
-    pub heard: Duration,
+    pub last_heard: Duration,
     /// The start of the node's session, or `None` if the session has ended.
-    pub session: Option<Duration>,
+    pub session_start: Option<Duration>,
 }
 
 /// The set of sessions that the leader has acknowledged.
@@ -51,10 +51,10 @@ impl Reporter {
         let mut nodes = BTreeMap::new();
         let (mut silent, mut within, mut hash) = (Vec::new(), 0, 0);
         for (&node, contact) in contacts {
-            let Some(began) = contact.session else { continue };
+            let Some(began) = contact.session_start else { continue };
             nodes.insert(node, began);
             hash ^= hash_of(node);
-            let age = age(contact.heard);
+            let age = age(contact.last_heard);
             if u128::from(age) > FRESH_WINDOW.as_millis() {
                 silent.push((node, age));
             } else {
@@ -62,8 +62,8 @@ impl Reporter {
             }
         }
         let last_contact = |node: &NodeId| {
-            let contact = contacts.get(node).filter(|h| h.session.is_none() && h.heard >= serving_since)?;
-            Some((*node, age(contact.heard)))
+            let contact = contacts.get(node).filter(|h| h.session_start.is_none() && h.last_heard >= serving_since)?;
+            Some((*node, age(contact.last_heard)))
         };
         let content = match &self.acked {
             None => ReportContent::Full {
@@ -76,12 +76,12 @@ impl Reporter {
                 let gone = acked.nodes.keys().filter(|node| !nodes.contains_key(*node));
                 let gone = gone.map(|node| last_contact(node).unwrap_or((*node, u32::MAX)));
                 // Nodes that connected and disconnected since the acknowledged report.
-                let passed = contacts.iter().filter(|(node, h)| h.heard >= acked.at && !acked.nodes.contains_key(*node));
-                let passed = passed.filter_map(|(node, _)| last_contact(node));
+                let transient = contacts.iter().filter(|(node, h)| h.last_heard >= acked.at && !acked.nodes.contains_key(*node));
+                let transient = transient.filter_map(|(node, _)| last_contact(node));
                 ReportContent::Changes {
                     base: acked.version,
                     joined: joined.map(|(&node, &began)| (node, age(began))).collect(),
-                    left: gone.chain(passed).collect(),
+                    left: gone.chain(transient).collect(),
                 }
             }
         };
@@ -111,9 +111,9 @@ impl Reporter {
     }
 
     /// Processes the leader's response. Returns true if the next report is due immediately.
-    pub fn on_response(&mut self, answer: &LeaseResponse) -> bool {
+    pub fn on_response(&mut self, response: &LeaseResponse) -> bool {
         let sent = self.in_flight.take();
-        match answer {
+        match response {
             LeaseResponse::Taken { version, .. } => {
                 self.acked = sent.filter(|sent| sent.version == *version);
                 self.acked.is_none()

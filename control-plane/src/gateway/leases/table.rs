@@ -82,8 +82,8 @@ impl LeaseTable {
     pub fn apply_report(&mut self, now: Duration, report: LeaseReport) -> LeaseResponse {
         let LeaseReport { server, incarnation, seq, serving, version, count, hash, within, silent, content } = report;
         let at = |age: u32| now.saturating_sub(Duration::from_millis(age.into()));
-        let known = self.servers.get_mut(&server);
-        if known.as_ref().is_some_and(|k| k.incarnation == incarnation && seq <= k.seq) {
+        let stored = self.servers.get_mut(&server);
+        if stored.as_ref().is_some_and(|k| k.incarnation == incarnation && seq <= k.seq) {
             return LeaseResponse::SendFull; // superseded by a later report; a sender that is still waiting starts over
         }
         let mut joined = Vec::new();
@@ -114,38 +114,38 @@ impl LeaseTable {
                 self.servers.insert(server, reported);
             }
             ReportContent::Changes { base, joined: new, left } => {
-                let Some(known) = known.filter(|k| k.incarnation == incarnation && k.version == base) else {
+                let Some(stored) = stored.filter(|k| k.incarnation == incarnation && k.version == base) else {
                     return LeaseResponse::SendFull;
                 };
                 for (node, age) in new {
-                    if known.nodes.insert(node, at(age)).is_none() {
-                        known.hash ^= hash_of(node);
+                    if stored.nodes.insert(node, at(age)).is_none() {
+                        stored.hash ^= hash_of(node);
                     }
                     joined.push((node, at(age)));
                 }
                 for (node, age) in left {
-                    let reported = known.last_heard(node);
-                    if known.nodes.remove(&node).is_some() {
-                        known.hash ^= hash_of(node);
+                    let reported = stored.last_heard(node);
+                    if stored.nodes.remove(&node).is_some() {
+                        stored.hash ^= hash_of(node);
                     }
-                    known.replaced.remove(&node);
+                    stored.replaced.remove(&node);
                     record_contact(&mut self.last_contact, node, at(age).max(reported.unwrap_or_default()));
                 }
             }
         }
-        let Some(known) = self.servers.get_mut(&server) else { return LeaseResponse::SendFull };
-        if known.hash != hash || known.nodes.len() != count as usize {
+        let Some(stored) = self.servers.get_mut(&server) else { return LeaseResponse::SendFull };
+        if stored.hash != hash || stored.nodes.len() != count as usize {
             // The stored set for this server is out of sync. Its nodes keep their last contact times.
-            known.version = u64::MAX;
+            stored.version = u64::MAX;
             return LeaseResponse::SendFull;
         }
-        known.seq = seq;
-        known.version = version;
-        known.serving_since = now.saturating_sub(Duration::from_millis(serving));
-        known.silent = silent.into_iter().map(|(node, age)| (node, at(age))).collect();
-        known.all_heard = at(within);
-        known.last_report = now;
-        let replaced = std::mem::take(&mut known.replaced);
+        stored.seq = seq;
+        stored.version = version;
+        stored.serving_since = now.saturating_sub(Duration::from_millis(serving));
+        stored.silent = silent.into_iter().map(|(node, age)| (node, at(age))).collect();
+        stored.all_heard = at(within);
+        stored.last_report = now;
+        let replaced = std::mem::take(&mut stored.replaced);
         for (node, began) in joined {
             self.session_began(Some(server), node, began);
         }
@@ -157,19 +157,19 @@ impl LeaseTable {
     /// must end, as it would on a single server; other servers are told in their next response. Returns the start of a
     /// newer session elsewhere, if there is one.
     pub fn session_began(&mut self, at: Option<u64>, node: NodeId, began: Duration) -> Option<Duration> {
-        let mut younger = None;
+        let mut newer = None;
         for (&server, reported) in &mut self.servers {
-            let Some(&other) = reported.nodes.get(&node).filter(|_| Some(server) != at) else { continue };
-            if other < began {
+            let Some(&other_began) = reported.nodes.get(&node).filter(|_| Some(server) != at) else { continue };
+            if other_began < began {
                 reported.replaced.insert(node, began);
             } else {
-                younger = younger.max(Some(other));
+                newer = newer.max(Some(other_began));
             }
         }
-        if let (Some(reported), Some(younger)) = (at.and_then(|at| self.servers.get_mut(&at)), younger) {
-            reported.replaced.insert(node, younger);
+        if let (Some(reported), Some(newer)) = (at.and_then(|at| self.servers.get_mut(&at)), newer) {
+            reported.replaced.insert(node, newer);
         }
-        younger
+        newer
     }
 
     /// Returns the other server that reports a session with `node`.
@@ -215,28 +215,28 @@ impl LeaseTable {
     ) -> ExpiryCheck {
         // A server that started serving shortly before this leadership began may have held any node's session until it
         // stopped. That includes this server.
-        let watched = |server: u64| self.servers.get(&server).is_some_and(|s| s.serving_since + LEASE <= self.since);
-        let complete = self.own_serving_since + LEASE <= self.since && others.iter().all(|&server| watched(server));
+        let was_serving = |server: u64| self.servers.get(&server).is_some_and(|s| s.serving_since + LEASE <= self.since);
+        let complete = self.own_serving_since + LEASE <= self.since && others.iter().all(|&server| was_serving(server));
         let cluster_since = self.servers.values().map(|s| s.serving_since).fold(self.own_serving_since, Duration::min);
-        let nobody_heard = (self.since + LEASE).max(cluster_since + GRACE);
+        let unheard_deadline = (self.since + LEASE).max(cluster_since + GRACE);
         let own_from = self.own_serving_since.max(self.since.saturating_sub(RECENT_WINDOW));
         let mut verdict = ExpiryCheck { down: Vec::new(), next_check: now + LEASE };
         for node in up {
             let mut heard = self.last_contact.get(&node).copied().max(own(node).filter(|at| *at >= own_from));
-            let mut moving = Duration::ZERO;
+            let mut reconnect_deadline = Duration::ZERO;
             for server in self.servers.values().filter(|_| !is_injected("followers-unheard")) {
                 let Some(at) = server.last_heard(node) else { continue };
                 heard = heard.max(Some(at));
                 if now.saturating_sub(server.last_report) > SERVER_SILENCE_THRESHOLD && !server.silent.contains_key(&node) {
-                    moving = moving.max(server.last_report + LEASE + RECONNECT_GRACE);
+                    reconnect_deadline = reconnect_deadline.max(server.last_report + LEASE + RECONNECT_GRACE);
                 }
             }
             let deadline = match heard {
                 Some(at) if at >= self.since || complete => at + LEASE,
                 Some(_) => self.since + LEASE,
-                None => nobody_heard,
+                None => unheard_deadline,
             };
-            let deadline = deadline.max(moving);
+            let deadline = deadline.max(reconnect_deadline);
             if now > deadline {
                 verdict.down.push(node);
             } else {
@@ -248,6 +248,6 @@ impl LeaseTable {
 }
 
 fn record_contact(last: &mut BTreeMap<NodeId, Duration>, node: NodeId, at: Duration) {
-    let held = last.entry(node).or_default();
-    *held = at.max(*held);
+    let latest = last.entry(node).or_default();
+    *latest = at.max(*latest);
 }

@@ -40,18 +40,18 @@ impl Server {
         Server { id, serving_since, contacts: BTreeMap::new(), reporter: Reporter::new(id, incarnation) }
     }
     fn hear(&mut self, node: NodeId, at: Duration) {
-        let session = self.contacts.get(&node).and_then(|h| h.session).or(Some(at));
-        self.contacts.insert(node, NodeContact { heard: at, session });
+        let session = self.contacts.get(&node).and_then(|h| h.session_start).or(Some(at));
+        self.contacts.insert(node, NodeContact { last_heard: at, session_start: session });
     }
     fn close(&mut self, node: NodeId) {
-        self.contacts.entry(node).and_modify(|h| h.session = None);
+        self.contacts.entry(node).and_modify(|h| h.session_start = None);
     }
     fn report(&mut self, now: Duration) -> LeaseReport {
         let own = |at: Duration| clock_of(self.id, at);
         let mut contacts = self.contacts.clone();
-        contacts.retain(|_, h| h.session.is_some() || now.saturating_sub(h.heard) <= RECENT_WINDOW);
+        contacts.retain(|_, h| h.session_start.is_some() || now.saturating_sub(h.last_heard) <= RECENT_WINDOW);
         for contact in contacts.values_mut() {
-            *contact = NodeContact { heard: own(contact.heard), session: contact.session.map(own) };
+            *contact = NodeContact { last_heard: own(contact.last_heard), session_start: contact.session_start.map(own) };
         }
         let report = self.reporter.report(own(now), own(self.serving_since), &contacts);
         LeaseReport::decode(&report.encode()).unwrap()
@@ -59,12 +59,12 @@ impl Server {
     /// Reports until the leader has acknowledged the report.
     fn sync_to(&mut self, table: &mut LeaseTable, now: Duration) {
         for _ in 0..3 {
-            let answer = table.apply_report(now, self.report(now));
-            if !self.reporter.on_response(&answer) {
+            let response = table.apply_report(now, self.report(now));
+            if !self.reporter.on_response(&response) {
                 return;
             }
         }
-        panic!("server {} and the leader do not come to terms", self.id);
+        panic!("server {} and the leader did not get in sync", self.id);
     }
 }
 
@@ -92,7 +92,11 @@ fn single_server_expires_leases_from_last_contact_or_after_startup_grace() {
     assert_eq!(at(LONG + ms(7000)), []);
     assert_eq!(at(LONG + ms(7001)), [node(3)]);
     assert_eq!(at(LONG + GRACE), [node(3)]);
-    assert_eq!(at(LONG + GRACE + ms(1)), [node(1), node(2), node(3)], "the grace is over for those not heard since the start");
+    assert_eq!(
+        at(LONG + GRACE + ms(1)),
+        [node(1), node(2), node(3)],
+        "nodes not heard since startup must expire when the grace period ends"
+    );
     assert_eq!(at(LONG + ms(16_001)).len(), 4);
 }
 
@@ -110,7 +114,7 @@ fn leader_change_restarts_no_lease_once_all_servers_have_reported() {
     assert_eq!(down(&table, since + ms(1001), &all, &[2, 3]), [], "server 3 may have heard them since");
     c.sync_to(&mut table, since + ms(300));
     assert_eq!(down(&table, since + ms(1000), &all, &[2, 3]), []);
-    assert_eq!(down(&table, since + ms(1001), &all, &[2, 3]), [node(1), node(3)], "five seconds after their last word");
+    assert_eq!(down(&table, since + ms(1001), &all, &[2, 3]), [node(1), node(3)], "leases must expire five seconds after the last contact");
 }
 
 #[test]
@@ -148,7 +152,7 @@ fn report_of_a_just_restarted_server_does_not_expire_its_nodes() {
 }
 
 #[test]
-fn after_a_start_of_the_whole_cluster_all_nodes_have_the_grace() {
+fn all_nodes_get_the_grace_period_after_a_cluster_restart() {
     let since = LONG;
     let (mut b, mut c) = (Server::new(2, since - ms(900)), Server::new(3, since - ms(400)));
     let mut table = LeaseTable::new(since, since - ms(1000));
@@ -173,12 +177,12 @@ fn nodes_of_a_silent_server_get_time_to_reconnect() {
     b.sync_to(&mut table, cut);
     let at = |now| down(&table, now, &[1, 2], &[2]);
     assert_eq!(at(cut + ms(2500)), []);
-    assert_eq!(at(cut + ms(2501)), [node(2)], "it was silent before its server was");
+    assert_eq!(at(cut + ms(2501)), [node(2)], "a node that went silent before its server must get no extra time");
     assert_eq!(at(cut + LEASE + RECONNECT_GRACE), [node(2)]);
     assert_eq!(at(cut + LEASE + RECONNECT_GRACE + ms(1)), [node(1), node(2)]);
     // The server restarts without those sessions.
-    let mut again = Server::new(2, cut + ms(600));
-    again.sync_to(&mut table, cut + ms(700));
+    let mut restarted = Server::new(2, cut + ms(600));
+    restarted.sync_to(&mut table, cut + ms(700));
     let at = |now| down(&table, now, &[1], &[2]);
     assert_eq!(at(cut + RECONNECT_GRACE + LEASE), []);
     assert_eq!(at(cut + RECONNECT_GRACE + LEASE + ms(1)), [node(1)]);
@@ -208,12 +212,12 @@ fn reports_are_small_and_lost_messages_are_detected() {
     let mut table = LeaseTable::new(LONG, ms(0));
     let first = b.report(LONG);
     assert!(matches!(&first.content, ReportContent::Full { nodes, .. } if nodes.len() == 1000));
-    let answer = table.apply_report(LONG, first);
-    assert!(!b.reporter.on_response(&answer));
-    let beat = b.report(LONG + ms(500));
-    assert!(beat.encode().len() < 64, "{}", beat.encode().len());
-    let answer = table.apply_report(LONG + ms(500), beat);
-    assert!(matches!(answer, LeaseResponse::Taken { .. }) && !b.reporter.on_response(&answer));
+    let response = table.apply_report(LONG, first);
+    assert!(!b.reporter.on_response(&response));
+    let unchanged_report = b.report(LONG + ms(500));
+    assert!(unchanged_report.encode().len() < 64, "{}", unchanged_report.encode().len());
+    let response = table.apply_report(LONG + ms(500), unchanged_report);
+    assert!(matches!(response, LeaseResponse::Taken { .. }) && !b.reporter.on_response(&response));
 
     // The report is lost, so the next one carries its change.
     b.hear(node(5000), LONG + ms(600));
@@ -320,7 +324,7 @@ fn step() -> impl Strategy<Value = Step> {
 /// node that no server has heard for a long time is down, provided that one leader has had reports from all servers.
 #[test]
 fn heard_nodes_stay_up_and_silent_nodes_go_down() {
-    let judged = std::cell::Cell::new((0u64, 0u64));
+    let checked = std::cell::Cell::new((0u64, 0u64));
     // The check at the end needs this many cases, and `proptest!` would let PROPTEST_CASES lower the number.
     let mut runner = proptest::test_runner::TestRunner::new(ProptestConfig::with_cases(512));
     let result = runner.run(&prop::collection::vec((step(), 20..400u64), 1..300), |steps| {
@@ -384,19 +388,19 @@ fn heard_nodes_stay_up_and_silent_nodes_go_down() {
             let own = servers[leader].contacts.clone();
             let others: BTreeSet<u64> = (0..3).filter(|i| *i != leader as u64).collect();
             let up: Vec<NodeId> = heard.keys().copied().collect();
-            let verdict = table.find_expired(now, up.iter().copied(), &others, &|n| own.get(&n).map(|h| h.heard));
+            let verdict = table.find_expired(now, up.iter().copied(), &others, &|n| own.get(&n).map(|h| h.last_heard));
             for (&n, &(at, server)) in &heard {
                 let is_down = verdict.down.contains(&n);
                 // The leader heard the node itself, got a report of it, or has had no report from its server yet.
                 let known = server == leader || reported[server].map_or(now - since <= LEASE, |t| t >= at);
                 if known && now - at <= ms(1000) {
-                    judged.set((judged.get().0 + 1, judged.get().1));
+                    checked.set((checked.get().0 + 1, checked.get().1));
                     prop_assert!(!is_down, "{n:?} was heard {:?} ago at server {server}", now - at);
                 }
                 let bound = LEASE + FRESH_WINDOW + RECONNECT_GRACE;
                 let settled = now - since > GRACE + LEASE && now - lossy > bound;
                 if settled && now - at > bound.max(LEASE + SERVER_SILENCE_THRESHOLD) {
-                    judged.set((judged.get().0, judged.get().1 + 1));
+                    checked.set((checked.get().0, checked.get().1 + 1));
                     prop_assert!(is_down, "{n:?} was not heard for {:?}", now - at);
                 }
             }
@@ -405,6 +409,6 @@ fn heard_nodes_stay_up_and_silent_nodes_go_down() {
         Ok(())
     });
     result.unwrap();
-    let (heard, silent) = judged.get();
-    assert!(heard > 1000 && silent > 1000, "the steps prove nothing: {heard} heard and {silent} silent nodes were judged");
+    let (heard, silent) = checked.get();
+    assert!(heard > 1000 && silent > 1000, "too few cases to be meaningful: {heard} heard and {silent} silent nodes were checked");
 }

@@ -8,8 +8,8 @@ use optimus_common::NodeId;
 use optimus_common::codec::{self, DecodeError, FRAME_HEAD};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
-const REPORT: (u16, u16) = (601, 1);
-const ANSWER: (u16, u16) = (602, 1);
+const REPORT_FRAME: (u16, u16) = (601, 1);
+const RESPONSE_FRAME: (u16, u16) = (602, 1);
 
 /// Maximum number of nodes in a report; larger reports are refused. Each node takes 20 bytes.
 pub const NODES_MAX: usize = 100_000;
@@ -75,11 +75,11 @@ fn mix(value: u64) -> u64 {
 
 impl LeaseReport {
     pub fn encode(&self) -> Vec<u8> {
-        codec::frame(REPORT.0, REPORT.1, self)
+        codec::frame(REPORT_FRAME.0, REPORT_FRAME.1, self)
     }
 
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
-        let report: Self = decode_frame(REPORT, bytes)?;
+        let report: Self = decode_frame(REPORT_FRAME, bytes)?;
         let (ReportContent::Full { nodes: a, left: b } | ReportContent::Changes { base: _, joined: a, left: b }) = &report.content;
         let longest = report.silent.len().max(a.len()).max(b.len());
         if longest > NODES_MAX {
@@ -91,11 +91,11 @@ impl LeaseReport {
 
 impl LeaseResponse {
     pub fn encode(&self) -> Vec<u8> {
-        codec::frame(ANSWER.0, ANSWER.1, self)
+        codec::frame(RESPONSE_FRAME.0, RESPONSE_FRAME.1, self)
     }
 
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
-        decode_frame(ANSWER, bytes)
+        decode_frame(RESPONSE_FRAME, bytes)
     }
 }
 
@@ -150,16 +150,16 @@ mod tests {
         for cut in 0..bytes.len() {
             assert!(LeaseReport::decode(&bytes[..cut]).is_err(), "cut at {cut}");
         }
-        assert!(LeaseResponse::decode(&bytes).is_err(), "a report is no answer");
-        for answer in [LeaseResponse::SendFull, LeaseResponse::NotLeading, LeaseResponse::Taken { version: 7, replaced: vec![] }] {
-            assert_eq!(LeaseResponse::decode(&answer.encode()).unwrap(), answer);
+        assert!(LeaseResponse::decode(&bytes).is_err(), "a report must not decode as a response");
+        for response in [LeaseResponse::SendFull, LeaseResponse::NotLeading, LeaseResponse::Taken { version: 7, replaced: vec![] }] {
+            assert_eq!(LeaseResponse::decode(&response.encode()).unwrap(), response);
         }
     }
 
     /// The bytes that release 0.1 writes. Servers of two releases communicate during an upgrade.
     #[test]
     fn the_bytes_of_version_1_still_decode() {
-        let beat = LeaseReport {
+        let report_v1 = LeaseReport {
             server: 2,
             incarnation: 9,
             seq: 5,
@@ -172,7 +172,7 @@ mod tests {
             content: ReportContent::Changes { base: 4, joined: vec![], left: vec![] },
         };
         let bytes = [23, 0, 0, 0, 89, 2, 1, 0, 2, 9, 5, 251, 44, 1, 4, 1, 8, 251, 132, 3, 0, 1, 4, 0, 0];
-        assert_eq!(beat.encode()[4..], bytes[4..]);
-        assert_eq!(LeaseReport::decode(&beat.encode()).unwrap(), beat);
+        assert_eq!(report_v1.encode()[4..], bytes[4..]);
+        assert_eq!(LeaseReport::decode(&report_v1.encode()).unwrap(), report_v1);
     }
 }

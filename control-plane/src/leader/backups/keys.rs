@@ -29,15 +29,15 @@ pub struct RepositoryLocation<'a> {
 }
 
 impl BackupKeys {
-    fn open(&self, state: &State, at: SecretScope, name: &str, sealed: &[u8]) -> Result<SecretValue, String> {
+    fn open(&self, state: &State, scope: SecretScope, name: &str, sealed: &[u8]) -> Result<SecretValue, String> {
         let version = SecretVersion { number: 1, sealed: sealed.to_vec(), created_at: Timestamp(0) };
-        self.0.open(state, &SecretKey { vault: at, name: name.to_owned() }, &version).map_err(|error| error.to_string())
+        self.0.open(state, &SecretKey { vault: scope, name: name.to_owned() }, &version).map_err(|error| error.to_string())
     }
 
     /// Returns the current and previous passwords of an environment's repositories.
-    fn passwords(&self, state: &State, at: &SecretScope) -> Result<(SecretValue, Vec<SecretValue>), String> {
-        let key = state.backup_keys.get(at).ok_or_else(|| format!("{at} has no backup key yet"))?;
-        let open = |sealed: &Vec<u8>| self.open(state, at.clone(), REPOSITORY, sealed);
+    fn passwords(&self, state: &State, scope: &SecretScope) -> Result<(SecretValue, Vec<SecretValue>), String> {
+        let key = state.backup_keys.get(scope).ok_or_else(|| format!("{scope} has no backup key yet"))?;
+        let open = |sealed: &Vec<u8>| self.open(state, scope.clone(), REPOSITORY, sealed);
         Ok((open(&key.sealed)?, key.former.iter().map(open).collect::<Result<_, _>>()?))
     }
 
@@ -49,8 +49,8 @@ impl BackupKeys {
         node: NodeId,
         to: Option<&str>,
     ) -> Result<Option<RepositoryAccess>, String> {
-        if let Some(keeper) = backups::repository_host(state, to) {
-            return Ok(Some(if keeper? == node { RepositoryAccess::Here } else { RepositoryAccess::Servers }));
+        if let Some(host) = backups::repository_host(state, to) {
+            return Ok(Some(if host? == node { RepositoryAccess::Here } else { RepositoryAccess::Servers }));
         }
         let Some(Ok(destination::BackupDestination::S3(bucket))) = to.map(destination::BackupDestination::parse) else { return Ok(None) };
         let secret = |name: String| {
@@ -95,8 +95,8 @@ impl BackupKeys {
 
     fn seal_command(&self, state: &State, environment: Option<SecretScope>, name: &str, text: &str) -> Result<Command, String> {
         let value = SecretValue::new(text.to_owned()).map_err(|error| error.to_string())?;
-        let at = SecretKey { vault: environment.clone().unwrap_or_else(SecretScope::cluster), name: name.to_owned() };
-        let (sealed, vault) = self.0.seal(state, &at, &value).map_err(|error| error.to_string())?;
+        let scope = SecretKey { vault: environment.clone().unwrap_or_else(SecretScope::cluster), name: name.to_owned() };
+        let (sealed, vault) = self.0.seal(state, &scope, &value).map_err(|error| error.to_string())?;
         Ok(Command::SetBackupKey { environment, sealed, vault, replace: false })
     }
 
@@ -147,9 +147,9 @@ pub(super) fn is_empty_repository(
     RepositoryLocation { node, to }: RepositoryLocation<'_>,
 ) -> bool {
     let local = destination::BackupDestination::is_local(to.map(String::as_str));
-    let there = |(other, row): (&WorkloadKey, &Arc<BackupRow>)| {
-        SecretScope::for_workload(other) == *environment
+    let has_backup_in_repository = |(workload_key, row): (&WorkloadKey, &Arc<BackupRow>)| {
+        SecretScope::for_workload(workload_key) == *environment
             && row.points.iter().any(|point| point.to.as_ref() == to && (!local || point.node == node))
     };
-    !state.backups.iter().any(there)
+    !state.backups.iter().any(has_backup_in_repository)
 }

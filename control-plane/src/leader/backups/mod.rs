@@ -183,7 +183,7 @@ async fn request_run(
         BackupEvent::Done(_) if backups::was_started_during_backup(&state, &store.state(), key, run) => {
             Ok(Err("the workload was started during a backup that requires it to be stopped".into()))
         }
-        BackupEvent::Done(answer) => Ok(Ok(requests::outcome(&state, key, run, answer, node, destination))),
+        BackupEvent::Done(output) => Ok(Ok(requests::outcome(&state, key, run, output, node, destination))),
         BackupEvent::Failed(failure) => Ok(Err(failure.message)),
         BackupEvent::Progress(_) | BackupEvent::Piece(_) => Err(AgentCallError::TimedOut),
     }

@@ -45,28 +45,28 @@ pub fn request_for_run(
     }
     let policy = backups::policy(state, key).map(|(_, policy)| policy.clone());
     let argv = |run: Option<&CommandLine>| run.map(|run| run.argv()).unwrap_or_default();
-    let said = policy.as_ref();
-    let dump = argv(said.and_then(|policy| policy.dump.as_ref()));
+    let backup_policy = policy.as_ref();
+    let dump = argv(backup_policy.and_then(|policy| policy.dump.as_ref()));
     // Replay the WAL even if no point in time was requested, so that the restored database starts its own timeline.
     let until = |wanted: Option<Timestamp>| point.as_ref().filter(|point| point.continuous).map(|point| wanted.unwrap_or(point.at));
     let operation = match &run.task {
         BackupTask::Backup | BackupTask::Save { .. } => {
-            let frozen = dump.is_empty() && said.is_none_or(|policy| policy.consistency == Consistency::Frozen);
+            let frozen = dump.is_empty() && backup_policy.is_none_or(|policy| policy.consistency == Consistency::Frozen);
             let (volumes, directories) = backups::backup_sources(state, key, &run.task);
             BackupOperation::Backup {
                 volumes,
                 directories,
-                pre: argv(said.and_then(|policy| policy.pre.as_ref())),
-                post: argv(said.and_then(|policy| policy.post.as_ref())),
+                pre: argv(backup_policy.and_then(|policy| policy.pre.as_ref())),
+                post: argv(backup_policy.and_then(|policy| policy.post.as_ref())),
                 freeze: frozen.then_some(FREEZE_MAX),
-                continuous: said.is_some_and(|policy| policy.continuous.is_some()),
+                continuous: backup_policy.is_some_and(|policy| policy.continuous.is_some()),
                 dump,
-                tolerate: said.map(|policy| policy.tolerate.clone()).unwrap_or_default(),
-                exclude: said.map(|policy| policy.exclude.clone()).unwrap_or_default(),
+                tolerate: backup_policy.map(|policy| policy.tolerate.clone()).unwrap_or_default(),
+                exclude: backup_policy.map(|policy| policy.exclude.clone()).unwrap_or_default(),
             }
         }
         BackupTask::Restore { snapshot, paths, in_place, until: wanted, into, on: _ } => {
-            let load = argv(said.and_then(|policy| policy.load.as_ref()));
+            let load = argv(backup_policy.and_then(|policy| policy.load.as_ref()));
             if *in_place && !dump.is_empty() && load.is_empty() {
                 return Err(
                     "the backup policy has a `dump` command but no `load` command; add `load`, or restore with `--to-new-volume`".into()
@@ -87,17 +87,17 @@ pub fn request_for_run(
         BackupTask::Check { part, .. } => {
             let to = point.as_ref().and_then(|point| point.to.as_deref()).map(destination::BackupDestination::parse);
             // Buckets have their own checksums and charge for reads.
-            let reads = run.trigger == Trigger::Request || !matches!(to, Some(Ok(destination::BackupDestination::S3(_))));
-            BackupOperation::Check { part: part.filter(|_| reads).map(|(number, of)| DataSubset { number, of }) }
+            let reads_data = run.trigger == Trigger::Request || !matches!(to, Some(Ok(destination::BackupDestination::S3(_))));
+            BackupOperation::Check { part: part.filter(|_| reads_data).map(|(number, of)| DataSubset { number, of }) }
         }
         BackupTask::Forget { snapshots, .. } => {
-            let stay: Vec<_> = row.iter().flat_map(|row| &row.points).filter(|other| !snapshots.contains(&other.snapshot)).collect();
+            let remaining: Vec<_> = row.iter().flat_map(|row| &row.points).filter(|other| !snapshots.contains(&other.snapshot)).collect();
             let oldest = |point: &Arc<RecoveryPoint>| {
-                let there = stay.iter().filter(|other| other.same_repository(point)).map(|other| other.at).min();
+                let in_repository = remaining.iter().filter(|other| other.same_repository(point)).map(|other| other.at).min();
                 // A node's local disk also holds data that has yet to be shipped elsewhere.
                 let anywhere =
-                    stay.iter().map(|other| other.at).min().filter(|_| destination::BackupDestination::is_local(point.to.as_deref()));
-                there.or(anywhere).unwrap_or(run.created_at)
+                    remaining.iter().map(|other| other.at).min().filter(|_| destination::BackupDestination::is_local(point.to.as_deref()));
+                in_repository.or(anywhere).unwrap_or(run.created_at)
             };
             let is_last = |point: &Arc<RecoveryPoint>| {
                 is_empty_repository(state, &SecretScope::for_workload(key), RepositoryLocation { node: point.node, to: point.to.as_ref() })
@@ -111,17 +111,17 @@ pub fn request_for_run(
         }
         BackupTask::Copy { to } => {
             let environment = SecretScope::for_workload(key);
-            let way = keys.repository_access(state, &environment, node, Some(to))?;
+            let access = keys.repository_access(state, &environment, node, Some(to))?;
             let snapshots = row.map(|row| backups::snapshots_to_copy(row, to)).unwrap_or_default();
             BackupOperation::Copy {
                 snapshots,
                 to: to.clone(),
-                way,
+                way: access,
                 first: is_empty_repository(state, &environment, RepositoryLocation { node, to: Some(to) }),
             }
         }
         BackupTask::Drill { snapshot } => {
-            let drill = said.and_then(|policy| policy.drill.clone()).unwrap_or_default();
+            let drill = backup_policy.and_then(|policy| policy.drill.clone()).unwrap_or_default();
             let check = argv(drill.check.as_ref());
             // Replay all available WAL, so that the drill verifies it too.
             BackupOperation::Drill(DrillParams {
@@ -132,7 +132,7 @@ pub fn request_for_run(
             })
         }
     };
-    let to = point.as_ref().map_or(said.and_then(|policy| policy.to.as_ref()), |point| point.to.as_ref());
+    let to = point.as_ref().map_or(backup_policy.and_then(|policy| policy.to.as_ref()), |point| point.to.as_ref());
     let request = keys.build_request(state, key, run.id, run.number, RepositoryLocation { node, to }, operation)?;
     Ok(BackupRequest { called_off: run.called_off, ..request })
 }
@@ -154,18 +154,19 @@ pub(super) fn outcome(
     state: &State,
     key: &WorkloadKey,
     run: &BackupRun,
-    answer: BackupTaskOutput,
+    output: BackupTaskOutput,
     node: NodeId,
     to: Option<String>,
 ) -> BackupOutcome {
-    let with_message = |said: String| BackupOutcome { said, ..BackupOutcome::default() };
+    let with_message = |summary: String| BackupOutcome { said: summary, ..BackupOutcome::default() };
     let reached_note = |reached: &Option<WalReplayEnd>| reached.as_ref().map(|reached| format!("; {reached}")).unwrap_or_default();
     let repository = |to: Option<String>, usage| RepositoryUsageRecord { node, to, usage, at: Timestamp(0) }; // `at` is set on commit
     let row = state.backups.get(key);
-    match answer {
-        BackupTaskOutput::Backup(made) => {
-            let CreatedSnapshot { snapshot, at, files, bytes, added_bytes: _, stored_bytes, took: _, frozen, missed, note, usage } = made;
-            let said = format!("{files} files, {}, {} new{note}", format_size(bytes), format_size(stored_bytes));
+    match output {
+        BackupTaskOutput::Backup(created) => {
+            let CreatedSnapshot { snapshot, at, files, bytes, added_bytes: _, stored_bytes, took: _, frozen, missed, note, usage } =
+                created;
+            let summary = format!("{files} files, {}, {} new{note}", format_size(bytes), format_size(stored_bytes));
             let (volumes, directories) = backups::backup_sources(state, key, &run.task);
             let point = RecoveryPoint {
                 snapshot,
@@ -183,7 +184,7 @@ pub(super) fn outcome(
                 continuous: backups::policy(state, key).is_some_and(|(_, policy)| policy.continuous.is_some()),
                 copy_of: None,
             };
-            BackupOutcome { point: Some(point), repository: usage.map(|usage| repository(to, usage)), ..with_message(said) }
+            BackupOutcome { point: Some(point), repository: usage.map(|usage| repository(to, usage)), ..with_message(summary) }
         }
         BackupTaskOutput::Copied { snapshots, usage } => {
             let BackupTask::Copy { to } = &run.task else { return BackupOutcome::default() };
@@ -192,28 +193,28 @@ pub(super) fn outcome(
                 Some(RecoveryPoint { snapshot, node, to: Some(to.clone()), copy_of: Some(of), ..RecoveryPoint::clone(original) })
             };
             let copies: Vec<_> = snapshots.into_iter().filter_map(copy).collect();
-            let shown = destination::BackupDestination::parse(to).map_or_else(|_| to.clone(), |place| place.to_string());
-            let said = format!("{} copied to {shown}, which now uses {}", copies.len(), format_size(usage.stored_bytes));
-            BackupOutcome { copies, repository: Some(repository(Some(to.clone()), usage)), ..with_message(said) }
+            let shown = destination::BackupDestination::parse(to).map_or_else(|_| to.clone(), |parsed| parsed.to_string());
+            let summary = format!("{} copied to {shown}, which now uses {}", copies.len(), format_size(usage.stored_bytes));
+            BackupOutcome { copies, repository: Some(repository(Some(to.clone()), usage)), ..with_message(summary) }
         }
         BackupTaskOutput::Restored(done) => {
             with_message(format!("{} files, {}: {}{}", done.files, format_size(done.bytes), done.place, reached_note(&done.reached)))
         }
         BackupTaskOutput::Drilled(DrillSummary { restored, checked }) => {
             let point = row.and_then(|row| backups::point_of(row, &run.task));
-            let proof = point.map(|point| {
+            let drill_record = point.map(|point| {
                 let (snapshot, of, at) = (point.snapshot.clone(), point.at, point.at); // `at` is set on commit
                 DrillRecord { snapshot, of, at, took: restored.took, checked }
             });
             let check_note = if checked { ", check passed" } else { "" };
-            let said = format!(
+            let summary = format!(
                 "{} files, {}, in {}{check_note}{}",
                 restored.files,
                 format_size(restored.bytes),
                 restored.took,
                 reached_note(&restored.reached)
             );
-            BackupOutcome { proof, ..with_message(said) }
+            BackupOutcome { proof: drill_record, ..with_message(summary) }
         }
         BackupTaskOutput::Checked { files, bytes } => with_message(format!("{files} repository files ({}) verified", format_size(bytes))),
         BackupTaskOutput::Forgotten { snapshots, freed_bytes, held_bytes } => with_message(format!(

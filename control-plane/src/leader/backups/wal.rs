@@ -65,11 +65,12 @@ impl LeaderTask for WalTask {
                 }
                 continue;
             };
-            let runs = state.allocs_of(key).any(|alloc| !alloc.has_ended());
+            let is_running = state.allocs_of(key).any(|alloc| !alloc.has_ended());
             // Ship a stopped workload's remaining WAL immediately, because its host may be shut down next.
-            let is_due = |(at, ran): &(Duration, bool)| now.saturating_sub(*at) >= REQUEST_INTERVAL || (*ran && !runs);
+            let is_due =
+                |(at, was_running): &(Duration, bool)| now.saturating_sub(*at) >= REQUEST_INTERVAL || (*was_running && !is_running);
             if self.jobs.len() < MAX_CONCURRENT && self.last_request.get(key).is_none_or(is_due) {
-                self.last_request.insert(key.clone(), (now, runs));
+                self.last_request.insert(key.clone(), (now, is_running));
                 let (state, agents, keys, key, id) =
                     (state.clone(), self.agents.clone(), self.keys.clone(), key.clone(), RunId(store.env.new_id()));
                 self.jobs.spawn(async move {
@@ -93,14 +94,14 @@ impl LeaderTask for WalTask {
 
     async fn on_job_end(&mut self, store: &Store, ended: Result<Self::Job, JoinError>) {
         let Ok((key, Some(report))) = ended else { return };
-        let (unsaved, begins) = report.unwrap_or_else(|why| {
+        let (unsaved, wal_start) = report.unwrap_or_else(|why| {
             let since = *self.failing.entry(key.clone()).or_insert_with(|| store.env.clock.now());
             (Some(UnarchivedChanges { since, why }), None)
         });
         if unsaved.is_none() {
             self.failing.remove(&key);
         }
-        handle_report(store, &key, unsaved, begins).await;
+        handle_report(store, &key, unsaved, wal_start).await;
     }
 }
 
@@ -113,12 +114,12 @@ async fn request_shipping(
     id: RunId,
 ) -> WalReport {
     let environment = SecretScope::for_workload(key);
-    let place = |(to, from): (String, Timestamp)| {
-        let way = keys.repository_access(state, &environment, log.node, Some(&to))?;
-        Ok::<_, String>(WalDestination { to, way, from })
+    let to_destination = |(to, from): (String, Timestamp)| {
+        let access = keys.repository_access(state, &environment, log.node, Some(&to))?;
+        Ok::<_, String>(WalDestination { to, way: access, from })
     };
-    let request = log.destinations.into_iter().map(place).collect::<Result<_, _>>().and_then(|places| {
-        let operation = BackupOperation::Log { volumes: volumes_of(state, key), places };
+    let request = log.destinations.into_iter().map(to_destination).collect::<Result<_, _>>().and_then(|wal_destinations| {
+        let operation = BackupOperation::Log { volumes: volumes_of(state, key), places: wal_destinations };
         keys.build_request(state, key, id, 0, RepositoryLocation { node: log.node, to: None }, operation)
     });
     let request = match request {
@@ -126,7 +127,7 @@ async fn request_shipping(
         Err(why) => return Some(Err(why)),
     };
     match wait_for_result(agents, log.node, request).await {
-        Ok(BackupEvent::Done(BackupTaskOutput::Logged { unsaved, begins })) => Some(Ok((unsaved, begins))),
+        Ok(BackupEvent::Done(BackupTaskOutput::Logged { unsaved, begins: wal_start })) => Some(Ok((unsaved, wal_start))),
         Ok(BackupEvent::Failed(failure)) => Some(Err(failure.message)),
         Err(AgentCallError::Refused(why)) => Some(Err(why)),
         _ => None,
@@ -135,17 +136,17 @@ async fn request_shipping(
 
 /// Requests a new base backup if the WAL needs one. Updates the state when the unshipped changes start or stop
 /// exceeding the permitted data loss.
-async fn handle_report(store: &Store, key: &WorkloadKey, unsaved: Option<UnarchivedChanges>, begins: Option<Timestamp>) {
+async fn handle_report(store: &Store, key: &WorkloadKey, unsaved: Option<UnarchivedChanges>, wal_start: Option<Timestamp>) {
     let (state, now) = (store.state(), store.env.clock.now());
     let Some(row) = state.backups.get(key) else { return };
-    if let Some(step) = begins.and_then(|begins| request_base_backup(key, row, begins, now)) {
+    if let Some(step) = wal_start.and_then(|wal_start| request_base_backup(key, row, wal_start, now)) {
         propose(store, key, step).await;
     }
-    let cut_off = || {
-        let since = begins.filter(|begins| has_wal_gap(row, *begins))?;
+    let wal_gap = || {
+        let since = wal_start.filter(|wal_start| has_wal_gap(row, *wal_start))?;
         Some(UnarchivedChanges { since, why: "the WAL has a gap, and no backup has been created since".into() })
     };
-    let unsaved = unsaved.or_else(cut_off);
+    let unsaved = unsaved.or_else(wal_gap);
     let max_loss = wal_archive_config(&state, key, row).map(|log| log.rpo).unwrap_or_default();
     let unsaved = unsaved.filter(|unsaved| now.since(unsaved.since) > max_loss && policy(&state, key).is_some());
     if unsaved.is_some() != row.unsaved.is_some() {

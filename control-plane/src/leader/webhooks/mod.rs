@@ -126,9 +126,10 @@ fn next_batch(state: &State, filter: Option<&Filter>, at: EventCursor) -> (Vec<E
     (events, up_to)
 }
 
-/// Drops the state and breaker of every webhook that `stays` rejects, so that a new URL or a new leader starts afresh.
-fn retain_webhooks(breakers: &Breakers, delivery: &mut BTreeMap<Name, DeliveryState>, stays: impl Fn(&Name, &DeliveryState) -> bool) {
-    for (name, _) in delivery.extract_if(.., |name, delivery| !stays(name, delivery)) {
+/// Drops the state and breaker of every webhook that `should_keep` rejects, so that a new URL or a new leader starts
+/// afresh.
+fn retain_webhooks(breakers: &Breakers, delivery: &mut BTreeMap<Name, DeliveryState>, should_keep: impl Fn(&Name, &DeliveryState) -> bool) {
+    for (name, _) in delivery.extract_if(.., |name, delivery| !should_keep(name, delivery)) {
         breakers.reset(&Downstream::Webhook(name));
     }
 }
@@ -176,8 +177,8 @@ fn initial_state(hook: &Webhook) -> DeliveryState {
     DeliveryState { revision: hook.revision, filter, cursor: hook.told, not_before: Duration::ZERO, is_busy: false }
 }
 
-async fn finish_attempt(store: &Store, breakers: &Breakers, delivery: &mut BTreeMap<Name, DeliveryState>, tried: DeliveryAttempt) {
-    let DeliveryAttempt { name, revision, up_to, outcome } = tried;
+async fn finish_attempt(store: &Store, breakers: &Breakers, delivery: &mut BTreeMap<Name, DeliveryState>, attempt: DeliveryAttempt) {
+    let DeliveryAttempt { name, revision, up_to, outcome } = attempt;
     let Some(delivery) = delivery.get_mut(&name).filter(|delivery| delivery.revision == revision) else { return };
     let now = store.env.clock.monotonic();
     delivery.is_busy = false;
@@ -198,8 +199,8 @@ async fn finish_attempt(store: &Store, breakers: &Breakers, delivery: &mut BTree
     }
 }
 
-async fn commit_progress(store: &Store, name: &Name, revision: u64, told: EventCursor, failed: Option<String>, tried: bool) {
-    let change = WebhookChange::Told { name: name.clone(), revision, told, failed, tried };
+async fn commit_progress(store: &Store, name: &Name, revision: u64, cursor: EventCursor, failed: Option<String>, attempted: bool) {
+    let change = WebhookChange::Told { name: name.clone(), revision, told: cursor, failed, tried: attempted };
     if let Err(error) = store.propose_as_leader(Command::Webhook(change)).await {
         // The webhook may receive some events twice.
         tracing::debug!(webhook = %name, %error, "failed to record webhook delivery progress");

@@ -33,7 +33,7 @@ pub struct WebhookSender {
     secrets: Arc<dyn SecretBox>,
     /// Created on first use, because most clusters have no webhooks.
     client: Arc<OnceLock<Client>>,
-    local: bool,
+    allow_loopback: bool,
 }
 
 /// Returns the URL's host and port, for display.
@@ -45,11 +45,11 @@ pub fn host(url: &Url) -> String {
 impl WebhookSender {
     /// `local` allows loopback addresses.
     pub fn new(secrets: Arc<dyn SecretBox>, local: bool) -> Self {
-        WebhookSender { secrets, client: Arc::default(), local }
+        WebhookSender { secrets, client: Arc::default(), allow_loopback: local }
     }
 
     pub fn allows_loopback(&self) -> bool {
-        self.local
+        self.allow_loopback
     }
 
     /// Encodes a webhook's URL and secret as one string for sealing.
@@ -80,13 +80,13 @@ impl WebhookSender {
             return Ok(client);
         }
         let builder = Client::builder()
-            .dns_resolver(Arc::new(FilteringResolver { local: self.local }))
+            .dns_resolver(Arc::new(FilteringResolver { local: self.allow_loopback }))
             .redirect(redirect::Policy::none())
             .connect_timeout(CONNECT_TIMEOUT)
             .timeout(TIMEOUT)
             .user_agent(concat!("optimus/", env!("CARGO_PKG_VERSION")));
-        let made = builder.build().map_err(|error| root_cause(&error))?;
-        Ok(self.client.get_or_init(|| made))
+        let built = builder.build().map_err(|error| root_cause(&error))?;
+        Ok(self.client.get_or_init(|| built))
     }
 
     /// Delivers one or more events to a webhook.
@@ -102,7 +102,7 @@ impl WebhookSender {
         now: Timestamp,
     ) -> Result<(), String> {
         let WebhookSecrets { url, secret } = self.unseal(state, name, hook)?;
-        let url = check_url(&url, self.local)?;
+        let url = check_url(&url, self.allow_loopback)?;
         let id = events.last().map(|last| format!("{name}-{}-{}", last.index, last.n)).unwrap_or_default();
         let body = match hook.form {
             WebhookFormat::Json => {

@@ -131,7 +131,7 @@ impl Machine for OfflineState {
 /// A surviving server's stored state. The data directory stays locked until this is dropped.
 #[derive(Debug)]
 pub struct Survivor {
-    pub found: Salvaged<OfflineState>,
+    pub salvaged: Salvaged<OfflineState>,
     data_dir: PathBuf,
     _lock: Option<DataDirLock>,
     _disk: Arc<dyn Disk>,
@@ -140,8 +140,8 @@ pub struct Survivor {
 /// The result of probing the former servers.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ProbeResults {
-    pub answering: Vec<u64>,
-    pub silent: Vec<u64>,
+    pub reachable: Vec<u64>,
+    pub unreachable: Vec<u64>,
 }
 
 /// Reads everything that the server in `data_dir` holds. The server must be stopped.
@@ -165,7 +165,7 @@ pub fn inspect(data_dir: &Path) -> Result<Survivor, RecoverError> {
     for row in found.machine.0.servers.values() {
         found.members.insert(row.id, row.address.clone());
     }
-    Ok(Survivor { found, data_dir: data_dir.to_owned(), _lock: Some(lock), _disk: disk })
+    Ok(Survivor { salvaged: found, data_dir: data_dir.to_owned(), _lock: Some(lock), _disk: disk })
 }
 
 /// Probes every other server, and refuses if those that respond form a majority with this one, or may do so by now.
@@ -184,16 +184,16 @@ pub async fn refuse_reachable_majority<M>(found: &Salvaged<M>, probe: &dyn Serve
     let probes = others.map(|(id, addr)| async move { (*id, probe.is_reachable(&Peer { id: *id, addr: addr.clone() }).await) });
     let (answering, silent): (Vec<_>, Vec<_>) = futures_util::future::join_all(probes).await.into_iter().partition(|(_, answers)| *answers);
     let ids = |all: Vec<(u64, bool)>| all.into_iter().map(|(id, _)| id).collect::<Vec<_>>();
-    let reached = ProbeResults { answering: ids(answering), silent: ids(silent) };
-    let up = |id: &u64| *id == found.node_id || reached.answering.contains(id);
+    let reached = ProbeResults { reachable: ids(answering), unreachable: ids(silent) };
+    let up = |id: &u64| *id == found.node_id || reached.reachable.contains(id);
     // During joint consensus, both sets need a majority.
     let quorum = found.voters.iter().all(|set| set.iter().filter(|id| up(id)).count() > set.len() / 2);
     if quorum {
-        return Err(RecoverError::MajorityReachable { reachable: reached.answering, voters: voters.len() });
+        return Err(RecoverError::MajorityReachable { reachable: reached.reachable, voters: voters.len() });
     }
     // This server's list of voters may be out of date.
-    if reached.answering.iter().any(|id| !voters.contains(id)) && reached.answering.len() + 1 > found.members.len() / 2 {
-        return Err(RecoverError::MayVote { reachable: reached.answering });
+    if reached.reachable.iter().any(|id| !voters.contains(id)) && reached.reachable.len() + 1 > found.members.len() / 2 {
+        return Err(RecoverError::MayVote { reachable: reached.reachable });
     }
     Ok(reached)
 }
@@ -212,18 +212,18 @@ impl Survivor {
     /// # Errors
     /// Fails if there is no key or it does not match.
     pub fn root_key(&self, given: Option<RootKey>) -> Result<RootKey, RecoverError> {
-        let fits = |key: &RootKey| super::restore::check_root_key(&self.found.machine.0, key).is_ok();
+        let fits = |key: &RootKey| super::restore::check_root_key(&self.salvaged.machine.0, key).is_ok();
         let key = match given {
             Some(key) => key,
             None => RootKey::find(&self.data_dir, fits)?.ok_or_else(|| RecoverError::NoRootKey { dir: self.data_dir.clone() })?,
         };
-        super::restore::check_root_key(&self.found.machine.0, &key)?;
+        super::restore::check_root_key(&self.salvaged.machine.0, &key)?;
         Ok(key)
     }
 
     /// The server's previous address.
     pub fn addr(&self) -> Option<&str> {
-        self.found.members.get(&self.found.node_id).map(String::as_str)
+        self.salvaged.members.get(&self.salvaged.node_id).map(String::as_str)
     }
 
     /// Makes this server the only member of its cluster. Call it after [`refuse_reachable_majority`].
@@ -231,29 +231,29 @@ impl Survivor {
     /// # Errors
     /// Returns disk errors. The message says what state the directory is in.
     pub fn write(self, root_key: &RootKey, addr: &str, env: &Env) -> Result<Recovered, RecoverError> {
-        let (term, index) = (self.found.term, self.found.last.1);
-        let beginning = lineage::new_timeline(index, term, env)?;
-        let mut state = self.found.machine.0.clone();
-        lineage::start_timeline(&mut state, beginning);
+        let (term, index) = (self.salvaged.term, self.salvaged.last.1);
+        let timeline_start = lineage::new_timeline(index, term, env)?;
+        let mut state = self.salvaged.machine.0.clone();
+        lineage::start_timeline(&mut state, timeline_start);
 
         let (live, staging) = (self.data_dir.join(RAFT_DIR), self.data_dir.join(STAGING_DIR));
         let stamp = env.clock.now().0;
-        let moved = |path: &Path, to: String| {
+        let move_aside = |path: &Path, to: String| {
             let to = self.data_dir.join(to);
             atomic_swap::rename_new(path, &to).map(|()| to).map_err(|source| (path.to_owned(), source))
         };
         // A leftover from an earlier attempt may be the old store itself, so it is moved and never deleted.
         if staging.exists() {
-            moved(&staging, format!("raft.left-{stamp}")).map_err(|(path, source)| RecoverError::Move { path, source })?;
+            move_aside(&staging, format!("raft.left-{stamp}")).map_err(|(path, source)| RecoverError::Move { path, source })?;
         }
         let disk = HostDisk::open(&staging).map_err(|source| RecoverError::Open { path: staging.clone(), source })?;
-        let TimelineStart { server: node_id, index, term } = beginning;
+        let TimelineStart { server: node_id, index, term } = timeline_start;
         optimus_raft::seed(Arc::new(disk), &Seed { node_id, addr: addr.to_owned(), term, index, content: state.to_bytes() })?;
         root_key.store(&self.data_dir)?;
         atomic_swap::exchange(&live, &staging).map_err(RecoverError::Exchange)?;
-        let aside = moved(&staging, format!("raft.before-recover-{stamp}"));
+        let aside = move_aside(&staging, format!("raft.before-recover-{stamp}"));
         let aside = aside.map_err(|(path, source)| RecoverError::Aside { path, source })?;
-        Ok(Recovered { timeline: beginning, old_store: aside })
+        Ok(Recovered { timeline: timeline_start, old_store: aside })
     }
 }
 

@@ -22,8 +22,8 @@ struct FakeProbe(Vec<u64>);
 
 impl ServerProbe for FakeProbe {
     fn is_reachable(&self, peer: &Peer) -> Pin<Box<dyn Future<Output = bool> + Send + '_>> {
-        let answers = self.0.contains(&peer.id);
-        Box::pin(async move { answers })
+        let reachable = self.0.contains(&peer.id);
+        Box::pin(async move { reachable })
     }
 }
 
@@ -86,7 +86,7 @@ async fn survivor_recovers_with_all_its_data_and_former_servers_cannot_rejoin() 
     let facts = ServerFacts { name: "s1".into(), address: "reached:1".into(), api: "reached:2".into(), version: "1".into(), level: LEVEL };
     let admitted = servers[&leader].store.propose(Command::AdmitServer { token: None, server: facts, key_fingerprint: vec![1; 32] }).await;
     assert!(matches!(admitted.unwrap(), ApplyResult::Done { .. }));
-    let at = |id: u64| if id == 1 { "reached:1".to_owned() } else { format!("s{id}:1") };
+    let address_of = |id: u64| if id == 1 { "reached:1".to_owned() } else { format!("s{id}:1") };
     // A follower survives. Wait until it has all acknowledged writes, as it would as part of any quorum of two.
     let survivor = *dirs.keys().find(|id| **id != leader).unwrap();
     let last = *servers[&leader].raft.applied().borrow();
@@ -104,65 +104,65 @@ async fn survivor_recovers_with_all_its_data_and_former_servers_cannot_rejoin() 
     }
 
     let found = inspect(&dirs[&survivor]).unwrap();
-    assert_eq!((found.found.node_id, found.addr()), (survivor, Some(at(survivor).as_str())));
-    let members: BTreeMap<u64, String> = dirs.keys().map(|id| (*id, at(*id))).collect();
-    assert_eq!(found.found.members, members, "asked at another address, who is there seems lost");
+    assert_eq!((found.salvaged.node_id, found.addr()), (survivor, Some(address_of(survivor).as_str())));
+    let members: BTreeMap<u64, String> = dirs.keys().map(|id| (*id, address_of(*id))).collect();
+    assert_eq!(found.salvaged.members, members, "servers must be probed at their registered addresses");
     // Recovery is refused while a majority is reachable, which takes only one other server.
     for reachable in [vec![old[0]], vec![old[1]], old.clone()] {
-        let refused = refuse_reachable_majority(&found.found, &FakeProbe(reachable.clone())).await.unwrap_err();
+        let refused = refuse_reachable_majority(&found.salvaged, &FakeProbe(reachable.clone())).await.unwrap_err();
         assert!(refused.to_string().contains("start this server instead"), "{refused}");
     }
-    let reached = refuse_reachable_majority(&found.found, &FakeProbe(vec![])).await.unwrap();
-    assert_eq!(reached, ProbeResults { answering: vec![], silent: old.clone() });
-    let stranger = RootKey::create(temp.path(), &env).unwrap();
-    assert!(matches!(found.root_key(Some(stranger)), Err(RecoverError::RootKey(_))));
+    let reached = refuse_reachable_majority(&found.salvaged, &FakeProbe(vec![])).await.unwrap();
+    assert_eq!(reached, ProbeResults { reachable: vec![], unreachable: old.clone() });
+    let foreign_key = RootKey::create(temp.path(), &env).unwrap();
+    assert!(matches!(found.root_key(Some(foreign_key)), Err(RecoverError::RootKey(_))));
     let key = found.root_key(None).unwrap();
-    let held = found.found.last.1;
+    let last_index = found.salvaged.last.1;
     let recovered = found.write(&key, "new:1", &env).unwrap();
     assert!(recovered.old_store.join("raft.redb").exists(), "the old store is kept");
 
     // The survivor leads alone under its new id, with all its data.
     let (network, id) = (MemoryNetwork::new(), recovered.timeline.server);
-    assert!(id > held + lineage::GAP - 1);
-    let alone = server(&dirs[&survivor], id, &network).await;
-    eventually("the survivor leads", || alone.raft.status().role == Role::Leader).await;
-    assert_eq!(alone.raft.status().voters, [id]);
-    let state = alone.store.state();
+    assert!(id > last_index + lineage::GAP - 1);
+    let recovered_server = server(&dirs[&survivor], id, &network).await;
+    eventually("the survivor leads", || recovered_server.raft.status().role == Role::Leader).await;
+    assert_eq!(recovered_server.raft.status().voters, [id]);
+    let state = recovered_server.store.state();
     assert_eq!(state.cluster.as_ref().unwrap().id, identity.cluster());
     assert!(tokens.iter().all(|t| state.tokens.contains_key(t)), "an acknowledged write is missing");
-    assert!(state.index >= held + lineage::GAP);
+    assert!(state.index >= last_index + lineage::GAP);
     let names = ServerNames { server: id, names: vec![] };
-    let again = Identity::bootstrap(&dirs[&survivor], &alone.store, &names).await.unwrap();
-    assert_eq!(again.ca_der(), identity.ca_der());
+    let reopened = Identity::bootstrap(&dirs[&survivor], &recovered_server.store, &names).await.unwrap();
+    assert_eq!(reopened.ca_der(), identity.ca_der());
 
     // A former server returns with its old store. Neither treats the other as a member.
-    let ghost = server(&dirs[&old[0]], old[0], &network).await;
-    let term = alone.raft.status().term;
-    token(&alone.store).await;
-    assert_eq!(ghost.raft.status().leader, None);
-    assert_eq!(alone.raft.status().term, term, "the ghost made it stand for election");
-    assert!(!ghost.store.state().tokens.keys().eq(alone.store.state().tokens.keys()));
-    ghost.raft.shutdown().await;
+    let former_server = server(&dirs[&old[0]], old[0], &network).await;
+    let term = recovered_server.raft.status().term;
+    token(&recovered_server.store).await;
+    assert_eq!(former_server.raft.status().leader, None);
+    assert_eq!(recovered_server.raft.status().term, term, "a former server must not trigger an election");
+    assert!(!former_server.store.state().tokens.keys().eq(recovered_server.store.state().tokens.keys()));
+    former_server.raft.shutdown().await;
 
     // A new server joins, first as a learner.
     let fresh = temp.path().join("fresh");
     std::fs::create_dir(&fresh).unwrap();
-    let joined = *alone.raft.applied().borrow() + 1;
+    let joined = *recovered_server.raft.applied().borrow() + 1;
     let second = server(&fresh, joined, &network).await;
-    alone.raft.add_learner(joined, "second:1").await.unwrap();
-    alone.raft.change_voters([id, joined].into()).await.unwrap();
-    let last = token(&alone.store).await;
+    recovered_server.raft.add_learner(joined, "second:1").await.unwrap();
+    recovered_server.raft.change_voters([id, joined].into()).await.unwrap();
+    let last = token(&recovered_server.store).await;
     eventually("the new server holds everything", || {
         let state = second.store.state();
         state.tokens.contains_key(&last) && tokens.iter().all(|t| state.tokens.contains_key(t))
     })
     .await;
-    alone.raft.shutdown().await;
+    recovered_server.raft.shutdown().await;
     second.raft.shutdown().await;
 }
 
 #[tokio::test]
-async fn a_majority_of_five_is_three_and_a_joint_one_needs_both_sets() {
+async fn recovery_is_refused_by_a_majority_of_every_voter_set() {
     let found = |voters: Vec<BTreeSet<u64>>| Salvaged {
         machine: (),
         node_id: 1,
@@ -200,5 +200,5 @@ async fn learners_that_may_have_been_promoted_are_probed_too() {
     let refused = refuse_reachable_majority(&found, &FakeProbe(vec![4, 5])).await.unwrap_err();
     assert!(matches!(&refused, RecoverError::MayVote { reachable } if *reachable == [4, 5]), "{refused}");
     let reached = refuse_reachable_majority(&found, &FakeProbe(vec![4])).await.unwrap();
-    assert_eq!(reached, ProbeResults { answering: vec![4], silent: vec![1, 2, 5] });
+    assert_eq!(reached, ProbeResults { reachable: vec![4], unreachable: vec![1, 2, 5] });
 }

@@ -130,25 +130,25 @@ pub fn render(state: &State, usages: &[(NodeId, NodeUsage)], now: Duration, sele
     let usages: BTreeMap<NodeId, &NodeUsage> = usages.iter().map(|(id, usage)| (*id, usage)).collect();
     let fresh = |id: &NodeId| usages.get(id).copied().filter(|usage| now.saturating_sub(usage.received_at) <= MAX_SAMPLE_AGE);
     let mut out = SeriesWriter { selectors, text: String::new(), series: 0 };
-    out.family(MEASURED, MEASURED_HELP, &Kind::Gauge, |put| {
+    out.family(MEASURED, MEASURED_HELP, &Kind::Gauge, |emit| {
         for node in state.nodes.values() {
-            put(&vec![(NODE_LABEL, node.facts.name.as_str())], f64::from(u8::from(fresh(&node.id).is_some())), None)?;
+            emit(&vec![(NODE_LABEL, node.facts.name.as_str())], f64::from(u8::from(fresh(&node.id).is_some())), None)?;
         }
         Ok(())
     })?;
     let nodes: Vec<_> = state.nodes.values().filter_map(|node| Some((node, fresh(&node.id)?))).collect();
     for family in FAMILIES {
-        out.family(&format!("{NODE_PREFIX}{}", family.name), family.help, &family.kind, |put| {
+        out.family(&format!("{NODE_PREFIX}{}", family.name), family.help, &family.kind, |emit| {
             for (node, usage) in &nodes {
                 if let Some(value) = (family.value)(&usage.host.stats) {
-                    put(&vec![(NODE_LABEL, node.facts.name.as_str())], value as f64 * family.scale, Some(usage.at.0))?;
+                    emit(&vec![(NODE_LABEL, node.facts.name.as_str())], value as f64 * family.scale, Some(usage.at.0))?;
                 }
             }
             Ok(())
         })?;
     }
     for family in FAMILIES {
-        out.family(&format!("{ALLOCATION_PREFIX}{}", family.name), family.help, &family.kind, |put| {
+        out.family(&format!("{ALLOCATION_PREFIX}{}", family.name), family.help, &family.kind, |emit| {
             for (node, usage) in &nodes {
                 for (id, measured) in &usage.allocs {
                     // Skip allocations that are not in the state; their agent is about to forget them too.
@@ -157,7 +157,7 @@ pub fn render(state: &State, usages: &[(NodeId, NodeUsage)], now: Duration, sele
                     let key = &alloc.key;
                     let values = [node.facts.name.as_str(), key.project.as_str(), key.environment.as_str(), key.workload.as_str(), &name];
                     let labels: Labels<'_> = ALLOCATION_LABELS.into_iter().zip(values).collect();
-                    put(&labels, value as f64 * family.scale, Some(usage.at.0))?;
+                    emit(&labels, value as f64 * family.scale, Some(usage.at.0))?;
                 }
             }
             Ok(())
@@ -181,7 +181,7 @@ impl SeriesWriter<'_> {
         kind: &Kind,
         fill: impl FnOnce(&mut dyn FnMut(&Labels<'_>, f64, Option<u64>) -> Result<(), TooManySeries>) -> Result<(), TooManySeries>,
     ) -> Result<(), TooManySeries> {
-        let mut begun = false;
+        let mut header_written = false;
         let SeriesWriter { selectors, text, series } = self;
         fill(&mut |labels, value, at| {
             if !selectors.iter().any(|selector| selector.matches(name, labels)) {
@@ -191,7 +191,7 @@ impl SeriesWriter<'_> {
             if *series > SERIES_MAX {
                 return Err(TooManySeries);
             }
-            if !std::mem::replace(&mut begun, true) {
+            if !std::mem::replace(&mut header_written, true) {
                 let kind = kind.as_str();
                 let _ = writeln!(text, "# HELP {name} {help}\n# TYPE {name} {kind}"); // writing to a String cannot fail
             }
@@ -236,13 +236,13 @@ mod tests {
         (id, row(fields))
     }
 
-    fn usage(came: u64, replicas: u128) -> NodeUsage {
-        let measured = |figures| UsageSample { stats: figures, cpu: None };
+    fn usage(received_secs: u64, replicas: u128) -> NodeUsage {
+        let measured = |resource_stats| UsageSample { stats: resource_stats, cpu: None };
         let host = measured(ResourceStats { cpu_usec: Some(1_500_000), memory: Some(4096), ..ResourceStats::default() });
         let allocs = (0..replicas)
             .map(|n| (AllocId(Uuid::from_u128(100 + n)), measured(ResourceStats { pids: Some(2), ..ResourceStats::default() })))
             .collect();
-        NodeUsage { at: Timestamp(7000), received_at: Duration::from_secs(came), host, allocs }
+        NodeUsage { at: Timestamp(7000), received_at: Duration::from_secs(received_secs), host, allocs }
     }
 
     fn state() -> State {

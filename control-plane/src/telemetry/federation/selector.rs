@@ -125,8 +125,8 @@ impl<'a> Cursor<'a> {
     fn skip_whitespace(&mut self) {
         self.0 = self.0.trim_start();
     }
-    fn eat(&mut self, word: &str) -> bool {
-        match self.0.strip_prefix(word) {
+    fn eat(&mut self, token: &str) -> bool {
+        match self.0.strip_prefix(token) {
             Some(rest) => {
                 self.0 = rest;
                 true
@@ -134,11 +134,11 @@ impl<'a> Cursor<'a> {
             None => false,
         }
     }
-    fn take_while(&mut self, part: impl Fn(char) -> bool) -> &'a str {
-        let end = self.0.find(|c| !part(c)).unwrap_or(self.0.len());
-        let (word, rest) = self.0.split_at(end);
+    fn take_while(&mut self, predicate: impl Fn(char) -> bool) -> &'a str {
+        let end = self.0.find(|c| !predicate(c)).unwrap_or(self.0.len());
+        let (token, rest) = self.0.split_at(end);
         self.0 = rest;
-        word
+        token
     }
     fn preview(&self) -> String {
         self.0.chars().take(20).collect()
@@ -220,12 +220,12 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_text_is_read_or_refused(text in ".{0,80}") {
+        fn parsing_arbitrary_text_does_not_panic(text in ".{0,80}") {
             let _ = Selector::parse(&text);
         }
 
         #[test]
-        fn any_value_can_be_written(value in "[^\\r]{1,20}") {
+        fn any_escaped_value_round_trips(value in "[^\\r]{1,20}") {
             let escaped = value.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n");
             let selector = format!("up{{node=\"{escaped}\"}}");
             prop_assert!(matches(&selector, "up", &[("node", &value)]));

@@ -15,7 +15,7 @@ pub struct AckedSurvives {
 
 impl AckedSurvives {
     fn missing(&self, state: &State) -> Option<String> {
-        let lost = self.acked.iter().find(|(id, answer)| state.requests.get(*id).is_none_or(|held| held.answer != **answer));
+        let lost = self.acked.iter().find(|(id, answer)| state.requests.get(*id).is_none_or(|stored| stored.answer != **answer));
         lost.map(|(id, answer)| {
             format!("request {id} was answered {answer:?}, the state has {:?}", state.requests.get(id).map(|a| &a.answer))
         })
@@ -35,8 +35,8 @@ impl Invariant for AckedSurvives {
             }
             Event::End(end) => {
                 for (server, state) in &end.states {
-                    if let Some(what) = self.missing(state) {
-                        return Err(format!("on server {server}: {what}"));
+                    if let Some(message) = self.missing(state) {
+                        return Err(format!("on server {server}: {message}"));
                     }
                 }
                 Ok(())

@@ -12,7 +12,7 @@ pub struct Audited {
     /// Requests that were applied or rejected, each listed once.
     answered: Vec<RequestId>,
     /// Position up to which requests have been counted. Other servers apply the same entries.
-    seen: (u64, usize),
+    checked: (u64, usize),
 }
 
 impl Invariant for Audited {
@@ -22,8 +22,8 @@ impl Invariant for Audited {
 
     fn on(&mut self, event: &Event<'_>, _: &Model) -> Result<(), String> {
         match *event {
-            Event::Applied { index, n, proposal, before, after, .. } if (index, n) > self.seen => {
-                self.seen = (index, n);
+            Event::Applied { index, n, proposal, before, after, .. } if (index, n) > self.checked => {
+                self.checked = (index, n);
                 // Clusters below this version have no audit log.
                 let has_audit_log = before.cluster.as_ref().is_some_and(|c| c.version >= AUDIT_SINCE_VERSION);
                 let fresh = |id: &RequestId| has_audit_log && !before.requests.contains_key(id) && after.requests.contains_key(id);

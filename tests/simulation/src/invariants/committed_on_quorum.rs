@@ -15,12 +15,12 @@ impl Invariant for CommittedOnQuorum {
 
     fn on(&mut self, event: &Event<'_>, model: &Model) -> Result<(), String> {
         let Event::Stored { server, what: StoreEvent::Committed(upto) } = *event else { return Ok(()) };
-        let known = model.server(server);
+        let server_model = model.server(server);
         // Check only the leader, and only entries that it is the first to commit.
-        if !known.leads || model.committed.contains_key(&upto.index) {
+        if !server_model.is_leader || model.committed.contains_key(&upto.index) {
             return Ok(());
         }
-        let Some(voters) = known.memberships.values().next_back() else { return Ok(()) };
+        let Some(voters) = server_model.memberships.values().next_back() else { return Ok(()) };
         for set in voters {
             let holders = set.iter().filter(|id| model.servers.get(id).is_some_and(|s| s.holds(upto.index, upto.leader))).count();
             if holders * 2 <= set.len() {

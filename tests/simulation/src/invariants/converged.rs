@@ -16,7 +16,9 @@ impl Invariant for Converged {
         let mut states = end.states.iter();
         let Some((first, state)) = states.next() else { return Err("no server runs at the end".to_owned()) };
         match states.find(|(_, other)| *other != state) {
-            Some((other, its)) => Err(format!("servers {first} (at {}) and {other} (at {}) differ", state.index, its.index)),
+            Some((other, other_state)) => {
+                Err(format!("servers {first} (at {}) and {other} (at {}) differ", state.index, other_state.index))
+            }
             None => Ok(()),
         }
     }

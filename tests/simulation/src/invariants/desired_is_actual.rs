@@ -18,13 +18,13 @@ impl Invariant for DesiredIsActual {
         if !end.writable {
             return Err("no write was accepted in time after the heal".to_owned());
         }
-        if let Some(what) = &end.unsettled {
-            return Err(format!("not settled in time after the heal: {what}"));
+        if let Some(reason) = &end.unsettled {
+            return Err(format!("not settled in time after the heal: {reason}"));
         }
         let Some(state) = model.newest() else { return Err("nothing was ever applied".to_owned()) };
-        let wanted: BTreeSet<_> = state.allocs.values().filter(|a| a.run).map(|a| (a.node, a.id)).collect();
+        let desired: BTreeSet<_> = state.allocs.values().filter(|a| a.run).map(|a| (a.node, a.id)).collect();
         let actual: BTreeSet<_> = end.processes.iter().copied().collect();
-        match wanted.symmetric_difference(&actual).next() {
+        match desired.symmetric_difference(&actual).next() {
             Some((node, alloc)) => Err(format!("copy {alloc} on {node}: wanted and running differ")),
             None => Ok(()),
         }

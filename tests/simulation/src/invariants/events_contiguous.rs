@@ -21,9 +21,9 @@ impl Invariant for EventsContiguous {
     fn on(&mut self, event: &Event<'_>, model: &Model) -> Result<(), String> {
         match *event {
             Event::Applied { index, before, after, .. } => {
-                let kept = after.events.get_min().map(|(position, _)| *position);
+                let oldest_retained = after.events.get_min().map(|(position, _)| *position);
                 let from = before.events.get_max().map_or(index, |((at, _), _)| (*at).min(index));
-                for (position, old) in before.events.range((from, 0)..).filter(|(position, _)| Some(**position) >= kept) {
+                for (position, old) in before.events.range((from, 0)..).filter(|(position, _)| Some(**position) >= oldest_retained) {
                     if after.events.get(position) != Some(old) {
                         return Err(format!("event {position:?} was written anew at {index}"));
                     }
@@ -43,10 +43,10 @@ impl Invariant for EventsContiguous {
                 if *at != after {
                     return Err(format!("reader {reader} stood at {at:?} and was given what follows {after:?}"));
                 }
-                let Some(truth) = model.canon.range(..=upto).next_back().and_then(|(_, c)| c.states.last()) else { return Ok(()) };
+                let Some(canonical) = model.canon.range(..=upto).next_back().and_then(|(_, c)| c.states.last()) else { return Ok(()) };
                 let window = (Bound::Excluded(after), Bound::Included((upto, u32::MAX)));
                 let expected: Vec<(u64, u32)> =
-                    if after.0 > upto { Vec::new() } else { truth.events.range(window).map(|(p, _)| *p).collect() };
+                    if after.0 > upto { Vec::new() } else { canonical.events.range(window).map(|(p, _)| *p).collect() };
                 if expected != places {
                     return Err(format!("reader {reader} after {after:?} was given {places:?}, should be {expected:?}"));
                 }

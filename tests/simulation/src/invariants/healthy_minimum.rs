@@ -17,7 +17,7 @@ pub struct HealthyMinimum {
     /// Position at which the newest plan was applied.
     newest: (u64, usize),
     /// Number of serving replicas that plans removed from services that set `max_unavailable`.
-    taken: u64,
+    removed: u64,
 }
 
 /// Returns the serving allocations of a workload, with their slot index.
@@ -30,24 +30,25 @@ fn serving(state: &State, workload: &Workload) -> BTreeMap<AllocId, u32> {
 /// Describes the violation, if applying `plan` to `before` at time `at` leaves too few replicas serving.
 fn check_minimum(before: &State, after: &State, workload: &Workload, plan: &Plan, at: Timestamp) -> Option<String> {
     let release = before.release(&workload.key, workload.release).filter(|r| r.spec.kind == Kind::Service)?;
-    let (served, serve) = (serving(before, workload), serving(after, workload));
+    let (serving_before, serving_after) = (serving(before, workload), serving(after, workload));
     // By setting a drain deadline, the operator gave up the replicas that it stops. Routers are notified first.
-    let is_over = |id: &&AllocId| {
+    let is_past_deadline = |id: &&AllocId| {
         let node = before.allocs.get(*id).and_then(|a| before.nodes.get(&a.node));
         node.and_then(|n| n.drain.as_ref()?.deadline).is_some_and(|deadline| deadline <= at)
     };
     let stopped = plan.stop.iter().filter(|(_, why)| matches!(why, Reason::Drained { .. })).map(|(id, _)| id);
-    let given_up = stopped.chain(plan.drain.iter().filter(is_over)).filter_map(|id| served.get(id));
-    let is = serve.values().chain(given_up).collect::<BTreeSet<_>>().len() as u32;
-    let was = served.values().collect::<BTreeSet<_>>().len() as u32;
-    let (copies, update) = (workload.copies, &release.spec.update);
-    let least = match update.max_unavailable {
-        Some(most) => copies.saturating_sub(most.resolve_floor(copies)),
+    let given_up = stopped.chain(plan.drain.iter().filter(is_past_deadline)).filter_map(|id| serving_before.get(id));
+    let count_after = serving_after.values().chain(given_up).collect::<BTreeSet<_>>().len() as u32;
+    let count_before = serving_before.values().collect::<BTreeSet<_>>().len() as u32;
+    let (replicas, update) = (workload.copies, &release.spec.update);
+    let minimum = match update.max_unavailable {
+        Some(limit) => replicas.saturating_sub(limit.resolve_floor(replicas)),
         // Without `max_unavailable`, one replica may stop even below the minimum; otherwise the rollout would never
         // end.
-        None => copies.saturating_sub(update.parallel).min(was.saturating_sub(1)),
+        None => replicas.saturating_sub(update.parallel).min(count_before.saturating_sub(1)),
     };
-    (is < was.min(least)).then(|| format!("{is} of {copies} copies of {} serve, {least} must; {was} did", workload.key))
+    (count_after < count_before.min(minimum))
+        .then(|| format!("{count_after} of {replicas} copies of {} serve, {minimum} must; {count_before} did", workload.key))
 }
 
 impl Invariant for HealthyMinimum {
@@ -56,7 +57,7 @@ impl Invariant for HealthyMinimum {
     }
 
     fn times_exercised(&self) -> Option<u64> {
-        Some(self.taken)
+        Some(self.removed)
     }
 
     fn on(&mut self, event: &Event<'_>, model: &Model) -> Result<(), String> {
@@ -78,22 +79,24 @@ impl Invariant for HealthyMinimum {
         for workload in before.workloads.values().filter(|w| !w.stopped && may_differ(w)) {
             let release = before.release(&workload.key, workload.release);
             if release.is_some_and(|r| r.spec.update.max_unavailable.is_some()) {
-                let left = serving(after, workload);
-                self.taken += serving(before, workload).keys().filter(|id| !left.contains_key(*id)).count() as u64;
+                let still_serving = serving(after, workload);
+                self.removed += serving(before, workload).keys().filter(|id| !still_serving.contains_key(*id)).count() as u64;
             }
-            let Some(what) = check_minimum(before, after, workload, plan, proposal.at) else { continue };
+            let Some(violation) = check_minimum(before, after, workload, plan, proposal.at) else { continue };
             // A replica that failed while the plan was in flight, or a release that arrived meanwhile, is not the
             // plan's fault. The plan passes if it was correct for any state since the previous plan, which the leader
             // could have seen.
             let since =
                 model.canon.range(last.0..).flat_map(|(at, c)| c.states.iter().enumerate().map(move |(n, state)| ((*at, n), state)));
-            let was_right = since.filter(|(place, _)| *place >= last).any(|(_, known)| {
-                let mut then = known.clone();
-                then.apply(index, proposal.clone());
-                known.workload(&workload.key).is_none_or(|w| w.stopped || check_minimum(known, &then, w, plan, proposal.at).is_none())
+            let was_right = since.filter(|(position, _)| *position >= last).any(|(_, seen_state)| {
+                let mut outcome = seen_state.clone();
+                outcome.apply(index, proposal.clone());
+                seen_state
+                    .workload(&workload.key)
+                    .is_none_or(|w| w.stopped || check_minimum(seen_state, &outcome, w, plan, proposal.at).is_none())
             });
             if !was_right {
-                return Err(format!("after the plan at {index} {what}"));
+                return Err(format!("after the plan at {index} {violation}"));
             }
         }
         Ok(())

@@ -17,10 +17,10 @@ impl Invariant for LeaderAppendOnly {
     fn on(&mut self, event: &Event<'_>, model: &Model) -> Result<(), String> {
         match *event {
             Event::Stored { server, what: StoreEvent::Truncating(from) } => {
-                let known = model.server(server);
+                let server_model = model.server(server);
                 // If its newest vote is for itself, the server has not yet learned of another leader.
-                let own = known.vote.is_some_and(|(_, of, granted)| of == server && granted);
-                if known.leads && own && known.log.keys().next_back().is_some_and(|last| last >= from) {
+                let own = server_model.vote.is_some_and(|(_, candidate, granted)| candidate == server && granted);
+                if server_model.is_leader && own && server_model.log.keys().next_back().is_some_and(|last| last >= from) {
                     return Err(format!("server {server} leads and removes its entries from {from} on"));
                 }
             }

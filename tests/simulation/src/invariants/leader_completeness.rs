@@ -13,8 +13,8 @@ impl Invariant for LeaderCompleteness {
 
     fn on(&mut self, event: &Event<'_>, model: &Model) -> Result<(), String> {
         let Event::BecameLeader { server, term } = *event else { return Ok(()) };
-        let known = model.server(server);
-        match model.committed.iter().find(|(index, leader)| leader.0 < term && !known.holds(**index, **leader)) {
+        let server_model = model.server(server);
+        match model.committed.iter().find(|(index, leader)| leader.0 < term && !server_model.holds(**index, **leader)) {
             Some((index, leader)) => {
                 Err(format!("server {server} leads term {term} without entry {index} of {leader:?}, which is committed"))
             }

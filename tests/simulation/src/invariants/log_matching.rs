@@ -17,8 +17,8 @@ impl Invariant for LogMatching {
     fn on(&mut self, event: &Event<'_>, model: &Model) -> Result<(), String> {
         let (server, entries, mut before) = match *event {
             Event::Stored { server, what: StoreEvent::Appended(entries) } => {
-                let known = model.server(server);
-                (server, entries, entries.first().and_then(|e| known.log.get(&e.index.checked_sub(1)?).copied()))
+                let server_model = model.server(server);
+                (server, entries, entries.first().and_then(|e| server_model.log.get(&e.index.checked_sub(1)?).copied()))
             }
             // The log as recovered after a crash.
             Event::Stored { server, what: StoreEvent::Opened { entries, purged, .. } } => {
@@ -27,12 +27,12 @@ impl Invariant for LogMatching {
             _ => return Ok(()),
         };
         for entry in entries {
-            let seen = model.before.get(&(entry.index, entry.leader));
-            if let (Some(here), Some(seen)) = (before, seen)
-                && here != *seen
+            let recorded = model.predecessor.get(&(entry.index, entry.leader));
+            if let (Some(local), Some(recorded)) = (before, recorded)
+                && local != *recorded
             {
                 return Err(format!(
-                    "entry {} of {:?} follows one of {here:?} on server {server}, of {seen:?} elsewhere",
+                    "entry {} of {:?} follows one of {local:?} on server {server}, of {recorded:?} elsewhere",
                     entry.index, entry.leader
                 ));
             }

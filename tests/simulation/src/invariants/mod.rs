@@ -174,8 +174,8 @@ impl Checks {
     pub fn observe(&mut self, event: &Event<'_>) -> Vec<String> {
         let mut found = Vec::new();
         for invariant in &mut self.invariants {
-            if let Err(what) = invariant.on(event, &self.model) {
-                found.push(format!("{}: {what}", invariant.name()));
+            if let Err(message) = invariant.on(event, &self.model) {
+                found.push(format!("{}: {message}", invariant.name()));
             }
         }
         self.update_model(event);
@@ -212,34 +212,34 @@ impl Checks {
         let model = &mut self.model;
         match *event {
             Event::Stored { server, what } => {
-                let known = model.servers.entry(server).or_default();
+                let server_model = model.servers.entry(server).or_default();
                 if let StoreEvent::Committed(upto) = what {
-                    for index in known.committed + 1..=upto.index {
-                        if let Some(leader) = known.log.get(&index) {
+                    for index in server_model.committed + 1..=upto.index {
+                        if let Some(leader) = server_model.log.get(&index) {
                             model.committed.entry(index).or_insert(*leader);
                         }
                     }
                 }
-                known.apply(what);
+                server_model.apply(what);
                 if let StoreEvent::Appended(entries) = what {
-                    let log = &known.log;
+                    let log = &server_model.log;
                     for entry in entries {
                         if let Some(before) = entry.index.checked_sub(1).and_then(|i| log.get(&i)) {
-                            model.before.entry((entry.index, entry.leader)).or_insert(*before);
+                            model.predecessor.entry((entry.index, entry.leader)).or_insert(*before);
                         }
                     }
                 }
             }
-            Event::BecameLeader { server, .. } => model.servers.entry(server).or_default().leads = true,
-            Event::SteppedDown { server } => model.servers.entry(server).or_default().leads = false,
+            Event::BecameLeader { server, .. } => model.servers.entry(server).or_default().is_leader = true,
+            Event::SteppedDown { server } => model.servers.entry(server).or_default().is_leader = false,
             Event::Started { server } => {
-                let known = model.servers.entry(server).or_default();
-                known.incarnation += 1;
-                known.up = true;
+                let server_model = model.servers.entry(server).or_default();
+                server_model.incarnation += 1;
+                server_model.up = true;
             }
             Event::Ended { server } => {
-                let known = model.servers.entry(server).or_default();
-                (known.up, known.leads) = (false, false);
+                let server_model = model.servers.entry(server).or_default();
+                (server_model.up, server_model.is_leader) = (false, false);
             }
             Event::Damaged { server } => model.servers.entry(server).or_default().damaged = true,
             Event::Applied { server, index, n, proposal, after, .. } => {

@@ -6,7 +6,7 @@ use crate::model::Model;
 
 #[derive(Default)]
 pub struct NoFalseNodeDown {
-    lost: u64,
+    declared_down: u64,
 }
 
 impl Invariant for NoFalseNodeDown {
@@ -15,12 +15,12 @@ impl Invariant for NoFalseNodeDown {
     }
 
     fn times_exercised(&self) -> Option<u64> {
-        Some(self.lost)
+        Some(self.declared_down)
     }
 
     fn on(&mut self, event: &Event<'_>, _: &Model) -> Result<(), String> {
         let Event::NodeDown { node, heard_by } = *event else { return Ok(()) };
-        self.lost += 1;
+        self.declared_down += 1;
         heard_by.map_or(Ok(()), |server| Err(format!("{node} was declared down, and server {server} hears it")))
     }
 }

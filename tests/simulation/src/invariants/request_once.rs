@@ -12,7 +12,7 @@ use crate::model::Model;
 pub struct RequestOnce {
     /// Position at which each request was first applied.
     first: BTreeMap<RequestId, (u64, usize)>,
-    answers: BTreeMap<RequestId, ApplyResult>,
+    responses: BTreeMap<RequestId, ApplyResult>,
 }
 
 impl Invariant for RequestOnce {
@@ -31,7 +31,7 @@ impl Invariant for RequestOnce {
                 Ok(())
             }
             Event::Acked { request, answer } => {
-                let first = self.answers.entry(request).or_insert_with(|| answer.clone());
+                let first = self.responses.entry(request).or_insert_with(|| answer.clone());
                 if first != answer {
                     return Err(format!("request {request} was answered {first:?}, then {answer:?}"));
                 }

@@ -25,8 +25,8 @@ impl Invariant for StateOrdering {
                 at_most(server, "committed", upto.index, "its last entry", model.server(server).last())
             }
             Event::Applied { server, index, .. } => {
-                let known = model.server(server);
-                at_most(server, "applied", index, "committed", known.committed.max(known.snapshot.unwrap_or(0)))
+                let server_model = model.server(server);
+                at_most(server, "applied", index, "committed", server_model.committed.max(server_model.snapshot.unwrap_or(0)))
             }
             Event::Stored { server, what: StoreEvent::Opened { purged, snapshot, .. } } if !model.server(server).damaged => {
                 let index = |mark: &Option<_>| mark.as_ref().map_or(0, |m: &optimus_raft::runtime::EntrySummary| m.index);

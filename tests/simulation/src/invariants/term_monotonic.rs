@@ -14,14 +14,16 @@ impl Invariant for TermMonotonic {
     }
 
     fn on(&mut self, event: &Event<'_>, model: &Model) -> Result<(), String> {
-        let (server, now) = match *event {
+        let (server, new_term) = match *event {
             Event::Stored { server, what: StoreEvent::Vote(term, ..) } => (server, *term),
             Event::Stored { server, what: StoreEvent::Opened { vote, .. } } => (server, vote.map_or(0, |v| v.0)),
             _ => return Ok(()),
         };
-        let known = model.server(server);
-        match known.vote {
-            Some((term, ..)) if term > now && !known.damaged => Err(format!("server {server} went from term {term} to {now}")),
+        let server_model = model.server(server);
+        match server_model.vote {
+            Some((term, ..)) if term > new_term && !server_model.damaged => {
+                Err(format!("server {server} went from term {term} to {new_term}"))
+            }
             _ => Ok(()),
         }
     }

@@ -60,15 +60,15 @@ where
         }
         let process = server.process()?;
         let hooks = process.hooks.clone();
-        let (done, answer) = tokio::sync::oneshot::channel();
-        let asked = request(process);
+        let (done, response) = tokio::sync::oneshot::channel();
+        let pending_request = request(process);
         spawn_in(hooks, async move {
-            let _ = done.send(asked.await);
+            let _ = done.send(pending_request.await);
         });
-        let answer = answer.await.ok()?;
+        let response = response.await.ok()?;
         let (lost, delay) = world.net.sample_delivery();
         sleep(delay).await;
-        if lost { std::future::pending().await } else { Some(answer) }
+        if lost { std::future::pending().await } else { Some(response) }
     };
     timeout(time_limit, work).await.ok().flatten()
 }
@@ -189,7 +189,7 @@ struct SimAlloc {
     stopping: bool,
     attempt: u32,
     /// The attempt whose process is running.
-    runs: Option<u32>,
+    running_attempt: Option<u32>,
     due: Vec<(Duration, Happened)>,
     /// The applied limits and the desired limits.
     limits: (Resources, Resources),
@@ -201,8 +201,8 @@ struct SimAlloc {
 impl Host {
     pub fn new(world: &World, number: u64, rng: Rng) -> Arc<Self> {
         let clock = SimClock::new(world.start, number as i64 * 130 - 300, number as i64 * 2000 - 5000);
-        let (copies, specs) = (BTreeMap::new(), SpecCache::default());
-        let inner = Inner { rng, allocs: copies, generation: 0, specs, gone: Vec::new(), cut_off: false, connected: None };
+        let (sim_allocs, specs) = (BTreeMap::new(), SpecCache::default());
+        let inner = Inner { rng, allocs: sim_allocs, generation: 0, specs, gone: Vec::new(), cut_off: false, connected: None };
         let node = NodeId(uuid::Uuid::from_u128(0x100 + u128::from(number)));
         Arc::new(Self { node, name: format!("host-{number}"), clock, inner: Mutex::new(inner) })
     }
@@ -234,7 +234,7 @@ impl Host {
 
     /// Returns the allocations whose process is running.
     pub fn running(&self) -> Vec<AllocId> {
-        self.lock().allocs.iter().filter(|(_, c)| c.runs.is_some()).map(|(id, _)| *id).collect()
+        self.lock().allocs.iter().filter(|(_, c)| c.running_attempt.is_some()).map(|(id, _)| *id).collect()
     }
 
     fn time(&self) -> Now {
@@ -248,18 +248,18 @@ impl Host {
         if let Some(connected) = inner.connected.take() {
             connected.link.disconnect(0, "");
         }
-        let Inner { allocs: copies, rng, .. } = &mut *inner;
-        for (id, copy) in copies.iter_mut() {
-            if copy.runs.take().is_some() {
-                world.observe(&Event::Process { node: self.node, alloc: *id, ports: &copy.ports, runs: false });
+        let Inner { allocs: sim_allocs, rng, .. } = &mut *inner;
+        for (id, sim_alloc) in sim_allocs.iter_mut() {
+            if sim_alloc.running_attempt.take().is_some() {
+                world.observe(&Event::Process { node: self.node, alloc: *id, ports: &sim_alloc.ports, runs: false });
             }
-            copy.due.clear();
-            if copy.machine.is_final() {
+            sim_alloc.due.clear();
+            if sim_alloc.machine.is_final() {
                 continue;
             }
-            copy.machine = Machine::new(copy.policy.clone(), copy.machine.restart_streak());
-            let event = if copy.stopping { Happened::StopRequested } else { Happened::Launch { attempt: copy.attempt + 1 } };
-            copy.handle_event(event, now, rng, world.is_healed());
+            sim_alloc.machine = Machine::new(sim_alloc.policy.clone(), sim_alloc.machine.restart_streak());
+            let event = if sim_alloc.stopping { Happened::StopRequested } else { Happened::Launch { attempt: sim_alloc.attempt + 1 } };
+            sim_alloc.handle_event(event, now, rng, world.is_healed());
         }
     }
 
@@ -267,44 +267,46 @@ impl Host {
     fn tick(&self, world: &World) {
         let now = self.time();
         let mut inner = self.lock();
-        let Inner { allocs: copies, rng, .. } = &mut *inner;
-        let calm = world.is_healed();
+        let Inner { allocs: sim_allocs, rng, .. } = &mut *inner;
+        let healed = world.is_healed();
         // Deliver exits first, so that a process has released its port when another starts at the same instant.
-        for ends in [true, false] {
-            for (id, copy) in copies.iter_mut() {
-                let (due, later): (Vec<_>, Vec<_>) = std::mem::take(&mut copy.due)
+        for exits_only in [true, false] {
+            for (id, sim_alloc) in sim_allocs.iter_mut() {
+                let (due, later): (Vec<_>, Vec<_>) = std::mem::take(&mut sim_alloc.due)
                     .into_iter()
-                    .partition(|(at, e)| *at <= now.mono && matches!(e, Happened::Ended { .. }) == ends);
-                copy.due = later;
+                    .partition(|(at, e)| *at <= now.mono && matches!(e, Happened::Ended { .. }) == exits_only);
+                sim_alloc.due = later;
                 for (_, event) in due {
                     match &event {
-                        Happened::Ended { attempt, .. } if copy.runs != Some(*attempt) => continue,
+                        Happened::Ended { attempt, .. } if sim_alloc.running_attempt != Some(*attempt) => continue,
                         Happened::Ended { .. } => {
-                            copy.runs = None;
-                            world.observe(&Event::Process { node: self.node, alloc: *id, ports: &copy.ports, runs: false });
+                            sim_alloc.running_attempt = None;
+                            world.observe(&Event::Process { node: self.node, alloc: *id, ports: &sim_alloc.ports, runs: false });
                         }
-                        Happened::Started { attempt } if copy.machine.live_attempt() == Some(*attempt) && copy.runs.is_none() => {
-                            copy.runs = Some(*attempt);
-                            if copy.policy.run_once {
-                                let code = i32::from(!calm && rng.chance(15.0));
+                        Happened::Started { attempt }
+                            if sim_alloc.machine.live_attempt() == Some(*attempt) && sim_alloc.running_attempt.is_none() =>
+                        {
+                            sim_alloc.running_attempt = Some(*attempt);
+                            if sim_alloc.policy.run_once {
+                                let code = i32::from(!healed && rng.chance(15.0));
                                 let exit = Exit { code: Some(code), signal: None, oom: None, at: now.wall, ran_for: Span(10) };
                                 let ended = Happened::Ended { attempt: *attempt, reason: Reason::Exited { exit }, jitter: 0.5 };
-                                copy.due.push((now.mono + Duration::from_millis(rng.range(10..1500)), ended));
+                                sim_alloc.due.push((now.mono + Duration::from_millis(rng.range(10..1500)), ended));
                             }
-                            world.observe(&Event::Process { node: self.node, alloc: *id, ports: &copy.ports, runs: true });
+                            world.observe(&Event::Process { node: self.node, alloc: *id, ports: &sim_alloc.ports, runs: true });
                         }
                         Happened::Started { .. } => continue,
                         _ => {}
                     }
-                    copy.handle_event(event, now, rng, calm);
+                    sim_alloc.handle_event(event, now, rng, healed);
                 }
                 // The kernel may reject new limits now and accept them later.
-                if !ends && copy.limits.0 != copy.limits.1 && (calm || rng.chance(20.0)) {
-                    copy.limits.0 = copy.limits.1;
-                    copy.update_status(now);
+                if !exits_only && sim_alloc.limits.0 != sim_alloc.limits.1 && (healed || rng.chance(20.0)) {
+                    sim_alloc.limits.0 = sim_alloc.limits.1;
+                    sim_alloc.update_status(now);
                 }
-                if !ends && copy.machine.deadline().is_some_and(|at| at <= now.mono) {
-                    copy.handle_event(Happened::Tick, now, rng, calm);
+                if !exits_only && sim_alloc.machine.deadline().is_some_and(|at| at <= now.mono) {
+                    sim_alloc.handle_event(Happened::Tick, now, rng, healed);
                 }
             }
         }
@@ -314,23 +316,23 @@ impl Host {
     fn apply_desired_set(&self, world: &World, generation: u64, allocs: &[DesiredAlloc]) {
         let now = self.time();
         let mut inner = self.lock();
-        let Inner { allocs: copies, rng, generation: held, specs, gone, .. } = &mut *inner;
-        if generation < *held {
+        let Inner { allocs: sim_allocs, rng, generation: current_generation, specs, gone, .. } = &mut *inner;
+        if generation < *current_generation {
             world.mark_reached("older desired set refused");
             return;
         }
-        *held = generation;
-        let calm = world.is_healed();
+        *current_generation = generation;
+        let healed = world.is_healed();
         let wanted: BTreeMap<AllocId, bool> = allocs.iter().map(|a| (a.id, a.run)).collect();
-        let states = copies.iter().map(|(id, c)| (*id, HeldState { stopping: c.stopping, ended: c.machine.is_final() })).collect();
+        let states = sim_allocs.iter().map(|(id, c)| (*id, HeldState { stopping: c.stopping, ended: c.machine.is_final() })).collect();
         specs.0.retain(|id, _| wanted.contains_key(id));
         for alloc in allocs {
             let Some(spec) = specs.read(alloc) else { continue };
             for (name, value) in &spec.secret_values {
                 world.observe(&Event::Secret { node: self.node, generation, name, value: value.reveal() });
             }
-            if let Some(copy) = copies.get_mut(&alloc.id) {
-                copy.limits.1 = spec.resources;
+            if let Some(sim_alloc) = sim_allocs.get_mut(&alloc.id) {
+                sim_alloc.limits.1 = spec.resources;
             }
         }
         for step in diff(&wanted, &states) {
@@ -339,30 +341,30 @@ impl Host {
                     let Some(desired) = allocs.iter().find(|a| a.id == alloc) else { continue };
                     let Some(spec) = specs.read(desired) else { continue };
                     let policy = Policy::from_spec(spec);
-                    let mut copy = SimAlloc {
+                    let mut sim_alloc = SimAlloc {
                         machine: Machine::new(policy.clone(), 0),
                         policy,
                         ports: desired.ports.iter().map(|(_, port)| *port).collect(),
                         stopping: !run,
                         attempt: 0,
-                        runs: None,
+                        running_attempt: None,
                         due: Vec::new(),
                         limits: (spec.resources, spec.resources),
                         status: AllocStatus::unknown(alloc),
                         acked_seq: 0,
                     };
-                    copy.handle_event(if run { Happened::Launch { attempt: 1 } } else { Happened::StopRequested }, now, rng, calm);
-                    copies.insert(alloc, copy);
+                    sim_alloc.handle_event(if run { Happened::Launch { attempt: 1 } } else { Happened::StopRequested }, now, rng, healed);
+                    sim_allocs.insert(alloc, sim_alloc);
                 }
                 Step::Stop(alloc) => {
                     world.observe(&Event::Stopped { node: self.node, alloc, generation });
-                    if let Some(copy) = copies.get_mut(&alloc) {
-                        copy.stopping = true;
-                        copy.handle_event(Happened::StopRequested, now, rng, calm);
+                    if let Some(sim_alloc) = sim_allocs.get_mut(&alloc) {
+                        sim_alloc.stopping = true;
+                        sim_alloc.handle_event(Happened::StopRequested, now, rng, healed);
                     }
                 }
                 Step::Forget(alloc) => {
-                    copies.remove(&alloc);
+                    sim_allocs.remove(&alloc);
                     gone.push(alloc);
                 }
             }
@@ -377,8 +379,8 @@ impl Host {
     fn acknowledge(&self, statuses: &[AllocStatus], gone: &[AllocId]) {
         let mut inner = self.lock();
         for status in statuses {
-            if let Some(copy) = inner.allocs.get_mut(&status.id) {
-                copy.acked_seq = copy.acked_seq.max(status.seq);
+            if let Some(sim_alloc) = inner.allocs.get_mut(&status.id) {
+                sim_alloc.acked_seq = sim_alloc.acked_seq.max(status.seq);
             }
         }
         inner.gone.retain(|id| !gone.contains(id));
@@ -402,26 +404,26 @@ impl Host {
     /// Fetches the desired set from the connected server and reports status changes to it.
     async fn sync_with_server(self: &Arc<Self>, world: &Arc<World>) {
         let servers = world.servers();
-        let held = self.lock().connected.clone();
-        let time_limit = if held.is_some() { RESPONSE_TIMEOUT } else { CONNECT_TIMEOUT };
-        let another = || {
+        let existing = self.lock().connected.clone();
+        let time_limit = if existing.is_some() { RESPONSE_TIMEOUT } else { CONNECT_TIMEOUT };
+        let new_connection = || {
             let server = self.lock().rng.pick(&servers)?.id;
             Some(ServerConnection { server, link: Link::default(), unanswered: UNANSWERED_MAX })
         };
-        let Some(ServerConnection { server: id, link, unanswered }) = held.or_else(another) else { return };
+        let Some(ServerConnection { server: id, link, unanswered }) = existing.or_else(new_connection) else { return };
         let Some(server) = world.server(id) else { return };
-        let (host, line, seen) = (self.clone(), link.clone(), world.clone());
-        let answer = call_server(world, &server, time_limit, move |process| async move {
-            accept_agent(&process, &host, &line).await?;
-            seen.record_heartbeat(id, host.node);
+        let (host, server_link, server_world) = (self.clone(), link.clone(), world.clone());
+        let response = call_server(world, &server, time_limit, move |process| async move {
+            accept_agent(&process, &host, &server_link).await?;
+            server_world.record_heartbeat(id, host.node);
             let state = process.store.state();
             // Simulated servers have no root key, so "sealed" values are plain text.
             let open =
                 |_: &SecretKey, version: &SecretVersion| SecretValue::new(String::from_utf8_lossy(&version.sealed).into_owned()).ok();
             Some((state.index, encode_desired(&state, desired_allocs(&state, host.node), &open)?))
         });
-        let (connected, news) = match answer.await {
-            Some(Some(news)) => (Some(ServerConnection { server: id, link, unanswered: 0 }), Some(news)),
+        let (connected, desired_set) = match response.await {
+            Some(Some(desired_set)) => (Some(ServerConnection { server: id, link, unanswered: 0 }), Some(desired_set)),
             None if unanswered < UNANSWERED_MAX => (Some(ServerConnection { server: id, link, unanswered: unanswered + 1 }), None),
             _ => {
                 link.disconnect(0, "");
@@ -429,7 +431,7 @@ impl Host {
             }
         };
         self.lock().connected = connected;
-        let Some((generation, allocs)) = news else { return };
+        let Some((generation, allocs)) = desired_set else { return };
         self.apply_desired_set(world, generation, &allocs);
         self.report(world, &server).await;
     }
@@ -462,7 +464,7 @@ impl Host {
 
 impl SimAlloc {
     /// Feeds an event to the real state machine and simulates the actions it returns.
-    fn handle_event(&mut self, event: Happened, now: Now, rng: &mut Rng, calm: bool) {
+    fn handle_event(&mut self, event: Happened, now: Now, rng: &mut Rng, healed: bool) {
         // The state machine rejects events from a run it has abandoned. The agent's worker drops them too.
         let Ok(actions) = self.machine.handle(event, now) else { return };
         for action in actions {
@@ -473,12 +475,12 @@ impl SimAlloc {
                 Action::Start { attempt } => {
                     self.attempt = attempt;
                     let up = after(rng.range(20..400));
-                    if !calm && rng.chance(4.0) {
+                    if !healed && rng.chance(4.0) {
                         let reason = Reason::StartFailed { step: "start the process".into(), error: "simulated".into() };
                         self.due.push((up, Happened::StartFailed { attempt, reason, elsewhere: rng.chance(50.0), jitter }));
                     } else {
                         self.due.push((up, Happened::Started { attempt }));
-                        if !calm && rng.chance(8.0) {
+                        if !healed && rng.chance(8.0) {
                             let end = up + Duration::from_millis(rng.range(10..8000));
                             self.due.push((end, Happened::Ended { attempt, reason: Reason::Exited { exit: exit(1) }, jitter }));
                         }

@@ -58,7 +58,7 @@ pub struct World {
     heartbeats: Mutex<BTreeMap<(u64, NodeId), (Duration, Duration)>>,
     /// The last time each server was paused, partitioned or reconnected, or gained or lost leadership.
     disturbed: Mutex<BTreeMap<u64, Duration>>,
-    calm: AtomicBool,
+    healed: AtomicBool,
     done: AtomicBool,
 }
 
@@ -81,7 +81,7 @@ impl World {
             history: Mutex::default(),
             heartbeats: Mutex::default(),
             disturbed: Mutex::default(),
-            calm: AtomicBool::new(false),
+            healed: AtomicBool::new(false),
             done: AtomicBool::new(false),
         })
     }
@@ -120,9 +120,9 @@ impl World {
     }
 
     /// Counts an injected fault and adds it to the trace.
-    pub fn fault(&self, kind: &'static str, what: impl AsRef<str>) {
+    pub fn fault(&self, kind: &'static str, detail: impl AsRef<str>) {
         *lock(&self.faults).entry(kind).or_default() += 1;
-        self.log(format!("FAULT {kind} {}", what.as_ref()));
+        self.log(format!("FAULT {kind} {}", detail.as_ref()));
     }
 
     /// Counts an injected fault that is too frequent to trace.
@@ -148,11 +148,11 @@ impl World {
 
     /// Returns whether the faults have been healed. No more are injected after that.
     pub fn is_healed(&self) -> bool {
-        self.calm.load(Ordering::Relaxed)
+        self.healed.load(Ordering::Relaxed)
     }
 
     pub fn set_healed(&self) {
-        self.calm.store(true, Ordering::Relaxed);
+        self.healed.store(true, Ordering::Relaxed);
     }
 
     /// Returns whether the run is over. Background tasks poll this to exit.
@@ -201,8 +201,8 @@ impl World {
     /// Records that a server received a heartbeat from a node.
     pub fn record_heartbeat(&self, server: u64, node: NodeId) {
         let now = self.start.elapsed();
-        let mut heard = lock(&self.heartbeats);
-        let (since, last) = heard.entry((server, node)).or_insert((now, now));
+        let mut heartbeat_times = lock(&self.heartbeats);
+        let (since, last) = heartbeat_times.entry((server, node)).or_insert((now, now));
         if now.saturating_sub(*last) > HEARTBEAT_GAP_MAX {
             *since = now;
         }
@@ -218,13 +218,13 @@ impl World {
     pub fn heartbeat_witness(&self, leader: u64, node: NodeId) -> Option<u64> {
         let now = self.start.elapsed();
         let disturbed = lock(&self.disturbed).clone();
-        let is_calm = |server: u64| disturbed.get(&server).is_none_or(|at| now.saturating_sub(*at) > UNDISTURBED_MIN);
-        let is_in_touch = |server: u64| is_calm(server) && !self.net.is_cut(server, leader) && !self.net.is_cut(leader, server);
-        let heard = lock(&self.heartbeats);
-        let hears = heard.iter().filter(|((_, of), (since, last))| {
-            *of == node && now.saturating_sub(*last) <= HEARTBEAT_GAP_MAX && now.saturating_sub(*since) > HEARTBEAT_STREAK_MIN
+        let is_undisturbed = |server: u64| disturbed.get(&server).is_none_or(|at| now.saturating_sub(*at) > UNDISTURBED_MIN);
+        let is_in_touch = |server: u64| is_undisturbed(server) && !self.net.is_cut(server, leader) && !self.net.is_cut(leader, server);
+        let heartbeat_times = lock(&self.heartbeats);
+        let witnesses = heartbeat_times.iter().filter(|((_, sender), (since, last))| {
+            *sender == node && now.saturating_sub(*last) <= HEARTBEAT_GAP_MAX && now.saturating_sub(*since) > HEARTBEAT_STREAK_MIN
         });
-        hears.map(|((server, _), _)| *server).find(|server| is_calm(leader) && is_in_touch(*server))
+        witnesses.map(|((server, _), _)| *server).find(|server| is_undisturbed(leader) && is_in_touch(*server))
     }
 
     /// Drops a server's heartbeat records, which are lost with its process.

@@ -43,9 +43,16 @@ struct Inner {
 impl Net {
     pub fn new(world: Weak<World>, mut rng: Rng) -> Self {
         // Some runs have a good network, some a bad one.
-        let bad = *rng.pick(&[0.2, 1.0, 3.0]).unwrap_or(&1.0);
-        let inner =
-            Inner { rng, cut: BTreeSet::new(), reachable: BTreeMap::new(), in_flight: 0, drop: bad, duplicate: bad, slow: 1.0 + bad };
+        let fault_percent = *rng.pick(&[0.2, 1.0, 3.0]).unwrap_or(&1.0);
+        let inner = Inner {
+            rng,
+            cut: BTreeSet::new(),
+            reachable: BTreeMap::new(),
+            in_flight: 0,
+            drop: fault_percent,
+            duplicate: fault_percent,
+            slow: 1.0 + fault_percent,
+        };
         Self { world, inner: Mutex::new(inner) }
     }
 
@@ -76,9 +83,9 @@ impl Net {
         self.disturb(cut);
     }
 
-    fn disturb(&self, wires: impl IntoIterator<Item = (u64, u64)>) {
+    fn disturb(&self, links: impl IntoIterator<Item = (u64, u64)>) {
         let Some(world) = self.world.upgrade() else { return };
-        wires.into_iter().flat_map(|(from, to)| [from, to]).for_each(|server| world.disturb(server));
+        links.into_iter().flat_map(|(from, to)| [from, to]).for_each(|server| world.disturb(server));
     }
 
     pub fn is_cut(&self, from: u64, to: u64) -> bool {
@@ -111,18 +118,18 @@ impl Net {
         inner.rng.chance(percent)
     }
 
-    /// Delivers one request and its response. Dropping `answer` simulates a lost message.
-    async fn deliver(&self, from: u64, to: u64, kind: PeerRpc, body: Bytes, answer: oneshot::Sender<Result<Bytes, PeerError>>) {
+    /// Delivers one request and its response. Dropping `reply` simulates a lost message.
+    async fn deliver(&self, from: u64, to: u64, kind: PeerRpc, body: Bytes, reply: oneshot::Sender<Result<Bytes, PeerError>>) {
         let Some(world) = self.world.upgrade() else { return };
         let (lost, delay) = self.sample_delivery();
-        let again = self.should_duplicate();
+        let duplicated = self.should_duplicate();
         sleep(delay).await;
         if lost || self.is_cut(from, to) {
             world.count_fault(if lost { "message lost" } else { "message cut" });
             return;
         }
         let Some((node, hooks)) = self.lock().reachable.get(&to).cloned() else {
-            let _ = answer.send(Err(PeerError::Unreachable(format!("server {to} is down"))));
+            let _ = reply.send(Err(PeerError::Unreachable(format!("server {to} is down"))));
             return;
         };
         world.log(format!("net {from}>{to} {kind:?} {}", body.len()));
@@ -131,7 +138,7 @@ impl Net {
         spawn_in(hooks.clone(), async move {
             let _ = done.send(handler.handle_peer_rpc(from, kind, request).await);
         });
-        if again {
+        if duplicated {
             world.count_fault("message doubled");
             let late = self.sample_delivery().1;
             tokio::spawn(async move {
@@ -148,7 +155,7 @@ impl Net {
             world.count_fault("answer lost");
             return;
         }
-        let _ = answer.send(result);
+        let _ = reply.send(result);
     }
 }
 
@@ -168,7 +175,7 @@ impl PeerTransport for SimTransport {
         let (from, world) = (self.from, self.world.clone());
         Box::pin(async move {
             let world = world.upgrade().ok_or_else(|| PeerError::Unreachable("the world is gone".to_owned()))?;
-            let (answer, answered) = oneshot::channel();
+            let (reply_tx, reply_rx) = oneshot::channel();
             {
                 let mut inner = world.net.lock();
                 if inner.in_flight >= IN_FLIGHT_MAX {
@@ -178,13 +185,13 @@ impl PeerTransport for SimTransport {
                 }
                 inner.in_flight += 1;
             }
-            let carrier = world.clone();
+            let delivery_world = world.clone();
             // A sent message is delivered even if its sender has died since.
             tokio::spawn(async move {
-                carrier.net.deliver(from, to.id, kind, body, answer).await;
-                carrier.net.lock().in_flight -= 1;
+                delivery_world.net.deliver(from, to.id, kind, body, reply_tx).await;
+                delivery_world.net.lock().in_flight -= 1;
             });
-            match tokio::time::timeout(ttl, answered).await {
+            match tokio::time::timeout(ttl, reply_rx).await {
                 Ok(Ok(result)) => result,
                 // The message was lost or its receiver died. QUIC retransmits, and eventually times out a silent peer.
                 Ok(Err(_)) => {

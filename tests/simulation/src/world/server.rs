@@ -237,18 +237,18 @@ impl World {
 }
 
 async fn watch_leadership(world: Arc<World>, node: RaftNode<CoreMachine>) {
-    let mut leads = node.is_leader();
+    let mut leadership = node.is_leader();
     loop {
-        let now = *leads.borrow_and_update();
+        let is_leading = *leadership.borrow_and_update();
         world.disturb(node.id());
-        if now {
+        if is_leading {
             let term = node.status().term;
             world.log(format!("s{} leads term {term}", node.id()));
             world.observe(&Event::BecameLeader { server: node.id(), term });
         } else {
             world.observe(&Event::SteppedDown { server: node.id() });
         }
-        if leads.changed().await.is_err() {
+        if leadership.changed().await.is_err() {
             return;
         }
     }
@@ -287,23 +287,23 @@ struct ApplyObserver {
 }
 
 impl Observer for ApplyObserver {
-    fn applied(&self, index: u64, proposal: &Proposal, answer: &ApplyResult, after: &State) {
+    fn applied(&self, index: u64, proposal: &Proposal, result: &ApplyResult, after: &State) {
         let Some(world) = self.world.upgrade() else { return };
-        let mut held = self.state.lock().unwrap_or_else(PoisonError::into_inner);
-        let n = if held.1 == index { held.2 } else { 0 };
+        let mut previous = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let n = if previous.1 == index { previous.2 } else { 0 };
         let command = match &proposal.command {
             Command::Acted { command, .. } => &**command,
             command => command,
         };
-        world.log(format!("s{} applies {index}.{n} {}: {}", self.server, variant_name(command), variant_name(answer)));
-        world.observe(&Event::Applied { server: self.server, index, n, proposal, before: &held.0, after });
+        world.log(format!("s{} applies {index}.{n} {}: {}", self.server, variant_name(command), variant_name(result)));
+        world.observe(&Event::Applied { server: self.server, index, n, proposal, before: &previous.0, after });
         if let Command::NodeDown { node } = command
-            && held.0.nodes.get(node).is_some_and(|node| node.up)
-            && world.checks(|c| c.model.server(self.server).leads)
+            && previous.0.nodes.get(node).is_some_and(|node| node.up)
+            && world.checks(|c| c.model.server(self.server).is_leader)
         {
             world.observe(&Event::NodeDown { node: *node, heard_by: world.heartbeat_witness(self.server, *node) });
         }
-        *held = (after.clone(), index, n + 1);
+        *previous = (after.clone(), index, n + 1);
     }
 
     fn restored(&self, state: &State) {
@@ -342,14 +342,14 @@ impl fmt::Debug for NodeHooks {
 }
 
 impl NodeHooks {
-    fn new(world: &Arc<World>, server: &Arc<Server>, life: u64, rng: Rng) -> Arc<Self> {
+    fn new(world: &Arc<World>, server: &Arc<Server>, incarnation_number: u64, rng: Rng) -> Arc<Self> {
         let state =
             HookState { rng, tasks: Vec::new(), paused: false, waiting: Vec::new(), crash_after: None, on_power_loss: Crash::LoseAll };
         Arc::new(Self {
             world: Arc::downgrade(world),
             server: Arc::downgrade(server),
             id: server.id,
-            incarnation: life,
+            incarnation: incarnation_number,
             dead: Arc::new(AtomicBool::new(false)),
             state: Mutex::new(state),
         })
@@ -375,7 +375,7 @@ impl NodeHooks {
         Arc::new(SimDisk::new(server.disk.clone(), self.dead.clone(), on_power_loss))
     }
 
-    /// Kills this incarnation. None of its tasks takes another step, and `how` decides which unsynced writes survive.
+    /// Kills this incarnation. None of its tasks takes another step, and `crash` decides which unsynced writes survive.
     pub fn kill(self: &Arc<Self>, world: &Arc<World>, crash: Crash, why: &str) {
         if self.dead.swap(true, Ordering::Relaxed) {
             return;
@@ -453,7 +453,7 @@ impl Hooks for NodeHooks {
         if self.dead.load(Ordering::Relaxed) {
             return Poll::Pending; // aborted; the runtime is about to drop it
         }
-        let struck = {
+        let due_crash = {
             let mut state = self.lock();
             if state.paused {
                 state.waiting.push(cx.waker().clone());
@@ -461,14 +461,14 @@ impl Hooks for NodeHooks {
             }
             match &mut state.crash_after {
                 Some((0, crash)) => Some(*crash),
-                Some((left, _)) => {
-                    *left -= 1;
+                Some((remaining, _)) => {
+                    *remaining -= 1;
                     None
                 }
                 None => None,
             }
         };
-        let Some(crash) = struck else { return Poll::Ready(()) };
+        let Some(crash) = due_crash else { return Poll::Ready(()) };
         if let (Some(world), Some(server)) = (self.world.upgrade(), self.server.upgrade())
             && let Some(hooks) = server.hooks().filter(|h| h.incarnation == self.incarnation)
         {
@@ -484,18 +484,18 @@ impl Hooks for NodeHooks {
         Duration::from_micros(if slow { state.rng.range(20_000..200_000) } else { state.rng.range(200..3_000) })
     }
 
-    fn on_store_event(&self, what: StoreEvent) {
+    fn on_store_event(&self, event: StoreEvent) {
         let Some(world) = self.world.upgrade() else { return };
         if self.dead.load(Ordering::Relaxed) {
             return;
         }
-        world.log(format!("s{} {}", self.id, describe_store_event(&what)));
-        world.observe(&Event::Stored { server: self.id, what: &what });
+        world.log(format!("s{} {}", self.id, describe_store_event(&event)));
+        world.observe(&Event::Stored { server: self.id, what: &event });
     }
 }
 
-fn describe_store_event(what: &StoreEvent) -> String {
-    match what {
+fn describe_store_event(event: &StoreEvent) -> String {
+    match event {
         StoreEvent::Opened { vote, purged, entries, committed, snapshot } => format!(
             "opened: vote {vote:?}, purged {:?}, entries {:?}..{:?}, committed {:?}, snapshot {:?}",
             purged.as_ref().map(|p| p.index),
@@ -504,7 +504,7 @@ fn describe_store_event(what: &StoreEvent) -> String {
             committed.as_ref().map(|c| c.index),
             snapshot.as_ref().map(|s| s.index)
         ),
-        StoreEvent::Vote(term, of, granted) => format!("vote T{term}-N{of} {granted}"),
+        StoreEvent::Vote(term, candidate, granted) => format!("vote T{term}-N{candidate} {granted}"),
         StoreEvent::Appended(entries) => format!("appended {:?}", entries.iter().map(|e| (e.index, e.leader)).collect::<Vec<_>>()),
         StoreEvent::Truncating(from) => format!("truncates from {from}"),
         StoreEvent::Purging(upto) => format!("purges to {}", upto.index),

@@ -59,8 +59,8 @@ pub struct Vocabulary {
 }
 
 impl Vocabulary {
-    pub const fn from_steps(words: &'static [StepDef]) -> Self {
-        Vocabulary { steps: words, node: &[], workload: &[] }
+    pub const fn from_steps(step_defs: &'static [StepDef]) -> Self {
+        Vocabulary { steps: step_defs, node: &[], workload: &[] }
     }
 }
 
@@ -99,12 +99,12 @@ pub fn run(world: &mut World, section: Option<Section>, line: &str) -> anyhow::R
 }
 
 fn find(line: &[Token]) -> anyhow::Result<(&'static StepDef, Args)> {
-    let words = ALL.iter().flat_map(|(_, vocabulary)| vocabulary.steps);
-    let mut fits: Vec<(usize, &StepDef, Args)> =
-        words.filter_map(|step| parse::matches(step.pattern, line).map(|(literal, args)| (literal, step, args))).collect();
-    fits.sort_by_key(|(literal, ..)| *literal);
-    let Some((literal, step, args)) = fits.pop() else { bail!("no such line{}", hint(line)) };
-    if let Some((_, other, _)) = fits.last().filter(|(second, ..)| *second == literal) {
+    let step_defs = ALL.iter().flat_map(|(_, vocabulary)| vocabulary.steps);
+    let mut candidates: Vec<(usize, &StepDef, Args)> =
+        step_defs.filter_map(|step| parse::matches(step.pattern, line).map(|(literal, args)| (literal, step, args))).collect();
+    candidates.sort_by_key(|(literal, ..)| *literal);
+    let Some((literal, step, args)) = candidates.pop() else { bail!("no such line{}", hint(line)) };
+    if let Some((_, other, _)) = candidates.last().filter(|(second, ..)| *second == literal) {
         bail!("it can mean `{}` and `{}`", step.pattern, other.pattern);
     }
     Ok((step, args))
@@ -113,12 +113,12 @@ fn find(line: &[Token]) -> anyhow::Result<(&'static StepDef, Args)> {
 /// Suggests the patterns that share the most words with an unrecognized line.
 fn hint(line: &[Token]) -> String {
     let shared = |step: &&StepDef| step.pattern.split_whitespace().filter(|p| line.iter().any(|t| t.text == *p)).count();
-    let words = || ALL.iter().flat_map(|(_, vocabulary)| vocabulary.steps);
-    let most = words().map(|w| shared(&w)).max().unwrap_or(0);
-    if most == 0 {
+    let step_defs = || ALL.iter().flat_map(|(_, vocabulary)| vocabulary.steps);
+    let best_overlap = step_defs().map(|w| shared(&w)).max().unwrap_or(0);
+    if best_overlap == 0 {
         return "; `scenario --words` lists all".into();
     }
-    let near: Vec<String> = words().filter(|w| shared(w) == most).take(3).map(|w| format!("`{}`", w.pattern)).collect();
+    let near: Vec<String> = step_defs().filter(|w| shared(w) == best_overlap).take(3).map(|w| format!("`{}`", w.pattern)).collect();
     format!("; the nearest: {}", near.join(", "))
 }
 
@@ -158,12 +158,12 @@ pub fn list() -> String {
         row("", "");
         row(&heading.to_uppercase(), "");
         for (topic, vocabulary) in ALL {
-            let words: Vec<&StepDef> = vocabulary.steps.iter().filter(|w| w.kind == kind).collect();
-            if !words.is_empty() {
+            let step_defs: Vec<&StepDef> = vocabulary.steps.iter().filter(|w| w.kind == kind).collect();
+            if !step_defs.is_empty() {
                 row("", "");
                 row(&format!("[{topic}]"), "");
             }
-            for step in words {
+            for step in step_defs {
                 row(step.pattern, step.help);
             }
         }
@@ -180,16 +180,16 @@ pub fn list() -> String {
     }
     row("", "");
     row("WHAT COPIES DO (HOW)", "");
-    for (many, one, _, help) in BEHAVIOURS {
-        row(&format!("{many} | {one}"), help);
+    for (plural, singular, _, help) in BEHAVIOURS {
+        row(&format!("{plural} | {singular}"), help);
     }
     text.trim_start().lines().map(str::trim_end).collect::<Vec<_>>().join("\n")
 }
 
 /// Parses a slot list: `all`, `3`, `0,2` or `2-9`.
-fn slots(text: &str, of: u32) -> anyhow::Result<Vec<u32>> {
+fn slots(text: &str, replicas: u32) -> anyhow::Result<Vec<u32>> {
     if text == "all" {
-        return Ok((0..of).collect());
+        return Ok((0..replicas).collect());
     }
     let mut slots = vec![];
     for part in text.split(',') {
@@ -211,12 +211,12 @@ mod tests {
 
     #[test]
     fn every_step_has_a_unique_pattern_and_help() {
-        let words: Vec<&StepDef> = ALL.iter().flat_map(|(_, v)| v.steps).collect();
-        for (at, step) in words.iter().enumerate() {
+        let step_defs: Vec<&StepDef> = ALL.iter().flat_map(|(_, v)| v.steps).collect();
+        for (at, step) in step_defs.iter().enumerate() {
             assert!(!step.help.is_empty(), "{} has no help", step.pattern);
             let shape = |p: &str| p.split_whitespace().map(|w| if w == w.to_uppercase() { "*" } else { w }).collect::<Vec<_>>().join(" ");
-            let twin = words[at + 1..].iter().find(|w| shape(w.pattern) == shape(step.pattern));
-            assert!(twin.is_none(), "`{}` and `{}` cannot be told apart", step.pattern, twin.map_or("", |w| w.pattern));
+            let twin = step_defs[at + 1..].iter().find(|w| shape(w.pattern) == shape(step.pattern));
+            assert!(twin.is_none(), "the patterns `{}` and `{}` are ambiguous", step.pattern, twin.map_or("", |w| w.pattern));
         }
     }
 

@@ -151,7 +151,7 @@ const STEPS: &[StepDef] = &[
         kind: StepKind::Act,
         help: "nobody leads until `leader returns`",
         run: |world, _| {
-            world.leader_away = true;
+            world.leaderless = true;
             Ok(())
         },
     },
@@ -160,7 +160,7 @@ const STEPS: &[StepDef] = &[
         kind: StepKind::Act,
         help: "after `leader leaves`",
         run: |world, _| {
-            world.leader_away = false;
+            world.leaderless = false;
             Ok(())
         },
     },

@@ -38,45 +38,45 @@ struct SharedState {
     /// Servers that are partitioned from the others.
     cut: Mutex<BTreeSet<u64>>,
     /// Lagging servers, with the old state that each sees until it performs a linearizable read.
-    behind: Mutex<BTreeMap<u64, State>>,
-    downs: AtomicU64,
+    lagging: Mutex<BTreeMap<u64, State>>,
+    node_down_count: AtomicU64,
 }
 
 /// One server's view of the shared state.
 #[derive(Clone)]
 struct ServerView {
     id: u64,
-    world: Arc<SharedState>,
+    shared: Arc<SharedState>,
 }
 
 impl Consensus for ServerView {
     fn propose(&self, proposal: Proposal) -> Pin<Box<dyn Future<Output = Result<ApplyResult, ProposeError>> + Send + '_>> {
         Box::pin(async move {
             tokio::task::yield_now().await;
-            if self.world.cut.lock().unwrap().contains(&self.id) {
+            if self.shared.cut.lock().unwrap().contains(&self.id) {
                 return Err(ProposeError::NoLeader { retry_after: optimus_common::Span::millis(10) });
             }
             if matches!(proposal.command, Command::NodeDown { .. }) {
-                self.world.downs.fetch_add(1, Ordering::Relaxed);
+                self.shared.node_down_count.fetch_add(1, Ordering::Relaxed);
             }
-            Ok(self.world.store.commit(proposal))
+            Ok(self.shared.store.commit(proposal))
         })
     }
     fn state(&self) -> Arc<State> {
-        Arc::new(self.world.behind.lock().unwrap().get(&self.id).cloned().unwrap_or_else(|| self.world.store.now()))
+        Arc::new(self.shared.lagging.lock().unwrap().get(&self.id).cloned().unwrap_or_else(|| self.shared.store.now()))
     }
     fn applied(&self) -> watch::Receiver<u64> {
-        self.world.store.applied()
+        self.shared.store.applied()
     }
     fn linearizable(&self) -> Pin<Box<dyn Future<Output = Result<(), ProposeError>> + Send + '_>> {
         Box::pin(async {
-            self.world.behind.lock().unwrap().remove(&self.id);
+            self.shared.lagging.lock().unwrap().remove(&self.id);
             Ok(())
         })
     }
     fn status(&self) -> ConsensusStatus {
-        let leader = self.world.leader.load(Ordering::Relaxed);
-        let members = self.world.members.lock().unwrap().clone();
+        let leader = self.shared.leader.load(Ordering::Relaxed);
+        let members = self.shared.members.lock().unwrap().clone();
         ConsensusStatus { server: self.id, leader: Some(leader), is_leader: leader == self.id, members, ..ConsensusStatus::default() }
     }
 }
@@ -84,9 +84,9 @@ impl Consensus for ServerView {
 impl LeaseTransport for ServerView {
     fn call_leader(&self, body: Bytes, _ttl: Duration) -> BoxFuture<'_, Result<Bytes, PeerError>> {
         Box::pin(async move {
-            let leader = self.world.leader.load(Ordering::Relaxed);
-            let cut = |id: u64| self.world.cut.lock().unwrap().contains(&id);
-            let handler = self.world.handlers.lock().unwrap().get(&leader).cloned();
+            let leader = self.shared.leader.load(Ordering::Relaxed);
+            let cut = |id: u64| self.shared.cut.lock().unwrap().contains(&id);
+            let handler = self.shared.handlers.lock().unwrap().get(&leader).cloned();
             match handler.filter(|_| !cut(leader) && !cut(self.id)) {
                 Some(handler) => handler.handle(self.id, PeerRpc::Leases, body).await,
                 None => Err(PeerError::Unreachable(format!("server {leader}"))),
@@ -110,20 +110,20 @@ impl UdpRelay {
         let task = tokio::spawn(async move {
             let mut target = target;
             let to = target.wait_for(Option::is_some).await.unwrap().unwrap();
-            let mut backs: BTreeMap<SocketAddr, Arc<UdpSocket>> = BTreeMap::new();
-            let mut ways_back = tokio::task::JoinSet::new();
+            let mut upstreams: BTreeMap<SocketAddr, Arc<UdpSocket>> = BTreeMap::new();
+            let mut reply_tasks = tokio::task::JoinSet::new();
             let mut packet = vec![0; 2048];
             loop {
                 let Ok((length, from)) = front.recv_from(&mut packet).await else { continue };
-                if let std::collections::btree_map::Entry::Vacant(new) = backs.entry(from) {
-                    let back = Arc::new(UdpSocket::bind("127.0.0.1:0").await.unwrap());
-                    back.connect(to).await.unwrap();
-                    new.insert(back.clone());
+                if let std::collections::btree_map::Entry::Vacant(new) = upstreams.entry(from) {
+                    let upstream = Arc::new(UdpSocket::bind("127.0.0.1:0").await.unwrap());
+                    upstream.connect(to).await.unwrap();
+                    new.insert(upstream.clone());
                     let (front, dropped) = (front.clone(), dropped.clone());
-                    ways_back.spawn(async move {
+                    reply_tasks.spawn(async move {
                         let mut packet = vec![0; 2048];
                         loop {
-                            let Ok(length) = back.recv(&mut packet).await else { continue };
+                            let Ok(length) = upstream.recv(&mut packet).await else { continue };
                             if !dropped.load(Ordering::Relaxed) {
                                 let _ = front.send_to(&packet[..length], from).await;
                             }
@@ -131,7 +131,7 @@ impl UdpRelay {
                     });
                 }
                 if !dropped.load(Ordering::Relaxed) {
-                    let _ = backs[&from].send(&packet[..length]).await;
+                    let _ = upstreams[&from].send(&packet[..length]).await;
                 }
             }
         });
@@ -141,13 +141,13 @@ impl UdpRelay {
 
 struct TestServer {
     gateway: Arc<Gateway>,
-    wire: UdpRelay,
+    relay: UdpRelay,
     stop: CancellationToken,
     task: JoinHandle<()>,
 }
 
 struct Cluster {
-    world: Arc<SharedState>,
+    shared: Arc<SharedState>,
     servers: BTreeMap<u64, TestServer>,
 }
 
@@ -159,12 +159,12 @@ impl Cluster {
             members: Mutex::default(),
             handlers: Mutex::default(),
             cut: Mutex::default(),
-            behind: Mutex::default(),
-            downs: AtomicU64::new(0),
+            lagging: Mutex::default(),
+            node_down_count: AtomicU64::new(0),
         });
-        let mut wires = BTreeMap::new();
+        let mut relays = BTreeMap::new();
         for id in 1..=count {
-            let (found, target) = watch::channel(None);
+            let (address_tx, target) = watch::channel(None);
             let wire = UdpRelay::to(target).await;
             let address = wire.address.to_string();
             world.members.lock().unwrap().insert(id, address.clone());
@@ -185,11 +185,11 @@ impl Cluster {
                 };
                 state.servers.insert(id, Arc::new(row));
             });
-            wires.insert(id, (found, wire));
+            relays.insert(id, (address_tx, wire));
         }
         let mut servers = BTreeMap::new();
-        for (id, (found, wire)) in wires {
-            let view = ServerView { id, world: world.clone() };
+        for (id, (address_tx, wire)) in relays {
+            let view = ServerView { id, shared: world.clone() };
             let store = Store::new(Arc::new(view.clone()), test.env.clone());
             // All servers use one identity directory. Distributing the cluster key is not under test here.
             let identity = Identity::bootstrap(dir, &store, &ServerNames { server: id, names: vec![] }).await.unwrap();
@@ -199,7 +199,7 @@ impl Cluster {
                 admin: AdminToken::generate(&*test.env.entropy),
             };
             let gateway = Gateway::bind(store, identity, config).unwrap();
-            found.send_replace(Some(gateway.local_addr()));
+            address_tx.send_replace(Some(gateway.local_addr()));
             gateway.set_peers(Arc::new(view));
             world.handlers.lock().unwrap().insert(id, gateway.lease_handler());
             let stop = CancellationToken::new();
@@ -207,9 +207,9 @@ impl Cluster {
                 let (gateway, stop) = (gateway.clone(), stop.clone());
                 async move { gateway.run(stop).await }
             });
-            servers.insert(id, TestServer { gateway, wire, stop, task });
+            servers.insert(id, TestServer { gateway, relay: wire, stop, task });
         }
-        Cluster { world, servers }
+        Cluster { shared: world, servers }
     }
 
     async fn joined(&self, test: &TestEnv, dir: &Path) -> AgentIdentity {
@@ -218,13 +218,13 @@ impl Cluster {
     }
 
     fn lead(&self, id: u64) {
-        self.world.leader.store(id, Ordering::Relaxed);
+        self.shared.leader.store(id, Ordering::Relaxed);
     }
 
     /// The id of the server that the agent is connected to.
     fn server_of(&self, agent: &Agent) -> Option<u64> {
         let LinkStatus::Connected { server } = agent.status.borrow().clone() else { return None };
-        self.servers.iter().find(|(_, s)| s.wire.address.to_string() == server).map(|(id, _)| *id)
+        self.servers.iter().find(|(_, s)| s.relay.address.to_string() == server).map(|(id, _)| *id)
     }
 
     async fn connected(&self, agent: &Agent) -> u64 {
@@ -234,25 +234,25 @@ impl Cluster {
 
     /// Silently cuts a server off from both agents and other servers.
     fn kill(&self, id: u64) {
-        self.servers[&id].wire.cut.store(true, Ordering::Relaxed);
-        self.world.cut.lock().unwrap().insert(id);
+        self.servers[&id].relay.cut.store(true, Ordering::Relaxed);
+        self.shared.cut.lock().unwrap().insert(id);
     }
 
     /// Asserts that the node stays up for longer than a lease.
     async fn stays_up(&self, node: optimus_common::NodeId, from: Instant) {
-        until("a lease is over", || {
-            assert!(self.world.store.is_up(node), "declared down {:?} after the fault", from.elapsed());
+        until("a lease period has passed", || {
+            assert!(self.shared.store.is_up(node), "declared down {:?} after the fault", from.elapsed());
             from.elapsed() > Duration::from_secs(8)
         })
         .await;
-        assert_eq!(self.world.downs.load(Ordering::Relaxed), 0);
+        assert_eq!(self.shared.node_down_count.load(Ordering::Relaxed), 0);
     }
 
     async fn stop(self) {
         for (_, server) in self.servers {
             server.stop.cancel();
             server.task.await.unwrap();
-            server.wire.task.abort();
+            server.relay.task.abort();
         }
     }
 }
@@ -267,9 +267,10 @@ async fn assert_agent_fails_over(is_leader: bool) {
     let other = 3 - first;
     let (leader, follower) = if is_leader { (first, other) } else { (other, first) };
     cluster.lead(leader);
-    until("the node is up", || cluster.world.store.is_up(node)).await;
+    until("the node is up", || cluster.shared.store.is_up(node)).await;
     if !is_leader {
-        until("the leader is told who hears the node", || cluster.servers[&leader].gateway.holder(node) == Some(follower)).await;
+        until("the leader knows which server holds the node's session", || cluster.servers[&leader].gateway.holder(node) == Some(follower))
+            .await;
     }
     let learned = || AgentIdentity::open(node_dir.path()).unwrap().unwrap().learned;
     until("the addresses of all servers are stored", || learned().len() == 2).await;
@@ -280,15 +281,15 @@ async fn assert_agent_fails_over(is_leader: bool) {
     until("the agent has moved", || cluster.server_of(&agent) == Some(other)).await;
     let took = watch.elapsed();
     println!("moved {took:?} after its server died");
-    assert!(took < Duration::from_millis(2500), "moved after {took:?}; two seconds are the aim, and a lease is five");
-    let alloc = cluster.world.store.place(node);
-    until("the other server serves it", || agent.workloads.ids() == [alloc]).await;
+    assert!(took < Duration::from_millis(2500), "failover took {took:?}; the target is 2 s and the lease is 5 s");
+    let alloc = cluster.shared.store.place(node);
+    until("the other server sends the desired set", || agent.workloads.ids() == [alloc]).await;
     cluster.stays_up(node, died).await;
     agent.stop().await;
     // A node that also goes silent on the new server is marked down after its lease, as usual.
-    let left = Stopwatch::start();
-    until("the node is down", || !cluster.world.store.is_up(node)).await;
-    assert!(left.elapsed() < Duration::from_secs(8), "down after {:?}", left.elapsed());
+    let since_stop = Stopwatch::start();
+    until("the node is down", || !cluster.shared.store.is_up(node)).await;
+    assert!(since_stop.elapsed() < Duration::from_secs(8), "down after {:?}", since_stop.elapsed());
     cluster.stop().await;
 }
 
@@ -311,12 +312,12 @@ async fn server_partitioned_from_the_leader_sends_its_agents_elsewhere() {
     let agent = Agent::start(identity, Arc::new(FakeWorkloads::default()), &test.env);
     let first = cluster.connected(&agent).await;
     cluster.lead(3 - first);
-    until("the leader is told", || cluster.servers[&(3 - first)].gateway.holder(node) == Some(first)).await;
-    cluster.world.cut.lock().unwrap().insert(first);
+    until("the leader knows which server holds the session", || cluster.servers[&(3 - first)].gateway.holder(node) == Some(first)).await;
+    cluster.shared.cut.lock().unwrap().insert(first);
     let cut = Instant::now();
     until("the agent has moved", || cluster.server_of(&agent) == Some(3 - first)).await;
     let took = cut.elapsed();
-    assert!(took > Duration::from_secs(2), "an election takes as long: {took:?}");
+    assert!(took > Duration::from_secs(2), "the server must wait out an election before it sheds agents: {took:?}");
     cluster.stays_up(node, cut).await;
     assert_eq!(cluster.servers[&first].gateway.connected(), []);
     agent.stop().await;
@@ -328,17 +329,17 @@ async fn lagging_server_sends_the_agent_elsewhere() {
     let (test, dir, node_dir) = (TestEnv::new(), tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let cluster = Cluster::start(&test, dir.path(), 2).await;
     let identity = cluster.joined(&test, node_dir.path()).await;
-    let first = if identity.server_order()[0] == cluster.servers[&1].wire.address.to_string() { 1 } else { 2 };
+    let first = if identity.server_order()[0] == cluster.servers[&1].relay.address.to_string() { 1 } else { 2 };
     cluster.lead(3 - first);
     // Freeze the first server's state here, and give the agent a newer generation.
-    let frozen = cluster.world.store.now();
-    cluster.world.behind.lock().unwrap().insert(first, frozen);
-    let alloc = cluster.world.store.place(identity.node);
+    let frozen = cluster.shared.store.now();
+    cluster.shared.lagging.lock().unwrap().insert(first, frozen);
+    let alloc = cluster.shared.store.place(identity.node);
     let workloads = Arc::new(FakeWorkloads::default());
-    workloads.generation.store(cluster.world.store.now().index, Ordering::Relaxed);
+    workloads.generation.store(cluster.shared.store.now().index, Ordering::Relaxed);
     let agent = Agent::start(identity, workloads.clone(), &test.env);
     assert_eq!(cluster.connected(&agent).await, 3 - first);
-    until("the set is there", || workloads.ids() == [alloc]).await;
+    until("the desired set arrives", || workloads.ids() == [alloc]).await;
     assert_eq!(workloads.refused.load(Ordering::Relaxed), 0);
     agent.stop().await;
     cluster.stop().await;
@@ -350,23 +351,23 @@ async fn retried_join_yields_the_same_node_on_a_lagging_server() {
     let cluster = Cluster::start(&test, dir.path(), 2).await;
     let token = cluster.servers[&1].gateway.create(Role::Agent, HOUR, 1).await.unwrap().token;
     let token = JoinToken::decode(&token).unwrap();
-    let at = |id: u64, secret: &str| {
-        let servers = vec![cluster.servers[&id].wire.address.to_string()];
+    let token_for = |id: u64, secret: &str| {
+        let servers = vec![cluster.servers[&id].relay.address.to_string()];
         JoinToken { servers, secret: secret.to_owned(), ..token.clone() }.encode()
     };
     // Simulate the server dying after the commit: the key exists, but the identity does not.
-    join(&at(1, "wrong"), "host-1", node_dir.path(), &test.env).await.unwrap_err();
+    join(&token_for(1, "wrong"), "host-1", node_dir.path(), &test.env).await.unwrap_err();
     let pending = node_dir.path().join("identity/pending-key");
     let key = std::fs::read(&pending).unwrap();
-    let before = cluster.world.store.now();
-    let first = join(&at(1, &token.secret), "host-1", node_dir.path(), &test.env).await.unwrap();
+    let before = cluster.shared.store.now();
+    let first = join(&token_for(1, &token.secret), "host-1", node_dir.path(), &test.env).await.unwrap();
     std::fs::remove_file(node_dir.path().join("identity/agent")).unwrap();
     optimus_host::files::write_private(&pending, &key).unwrap();
-    cluster.world.behind.lock().unwrap().insert(2, before);
+    cluster.shared.lagging.lock().unwrap().insert(2, before);
 
-    let second = join(&at(2, &token.secret), "host-1", node_dir.path(), &test.env).await.unwrap();
+    let second = join(&token_for(2, &token.secret), "host-1", node_dir.path(), &test.env).await.unwrap();
     assert_eq!(second.node, first.node);
-    assert_eq!(cluster.world.store.now().nodes.len(), 1);
+    assert_eq!(cluster.shared.store.now().nodes.len(), 1);
     cluster.stop().await;
 }
 
@@ -376,15 +377,18 @@ async fn the_newest_session_of_a_node_wins_across_servers() {
     let cluster = Cluster::start(&test, dir.path(), 3).await;
     let identity = cluster.joined(&test, node_dir.path()).await;
     let first = Agent::start(identity.clone(), Arc::new(FakeWorkloads::default()), &test.env);
-    let at = cluster.connected(&first).await;
+    let first_server = cluster.connected(&first).await;
     // A third server leads, so it learns of both sessions only through lease reports.
-    let others: Vec<u64> = (1..=3).filter(|id| *id != at).collect();
+    let others: Vec<u64> = (1..=3).filter(|id| *id != first_server).collect();
     cluster.lead(others[0]);
-    until("the leader is told", || cluster.servers[&others[0]].gateway.holder(identity.node) == Some(at)).await;
+    until("the leader knows which server holds the session", || {
+        cluster.servers[&others[0]].gateway.holder(identity.node) == Some(first_server)
+    })
+    .await;
     let mut status = first.status.clone();
     status.borrow_and_update();
     let mut clone = identity.clone();
-    (clone.servers, clone.learned) = (vec![cluster.servers[&others[1]].wire.address.to_string()], vec![]);
+    (clone.servers, clone.learned) = (vec![cluster.servers[&others[1]].relay.address.to_string()], vec![]);
     let second = Agent::start(clone, Arc::new(FakeWorkloads::default()), &test.env);
     tokio::time::timeout(WAIT_TIMEOUT, status.changed()).await.unwrap().unwrap();
     let seen = status.borrow_and_update().clone();

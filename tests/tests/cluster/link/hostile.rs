@@ -43,8 +43,9 @@ impl RogueClient {
         self.endpoint.connect_with(config, self.address, SERVER_NAME).unwrap().await
     }
 
-    async fn dial_with(&self, papers: &ClientCredentials) -> Result<Connection, ConnectionError> {
-        let config = tls::member_client(&[&papers.ca], &papers.certificate, &papers.key, ALPN_AGENT, &self.test.env.clock).unwrap();
+    async fn dial_with(&self, credentials: &ClientCredentials) -> Result<Connection, ConnectionError> {
+        let config =
+            tls::member_client(&[&credentials.ca], &credentials.certificate, &credentials.key, ALPN_AGENT, &self.test.env.clock).unwrap();
         self.dial(config).await
     }
 
@@ -60,7 +61,7 @@ async fn first_reply(connection: Result<Connection, ConnectionError>, first: imp
         Ok(connection) => connection,
         Err(error) => return transport::describe_connection_error(&error),
     };
-    let answer = async {
+    let exchange = async {
         let (send, receive) = connection.open_bi().await.map_err(|e| transport::describe_connection_error(&e))?;
         let mut writer = FrameWriter::new(send);
         let _ = writer.send(first).await; // the connection may already be closed; the read below gives the reason
@@ -70,7 +71,7 @@ async fn first_reply(connection: Result<Connection, ConnectionError>, first: imp
             Err(error) => Err(error.connection().map_or_else(|| error.to_string(), transport::describe_connection_error)),
         }
     };
-    match tokio::time::timeout(WAIT_TIMEOUT, answer).await.expect("the server answers") {
+    match tokio::time::timeout(WAIT_TIMEOUT, exchange).await.expect("the server answers") {
         Ok(text) | Err(text) => text,
     }
 }
@@ -82,7 +83,7 @@ fn hello(node: NodeId) -> Hello {
 /// Registers a node in the state and returns its credentials.
 fn admit(server: &Server, test: &TestEnv) -> (NodeId, ClientCredentials) {
     let (node, key) = (NodeId(test.env.new_id()), Key::generate().unwrap());
-    let papers = issue_credentials(&server.identity, node, key);
+    let credentials = issue_credentials(&server.identity, node, key);
     let now = test.env.clock.now();
     server.store.edit(|state| {
         let row = Node {
@@ -92,7 +93,7 @@ fn admit(server: &Server, test: &TestEnv) -> (NodeId, ClientCredentials) {
             up: false,
             changed_at: now,
             certificate_expires_at: now,
-            key_fingerprint: papers.key.fingerprint().to_vec(),
+            key_fingerprint: credentials.key.fingerprint().to_vec(),
             cordoned: false,
             blocked_ports: Default::default(),
             ca_trusted: 0,
@@ -104,7 +105,7 @@ fn admit(server: &Server, test: &TestEnv) -> (NodeId, ClientCredentials) {
         };
         state.nodes.insert(node, Arc::new(row));
     });
-    (node, papers)
+    (node, credentials)
 }
 
 fn issue_credentials(identity: &Identity, node: NodeId, key: Key) -> ClientCredentials {
@@ -118,7 +119,7 @@ async fn a_certificate_of_another_cluster_is_refused_on_both_sides() {
     let test = TestEnv::new();
     let (a_dir, b_dir, node_dir) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let (a, b) = (Server::start(&test, a_dir.path()).await, Server::start(&test, b_dir.path()).await);
-    let (node, good) = admit(&a, &test);
+    let (node, valid) = admit(&a, &test);
     let rogue = RogueClient::new(&a, &test);
     // The certificate is issued by B for the same node id, and the client trusts A.
     let mut forged = issue_credentials(&b.identity, node, Key::generate().unwrap());
@@ -134,21 +135,21 @@ async fn a_certificate_of_another_cluster_is_refused_on_both_sides() {
         first_reply(rogue.dial_with(&ClientCredentials { ca: a.identity.ca_der().to_vec(), certificate, key }).await, hello(node)).await;
     assert!(words.contains("refused the handshake"), "{words}");
     assert!(!a.store.is_up(node));
-    let words = first_reply(rogue.dial_with(&good).await, hello(node)).await;
+    let words = first_reply(rogue.dial_with(&valid).await, hello(node)).await;
     assert!(words.contains("Welcome"), "{words}");
 
     // An honest agent of B does not trust A when A takes over its server's address.
     let token = b.token(1).await;
     let identity = join(&token, "h", node_dir.path(), &test.env).await.unwrap();
     let (address, _) = (b.address, b.stop().await);
-    let taken = Server::start_on(&test, a_dir.path(), a.store.clone(), address).await;
+    let impostor = Server::start_on(&test, a_dir.path(), a.store.clone(), address).await;
     let agent = Agent::start(identity, Arc::new(FakeWorkloads::default()), &test.env);
     until("the agent refuses the server", || {
         matches!(&*agent.status.borrow(), LinkStatus::Refused { message, .. } if message.contains("not a server of this node's cluster"))
     })
     .await;
     agent.stop().await;
-    taken.stop().await;
+    impostor.stop().await;
     a.stop().await;
 }
 
@@ -158,19 +159,19 @@ async fn a_certificate_of_another_cluster_is_refused_on_both_sides() {
 async fn node_certificate_is_never_accepted_as_a_server() {
     let (test, dir) = (TestEnv::new(), tempfile::tempdir().unwrap());
     let server = Server::start(&test, dir.path()).await;
-    let ((node, honest), (_, thief)) = (admit(&server, &test), admit(&server, &test));
-    let chain = [thief.certificate, thief.ca].map(CertificateDer::from).to_vec();
+    let ((node, honest), (_, compromised)) = (admit(&server, &test), admit(&server, &test));
+    let chain = [compromised.certificate, compromised.ca].map(CertificateDer::from).to_vec();
     let mut tls = rustls::ServerConfig::builder_with_details(tls::provider(), Arc::new(tls::ClockTimeProvider(test.env.clock.clone())))
         .with_protocol_versions(&[&rustls::version::TLS13])
         .unwrap()
         .with_no_client_auth()
-        .with_single_cert(chain, thief.key.private_der())
+        .with_single_cert(chain, compromised.key.private_der())
         .unwrap();
     tls.alpn_protocols = vec![ALPN_AGENT.to_vec()];
-    let trap = Endpoint::server(transport::server_config(tls).unwrap(), "127.0.0.1:0".parse().unwrap()).unwrap();
-    let address = trap.local_addr().unwrap();
+    let fake_server = Endpoint::server(transport::server_config(tls).unwrap(), "127.0.0.1:0".parse().unwrap()).unwrap();
+    let address = fake_server.local_addr().unwrap();
     let accepting = tokio::spawn(async move {
-        let incoming = trap.accept().await.unwrap();
+        let incoming = fake_server.accept().await.unwrap();
         incoming.await.is_ok()
     });
     let mut agent = RogueClient::new(&server, &test);
@@ -187,28 +188,28 @@ async fn node_certificate_is_never_accepted_as_a_server() {
 async fn expired_certificate_can_only_be_renewed() {
     let (test, dir) = (TestEnv::new(), tempfile::tempdir().unwrap());
     let server = Server::start(&test, dir.path()).await;
-    let (node, papers) = admit(&server, &test);
+    let (node, credentials) = admit(&server, &test);
     let rogue = RogueClient::new(&server, &test);
     test.advance(optimus_common::Span(25 * HOUR.0));
-    let words = first_reply(rogue.dial_with(&papers).await, hello(node)).await;
+    let words = first_reply(rogue.dial_with(&credentials).await, hello(node)).await;
     assert!(words.starts_with("OPT-1203"), "{words}");
     assert!(!server.store.is_up(node));
     // Renewal with a different key is rejected too.
     let other = RenewRequest { csr: Key::generate().unwrap().signing_request().unwrap() };
-    let words = first_reply(rogue.dial_with(&papers).await, other).await;
+    let words = first_reply(rogue.dial_with(&credentials).await, other).await;
     assert!(words.starts_with("OPT-1202"), "{words}");
-    let same = RenewRequest { csr: papers.key.signing_request().unwrap() };
-    let words = first_reply(rogue.dial_with(&papers).await, same.clone()).await;
+    let same = RenewRequest { csr: credentials.key.signing_request().unwrap() };
+    let words = first_reply(rogue.dial_with(&credentials).await, same.clone()).await;
     assert!(words.contains("RenewResponse"), "{words}");
     // A removed node cannot renew.
     server.store.edit(|state| {
         state.nodes.remove(&node);
     });
-    let words = first_reply(rogue.dial_with(&papers).await, same).await;
+    let words = first_reply(rogue.dial_with(&credentials).await, same).await;
     assert!(words.starts_with("OPT-1202"), "{words}");
     test.advance(optimus_common::Span(402 * 24 * HOUR.0));
     // A certificate that expired this long ago already fails the handshake.
-    let words = first_reply(rogue.dial_with(&papers).await, hello(node)).await;
+    let words = first_reply(rogue.dial_with(&credentials).await, hello(node)).await;
     assert!(words.contains("expired"), "{words}");
     server.stop().await;
 }
@@ -217,15 +218,18 @@ async fn expired_certificate_can_only_be_renewed() {
 async fn only_the_holder_of_a_nodes_certificate_is_that_node() {
     let (test, dir) = (TestEnv::new(), tempfile::tempdir().unwrap());
     let server = Server::start(&test, dir.path()).await;
-    let ((a, papers_a), (b, _)) = (admit(&server, &test), admit(&server, &test));
+    let ((a, credentials_a), (b, _)) = (admit(&server, &test), admit(&server, &test));
     let rogue = RogueClient::new(&server, &test);
     // A's certificate with B's node id.
-    let words = first_reply(rogue.dial_with(&papers_a).await, hello(b)).await;
+    let words = first_reply(rogue.dial_with(&credentials_a).await, hello(b)).await;
     assert!(words.starts_with("OPT-1202"), "{words}");
     // A valid certificate for an unregistered node, then one for a node that is registered with a different key.
-    let ghost = NodeId(test.env.new_id());
-    let words =
-        first_reply(rogue.dial_with(&issue_credentials(&server.identity, ghost, Key::generate().unwrap())).await, hello(ghost)).await;
+    let unregistered = NodeId(test.env.new_id());
+    let words = first_reply(
+        rogue.dial_with(&issue_credentials(&server.identity, unregistered, Key::generate().unwrap())).await,
+        hello(unregistered),
+    )
+    .await;
     assert!(words.starts_with("OPT-1202"), "{words}");
     let words = first_reply(rogue.dial_with(&issue_credentials(&server.identity, b, Key::generate().unwrap())).await, hello(b)).await;
     assert!(words.starts_with("OPT-1202") && words.contains("key"), "{words}");
@@ -240,7 +244,7 @@ async fn only_the_holder_of_a_nodes_certificate_is_that_node() {
         assert!(rogue.dial_anonymous(&server, alpn).await.is_err());
     }
     // An unsupported protocol version.
-    let words = first_reply(rogue.dial_with(&papers_a).await, Hello { versions: (7, 9), ..hello(a) }).await;
+    let words = first_reply(rogue.dial_with(&credentials_a).await, Hello { versions: (7, 9), ..hello(a) }).await;
     assert!(words.starts_with("OPT-1204"), "{words}");
     assert!(!server.store.is_up(a) && !server.store.is_up(b));
     server.stop().await;
@@ -290,7 +294,7 @@ async fn garbage_does_not_disturb_the_server() {
     }
 
     // Random, mutated, truncated, oversized and out-of-order frames, on both protocols.
-    let (node, papers) = admit(&server, &test);
+    let (node, credentials) = admit(&server, &test);
     let rogue = RogueClient::new(&server, &test);
     let request = JoinRequest {
         versions: PROTOCOL,
@@ -324,7 +328,7 @@ async fn garbage_does_not_disturb_the_server() {
         bytes.truncate(bytes.len().saturating_sub(random.below(2) * random.below(20)));
         let connection = match n % 3 {
             0 => rogue.dial_anonymous(&server, ALPN_JOIN).await,
-            _ => rogue.dial_with(&papers).await,
+            _ => rogue.dial_with(&credentials).await,
         };
         let connection = connection.unwrap_or_else(|e| panic!("stream {n}, seed {SEED:#x}: {e}"));
         let (mut send, mut receive) = connection.open_bi().await.unwrap();
@@ -342,9 +346,9 @@ async fn garbage_does_not_disturb_the_server() {
     // The honest agent has kept its session, and desired sets and reports still flow.
     assert!(matches!(*agent.status.borrow(), LinkStatus::Connected { .. }));
     let alloc = server.store.place(honest);
-    until("a set is pushed after all that", || agent.workloads.ids() == [alloc]).await;
+    until("a desired set is still pushed", || agent.workloads.ids() == [alloc]).await;
     agent.workloads.report(status(alloc, 1));
-    until("a report is taken after all that", || server.store.status_of(alloc).is_some()).await;
+    until("a report is still accepted", || server.store.status_of(alloc).is_some()).await;
     assert_eq!(server.gateway.connected().iter().filter(|n| **n == honest).count(), 1);
     agent.stop().await;
     server.stop().await;
@@ -354,25 +358,25 @@ async fn garbage_does_not_disturb_the_server() {
 async fn silent_peers_are_limited_and_dropped() {
     let (test, dir) = (TestEnv::new(), tempfile::tempdir().unwrap());
     let server = Server::start(&test, dir.path()).await;
-    let (node, papers) = admit(&server, &test);
+    let (node, credentials) = admit(&server, &test);
     let rogue = RogueClient::new(&server, &test);
     // Exceed the per-address limit all at once, since no silent peer keeps its slot for long. The excess is rejected,
     // not queued.
-    let mut mute = Vec::new();
+    let mut silent = Vec::new();
     let mut refused = 0;
-    for answer in futures_util::future::join_all((0..80).map(|_| rogue.dial_anonymous(&server, ALPN_JOIN))).await {
-        match answer {
-            Ok(connection) => mute.push(connection),
+    for result in futures_util::future::join_all((0..80).map(|_| rogue.dial_anonymous(&server, ALPN_JOIN))).await {
+        match result {
+            Ok(connection) => silent.push(connection),
             Err(ConnectionError::ConnectionClosed(_)) => refused += 1,
             Err(other) => panic!("{other}"),
         }
     }
-    assert!(refused > 0 && mute.len() <= 64, "{refused} refused, {} let in", mute.len());
+    assert!(refused > 0 && silent.len() <= 64, "{refused} refused, {} admitted", silent.len());
     // Silent peers are dropped after a while, which frees their slots.
-    for connection in &mute {
-        tokio::time::timeout(WAIT_TIMEOUT, connection.closed()).await.expect("a mute peer is dropped");
+    for connection in &silent {
+        tokio::time::timeout(WAIT_TIMEOUT, connection.closed()).await.expect("a silent peer must be dropped");
     }
-    let words = first_reply(rogue.dial_with(&papers).await, hello(node)).await;
+    let words = first_reply(rogue.dial_with(&credentials).await, hello(node)).await;
     assert!(words.contains("Welcome"), "{words}");
     server.stop().await;
 }

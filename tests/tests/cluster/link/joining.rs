@@ -47,8 +47,8 @@ async fn valid_token_admits_one_node_and_its_identity_is_private() {
     assert_eq!(code, "OPT-1201");
     assert!(message.contains("used up"), "{message}");
     // A node that has joined needs no token, and ignores a used-up one.
-    let again = join_or_open(Some(&token), "host-1", node_dir.path(), &test.env).await.unwrap();
-    assert_eq!(again.node, identity.node);
+    let reopened = join_or_open(Some(&token), "host-1", node_dir.path(), &test.env).await.unwrap();
+    assert_eq!(reopened.node, identity.node);
     server.stop().await;
 }
 
@@ -82,7 +82,7 @@ async fn join_without_a_leader_succeeds_once_one_is_elected() {
     let proposals = || server.store.proposals.load(std::sync::atomic::Ordering::Relaxed);
     let before = proposals();
     let elected = async {
-        until("the node was sent away", || proposals() > before).await;
+        until("the join was rejected for lack of a leader", || proposals() > before).await;
         server.store.lead(true);
     };
     let (joined, ()) = tokio::join!(join_or_open(Some(&token), "host-1", node_dir.path(), &test.env), elected);
@@ -92,7 +92,7 @@ async fn join_without_a_leader_succeeds_once_one_is_elected() {
 }
 
 #[tokio::test]
-async fn a_wrong_secret_and_an_unknown_token_get_the_same_answer() {
+async fn wrong_secret_and_unknown_token_get_the_same_rejection() {
     let (test, dir, node_dir) = (TestEnv::new(), tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let server = Server::start(&test, dir.path()).await;
     let token = server.token(1).await;
@@ -140,7 +140,7 @@ async fn tampered_token_is_rejected_before_any_packet_is_sent() {
         assert!(matches!(error, JoinError::Token(_)), "{error}");
     }
     assert_eq!(server.store.proposals.load(std::sync::atomic::Ordering::Relaxed), before);
-    assert!(!node_dir.path().join("identity").exists(), "nothing was made for a token that cannot be");
+    assert!(!node_dir.path().join("identity").exists(), "an invalid token must not create any files");
     server.stop().await;
 }
 
@@ -185,9 +185,9 @@ async fn token_ttl_and_uses_are_bounded() {
     for (ttl, uses) in [(Span(0), 1), (Span(31 * 24 * HOUR.0), 1), (HOUR, 0), (HOUR, 10_001)] {
         assert!(server.gateway.create(Role::Agent, ttl, uses).await.is_err(), "{ttl} {uses}");
     }
-    let answer = server.gateway.create(Role::Agent, HOUR, 3).await.unwrap();
-    let row = server.store.now().tokens[&answer.id.parse::<TokenId>().unwrap()].clone();
-    let secret = JoinToken::decode(&answer.token).unwrap().secret;
+    let created = server.gateway.create(Role::Agent, HOUR, 3).await.unwrap();
+    let row = server.store.now().tokens[&created.id.parse::<TokenId>().unwrap()].clone();
+    let secret = JoinToken::decode(&created.token).unwrap().secret;
     assert_eq!(row.secret_hash, optimus_host::tls::sha256(secret.as_bytes()));
     assert!(!format!("{:?}", server.store.now()).contains(&secret), "the state holds no secret");
     server.stop().await;
@@ -213,7 +213,7 @@ async fn a_restarted_server_is_the_same_cluster_and_needs_its_root_key() {
     std::fs::remove_file(&key).unwrap();
     let error = Identity::bootstrap(dir.path(), &store, &names).await.err().unwrap();
     assert!(error.to_string().contains("missing"), "{error}");
-    assert!(!key.exists(), "no other key was made in its place");
+    assert!(!key.exists(), "a missing root key must not be replaced with a new one");
     let elsewhere = tempfile::tempdir().unwrap();
     Identity::bootstrap(elsewhere.path(), &Store::new(TestStore::new(), test.env.clone()), &names).await.unwrap();
     std::fs::copy(elsewhere.path().join("root.key"), &key).unwrap();
@@ -252,7 +252,7 @@ fn handshake(server: std::sync::Arc<rustls::ServerConfig>, client: rustls::Clien
 }
 
 #[tokio::test]
-async fn the_api_is_reached_under_the_servers_names_with_the_cluster_ca() {
+async fn api_certificate_is_valid_for_all_server_names() {
     use rustls_pki_types::pem::PemObject as _;
     let (test, dir) = (TestEnv::new(), tempfile::tempdir().unwrap());
     let store = Store::new(TestStore::new(), test.env.clone());

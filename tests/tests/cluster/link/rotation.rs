@@ -87,13 +87,13 @@ async fn ca_rotation_works_for_connected_offline_and_joining_agents() {
     cluster.propose_ok(cluster.server.identity.next_ca(&cluster.server.store.now(), DAY).unwrap()).await;
     until("the new CA signs", || cluster.signing() == 1).await;
     assert_ne!(cluster.server.identity.ca_der(), first_ca);
-    until("the agent that is connected has a certificate of it", || {
+    until("the connected agent has a certificate from the new CA", || {
         let row = cluster.server.store.now().nodes[&awake_node].clone();
         (row.ca_trusted, row.ca_signer) == (1, 1)
     })
     .await;
     assert!(matches!(&*awake.status.borrow(), LinkStatus::Connected { .. }));
-    assert_eq!(cluster.phase(), Some(RotationPhase::Sign), "the node that sleeps holds it up");
+    assert_eq!(cluster.phase(), Some(RotationPhase::Sign), "the offline node must block the rotation");
     let why = optimus_core::ca_rotation::explain_rotation(&cluster.server.store.now()).unwrap();
     assert!(why.contains("; 1 node still holds a certificate of the old CA: asleep; "), "{why}");
 
@@ -121,17 +121,17 @@ async fn ca_rotation_works_for_connected_offline_and_joining_agents() {
 
     // An agent restarted from disk, with the old token still on its command line, is the same node of the same cluster.
     asleep.stop().await;
-    let again = join_or_open(Some(&old_token), "asleep", asleep_dir.path(), &test.env).await.unwrap();
-    assert_eq!(again.node, asleep_node);
-    let again = Agent::start(again, Arc::new(FakeWorkloads::default()), &test.env);
-    again.connected().await;
+    let restarted = join_or_open(Some(&old_token), "asleep", asleep_dir.path(), &test.env).await.unwrap();
+    assert_eq!(restarted.node, asleep_node);
+    let restarted = Agent::start(restarted, Arc::new(FakeWorkloads::default()), &test.env);
+    restarted.connected().await;
     // The old token admits no new node: its CA is gone, and it has expired.
-    let stranger = tempfile::tempdir().unwrap();
+    let stranger_dir = tempfile::tempdir().unwrap();
     assert!(matches!(
-        join(&old_token, "stranger", stranger.path(), &test.env).await,
+        join(&old_token, "stranger", stranger_dir.path(), &test.env).await,
         Err(JoinError::Token(_) | JoinError::WrongCluster { .. })
     ));
-    for agent in [again, awake].into_iter().chain(agents) {
+    for agent in [restarted, awake].into_iter().chain(agents) {
         agent.stop().await;
     }
     cluster.end().await.stop().await;
@@ -152,7 +152,7 @@ async fn offline_node_renews_after_one_rotation_but_must_rejoin_after_two() {
     let rotate = async |to: u32| {
         cluster.propose_ok(cluster.server.identity.next_ca(&cluster.server.store.now(), DAY).unwrap()).await;
         until("the new CA signs", || cluster.signing() == to).await;
-        assert_eq!(cluster.phase(), Some(RotationPhase::Sign), "nodes are away");
+        assert_eq!(cluster.phase(), Some(RotationPhase::Sign), "offline nodes must keep the rotation in the signing phase");
         test.advance(DAY);
         cluster.propose_ok(Command::RotationWaited { number: to, phase: RotationPhase::Sign, waited: DAY }).await;
         until("the overlap is over", || cluster.phase().is_none()).await;
@@ -165,11 +165,11 @@ async fn offline_node_renews_after_one_rotation_but_must_rejoin_after_two() {
     let node = once.node;
     let agent = Agent::start(once, Arc::new(FakeWorkloads::default()), &test.env);
     agent.connected().await;
-    until("its certificate is of the new CA", || cluster.server.store.now().nodes[&node].ca_signer == 1).await;
-    let stranger = Agent::start(removed, Arc::new(FakeWorkloads::default()), &test.env);
-    let why = stranger.refused().await;
+    until("the node's certificate is from the new CA", || cluster.server.store.now().nodes[&node].ca_signer == 1).await;
+    let removed_agent = Agent::start(removed, Arc::new(FakeWorkloads::default()), &test.env);
+    let why = removed_agent.refused().await;
     assert!(why.contains("unknown CA"), "{why}");
-    stranger.stop().await;
+    removed_agent.stop().await;
 
     agent.stop().await;
     rotate(2).await;
@@ -210,7 +210,7 @@ async fn aborted_rotation_does_not_affect_agents() {
     cluster.propose_ok(cluster.server.identity.next_ca(&cluster.server.store.now(), DAY).unwrap()).await;
     test.advance(Span(50 * DAY.0)); // has no effect, since wall clocks can be changed
     cluster.propose_ok(Command::RotationWaited { number: 2, phase: RotationPhase::Announce, waited: HOUR }).await;
-    until("it is given up", || cluster.phase().is_none()).await;
+    until("the rotation is aborted", || cluster.phase().is_none()).await;
     assert!(matches!(&*agent.status.borrow(), LinkStatus::Connected { .. }));
     agent.stop().await;
     cluster.end().await.stop().await;
@@ -232,7 +232,7 @@ async fn a_node_whose_clock_is_hours_off_works_and_is_reported() {
     }
     for (node, hours, skewed, agent, _) in &agents {
         agent.connected().await;
-        until("the skew is on record", || cluster.server.store.now().nodes[node].clock_skew_ms.is_some()).await;
+        until("the skew is recorded", || cluster.server.store.now().nodes[node].clock_skew_ms.is_some()).await;
         let skew_ms = cluster.server.store.now().nodes[node].clock_skew_ms.unwrap();
         assert!((skew_ms - hours * 3_600_000).abs() < 2_000, "{hours} h: {skew_ms} ms");
         assert!(matches!(&*agent.status.borrow(), LinkStatus::Connected { .. }));
@@ -240,10 +240,10 @@ async fn a_node_whose_clock_is_hours_off_works_and_is_reported() {
         skewed.shift(-hours * 3_600_000);
     }
     for (node, _, _, agent, _dir) in agents {
-        until("the skew is taken back", || cluster.server.store.now().nodes[&node].clock_skew_ms.is_none()).await;
+        until("the skew is cleared", || cluster.server.store.now().nodes[&node].clock_skew_ms.is_none()).await;
         agent.stop().await;
     }
     let skew_events = cluster.server.store.now().events.iter().filter(|(_, e)| e.kind == EventKind::ClockSkew).count();
-    assert_eq!(skew_events, 8, "each is said once, and taken back once");
+    assert_eq!(skew_events, 8, "each skew must be reported once and cleared once");
     cluster.end().await.stop().await;
 }

@@ -26,18 +26,18 @@ async fn a_desired_set_reaches_the_node_and_its_report_comes_back() {
     let node = identity.node;
     let first = server.store.place(node);
     let workloads = Arc::new(FakeWorkloads::default());
-    workloads.full.lock().unwrap().push(status(first, 1));
+    workloads.full_statuses.lock().unwrap().push(status(first, 1));
     let agent = Agent::start(identity, workloads.clone(), &test.env);
     agent.connected().await;
     assert!(server.store.is_up(node));
     assert_eq!(server.store.now().nodes[&node].facts.name, "test-host");
-    until("the first set is there", || workloads.ids() == [first]).await;
-    until("the full report is there", || server.store.status_of(first).is_some_and(|s| s.seq == 1)).await;
+    until("the first desired set arrives", || workloads.ids() == [first]).await;
+    until("the full report arrives", || server.store.status_of(first).is_some_and(|s| s.seq == 1)).await;
 
     let second = server.store.place(node);
     let placed = Stopwatch::start();
     until("the change is pushed", || workloads.ids().len() == 2).await;
-    assert!(placed.elapsed() < Duration::from_secs(1), "a push waits for no timer: {:?}", placed.elapsed());
+    assert!(placed.elapsed() < Duration::from_secs(1), "a push must not wait for a timer: {:?}", placed.elapsed());
     workloads.report(status(second, 4));
     until("the change is reported", || server.store.status_of(second).is_some_and(|s| s.seq == 4)).await;
 
@@ -47,9 +47,9 @@ async fn a_desired_set_reaches_the_node_and_its_report_comes_back() {
     workloads.report(status(first, 2));
     until("the next status is there", || server.store.status_of(first).is_some_and(|s| s.seq == 2)).await;
     assert_eq!(server.store.status_of(second).unwrap().seq, 4);
-    assert_eq!(workloads.sets(), sets, "a status is no reason to push");
+    assert_eq!(workloads.sets(), sets, "a status change must not trigger a push");
     assert_eq!(server.gateway.connected(), [node]);
-    until("it was heard of just now", || server.gateway.last_heard(node).unwrap() < Span::secs(3)).await;
+    until("a recent heartbeat is recorded", || server.gateway.last_heard(node).unwrap() < Span::secs(3)).await;
     agent.stop().await;
     server.stop().await;
 }
@@ -64,9 +64,9 @@ async fn changed_node_facts_are_reported_within_the_session() {
     agent.connected().await;
     for cpu in [4000, 2000] {
         agent.workloads.cpu.send_replace(cpu);
-        until("the server knows", || server.store.now().nodes[&node].facts.cpu.0 == cpu).await;
+        until("the server has the new CPU value", || server.store.now().nodes[&node].facts.cpu.0 == cpu).await;
     }
-    assert_eq!(agent.workloads.sessions.load(Ordering::Relaxed), 1, "whoever is inside a copy stays there");
+    assert_eq!(agent.workloads.sessions.load(Ordering::Relaxed), 1, "a facts change must not restart the session");
     agent.stop().await;
     server.stop().await;
 }
@@ -77,19 +77,19 @@ async fn node_can_report_only_its_own_allocations() {
     let (a_dir, b_dir) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let server = Server::start(&test, dir.path()).await;
     let (a, b) = (joined(&server, &test, a_dir.path()).await, joined(&server, &test, b_dir.path()).await);
-    let (of_a, of_b) = (server.store.place(a.node), server.store.place(b.node));
+    let (alloc_a, alloc_b) = (server.store.place(a.node), server.store.place(b.node));
     let liar = Agent::start(a, Arc::new(FakeWorkloads::default()), &test.env);
-    liar.workloads.report(status(of_b, 9));
-    liar.workloads.report(status(of_a, 1));
-    until("its own status is there", || server.store.status_of(of_a).is_some()).await;
-    assert_eq!(server.store.status_of(of_b), None);
-    assert_eq!(liar.workloads.ids(), [of_a], "it is told of its own only");
+    liar.workloads.report(status(alloc_b, 9));
+    liar.workloads.report(status(alloc_a, 1));
+    until("the node's own status is stored", || server.store.status_of(alloc_a).is_some()).await;
+    assert_eq!(server.store.status_of(alloc_b), None);
+    assert_eq!(liar.workloads.ids(), [alloc_a], "a node must receive only its own allocations");
     liar.stop().await;
     server.stop().await;
 }
 
 #[tokio::test]
-async fn an_agent_comes_back_when_its_server_restarts() {
+async fn agent_reconnects_after_its_server_restarts() {
     let (test, dir, node_dir) = (TestEnv::new(), tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let server = Server::start(&test, dir.path()).await;
     let identity = joined(&server, &test, node_dir.path()).await;
@@ -100,10 +100,14 @@ async fn an_agent_comes_back_when_its_server_restarts() {
     until("the agent has noticed", || !matches!(*agent.status.borrow(), LinkStatus::Connected { .. })).await;
     let alloc = store.place(node);
     let server = Server::start_on(&test, dir.path(), store, address).await;
-    let back = Stopwatch::start();
+    let since_restart = Stopwatch::start();
     agent.connected().await;
-    until("the change made meanwhile is there", || agent.workloads.ids() == [alloc]).await;
-    assert!(back.elapsed() < Duration::from_secs(5), "back after {:?}, longer than a lease", back.elapsed());
+    until("the change made during the outage arrives", || agent.workloads.ids() == [alloc]).await;
+    assert!(
+        since_restart.elapsed() < Duration::from_secs(5),
+        "reconnected after {:?}, which is longer than a lease",
+        since_restart.elapsed()
+    );
     agent.stop().await;
     server.stop().await;
 }
@@ -119,10 +123,10 @@ async fn a_silent_node_is_declared_down_and_comes_back_up() {
     agent.stop().await;
     // Measure from the last message, which can be well before the agent stopped if stopping waited for the disk.
     let silent = server.gateway.last_heard(node).unwrap().as_duration();
-    let (left, watch) = (Instant::now(), Stopwatch::start());
+    let (stopped_at, watch) = (Instant::now(), Stopwatch::start());
     until("the node is down", || !server.store.is_up(node)).await;
-    let (took, of_it) = (silent + left.elapsed(), watch.elapsed());
-    assert!(took > Duration::from_secs(4) && of_it < Duration::from_secs(8), "declared down after {took:?}; the lease is 5 s");
+    let (took, since_stop) = (silent + stopped_at.elapsed(), watch.elapsed());
+    assert!(took > Duration::from_secs(4) && since_stop < Duration::from_secs(8), "declared down after {took:?}; the lease is 5 s");
     let agent = Agent::start(identity, Arc::new(FakeWorkloads::default()), &test.env);
     until("the node is up", || server.store.is_up(node)).await;
     agent.stop().await;
@@ -148,8 +152,11 @@ async fn removed_node_is_disconnected_with_a_reason() {
     server.store.edit(|state| {
         state.nodes.insert(node, Arc::new(Node { key_fingerprint: vec![0; 32], ..(*row).clone() }));
     });
-    until("it is told about the key", || matches!(&*agent.status.borrow(), LinkStatus::Refused { message, .. } if message.contains("key")))
-        .await;
+    until(
+        "the agent is rejected because of its key",
+        || matches!(&*agent.status.borrow(), LinkStatus::Refused { message, .. } if message.contains("key")),
+    )
+    .await;
     // The agent keeps retrying, so restoring the record is enough.
     server.store.edit(|state| {
         state.nodes.insert(node, row);
@@ -242,14 +249,14 @@ async fn new_boot_gets_no_lease_until_the_previous_lease_expires() {
     let identity = joined(&server, &test, node_dir.path()).await;
     let first = Agent::start(identity.clone(), FakeWorkloads::exclusive("first"), &test.env);
     let leases = |agent: &Agent| agent.workloads.leases.lock().unwrap().clone();
-    until("the first has a lease", || !leases(&first).is_empty()).await;
-    let of_first = first.workloads.clone();
+    until("the first boot has a lease", || !leases(&first).is_empty()).await;
+    let first_workloads = first.workloads.clone();
     first.stop().await;
     let second = Agent::start(identity, FakeWorkloads::exclusive("second"), &test.env);
     second.connected().await;
-    let (_, over) = *of_first.leases.lock().unwrap().last().unwrap();
-    until("the second has one", || !leases(&second).is_empty()).await;
-    assert!(leases(&second)[0].0 >= over, "both had one: {:?}, {over:?}", leases(&second)[0]);
+    let (_, first_expiry) = *first_workloads.leases.lock().unwrap().last().unwrap();
+    until("the second boot has a lease", || !leases(&second).is_empty()).await;
+    assert!(leases(&second)[0].0 >= first_expiry, "the leases overlap: {:?}, {first_expiry:?}", leases(&second)[0]);
     second.stop().await;
     server.stop().await;
 }
@@ -263,7 +270,11 @@ async fn server_without_a_leader_disconnects_its_agents() {
     agent.connected().await;
     server.store.lead(false);
     until("the session is closed", || server.gateway.connected().is_empty()).await;
-    until("the agent says so", || matches!(&*agent.status.borrow(), LinkStatus::Disconnected { reason } if reason.contains("lead"))).await;
+    until(
+        "the agent reports that there is no leader",
+        || matches!(&*agent.status.borrow(), LinkStatus::Disconnected { reason } if reason.contains("lead")),
+    )
+    .await;
     server.store.lead(true);
     agent.connected().await;
     agent.stop().await;
@@ -355,24 +366,24 @@ async fn logs_stream_with_backpressure_and_stop_when_the_reader_leaves() {
     let mut lines = server.gateway.logs(node, request(alloc, false)).await.unwrap();
     let sent = || agent.workloads.lines_sent.load(Ordering::Relaxed);
     let mut before = u64::MAX;
-    let mut still = 0;
-    while still < 20 {
+    let mut idle_polls = 0;
+    while idle_polls < 20 {
         tokio::time::sleep(Duration::from_millis(20)).await;
-        still = if sent() == before { still + 1 } else { 0 };
+        idle_polls = if sent() == before { idle_polls + 1 } else { 0 };
         before = sent();
     }
-    assert!(before < 2000, "{before} lines were read ahead of a reader that reads none");
+    assert!(before < 2000, "{before} lines were read ahead of a stalled reader");
     // A stalled log stream blocks neither heartbeats nor reports.
     let placed = server.store.place(node);
-    until("a push arrives beside a stuck log", || agent.workloads.ids() == [placed]).await;
-    let mut seen = 0u32;
+    until("a push arrives while a log stream is stalled", || agent.workloads.ids() == [placed]).await;
+    let mut received = 0u32;
     while let Some(chunk) = tokio::time::timeout(WAIT_TIMEOUT, lines.recv()).await.unwrap() {
         for line in chunk.lines {
-            assert!(line.text.starts_with(&format!("line {seen} ")));
-            seen += 1;
+            assert!(line.text.starts_with(&format!("line {received} ")));
+            received += 1;
         }
     }
-    assert_eq!(seen, LINES);
+    assert_eq!(received, LINES);
 
     // Following an idle log starts immediately, and dropping the stream stops it on the agent.
     *agent.workloads.lines.lock().unwrap() = Some((alloc, 0));
@@ -403,7 +414,7 @@ async fn older_generation_is_neither_sent_nor_accepted() {
             state.tokens.remove(&TokenId(uuid::Uuid::nil()));
         });
     }
-    until("the set comes once the server has caught up", || workloads.ids() == [alloc]).await;
+    until("the desired set arrives after the server has caught up", || workloads.ids() == [alloc]).await;
     assert_eq!(workloads.refused.load(Ordering::Relaxed), 0);
     agent.stop().await;
 
@@ -430,9 +441,9 @@ async fn older_generation_is_neither_sent_nor_accepted() {
     assert_eq!(hello.generation, 0);
     writer.send(Welcome { version: 1, cluster, heartbeat: Span::secs(1) }).await.unwrap();
     writer.send(DesiredSetFrame { generation: 50, allocs: vec![] }).await.unwrap();
-    until("the newer is taken", || workloads.sets() == 1).await;
+    until("the newer set is accepted", || workloads.sets() == 1).await;
     writer.send(DesiredSetFrame { generation: 49, allocs: vec![] }).await.unwrap();
-    until("the older is refused", || workloads.refused.load(Ordering::Relaxed) == 1).await;
+    until("the older set is rejected", || workloads.refused.load(Ordering::Relaxed) == 1).await;
     assert_eq!(workloads.generation.load(Ordering::Relaxed), 50);
     writer.send(Ping { n: 77 }).await.unwrap();
     loop {

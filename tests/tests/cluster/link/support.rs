@@ -39,7 +39,7 @@ pub const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 pub async fn until(what: &str, mut condition: impl FnMut() -> bool) {
     let deadline = Instant::now() + WAIT_TIMEOUT;
     while !condition() {
-        assert!(Instant::now() < deadline, "gave up waiting until {what}");
+        assert!(Instant::now() < deadline, "timed out waiting until {what}");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }
@@ -123,8 +123,8 @@ impl TestStore {
         };
         Arc::new(store)
     }
-    pub fn lead(&self, leads: bool) {
-        self.leader.store(leads, Ordering::Relaxed);
+    pub fn lead(&self, is_leader: bool) {
+        self.leader.store(is_leader, Ordering::Relaxed);
     }
     /// Modifies the state directly and advances the index, as a command would.
     pub fn edit(&self, change: impl FnOnce(&mut State)) {
@@ -189,9 +189,9 @@ impl TestStore {
     pub fn commit(&self, proposal: Proposal) -> ApplyResult {
         let mut state = self.state.lock().unwrap();
         let index = state.index + 1;
-        let answer = state.apply(index, proposal);
+        let result = state.apply(index, proposal);
         self.applied.send_replace(index);
-        answer
+        result
     }
 }
 
@@ -295,7 +295,7 @@ pub struct FakeWorkloads {
     pub accepted: Mutex<Vec<DesiredSetFrame>>,
     pub generation: AtomicU64,
     pub refused: AtomicU64,
-    pub full: Mutex<Vec<AllocStatus>>,
+    pub full_statuses: Mutex<Vec<AllocStatus>>,
     queue: Mutex<VecDeque<AllocStatus>>,
     wake: Notify,
     /// The one allocation that has logs, and its number of lines.
@@ -380,7 +380,7 @@ impl AllocHandler for FakeWorkloads {
         })
     }
     fn full_report(&self) -> Report {
-        self.batch(self.full.lock().unwrap().clone())
+        self.batch(self.full_statuses.lock().unwrap().clone())
     }
     fn next_report(&self) -> BoxFuture<'_, Report> {
         Box::pin(async move {
@@ -422,8 +422,10 @@ impl LogHandler for FakeWorkloads {
     fn logs(&self, request: LogRequest, out: mpsc::Sender<LogChunk>) -> BoxFuture<'_, Result<(), LogError>> {
         Box::pin(async move {
             let _follower = request.follow.then(|| Arc::clone(&self.log_followers));
-            let held = *self.lines.lock().unwrap();
-            let Some((_, count)) = held.filter(|(id, _)| *id == request.alloc) else { return Err(LogError::NoSuchAlloc(request.alloc)) };
+            let available = *self.lines.lock().unwrap();
+            let Some((_, count)) = available.filter(|(id, _)| *id == request.alloc) else {
+                return Err(LogError::NoSuchAlloc(request.alloc));
+            };
             for n in 0..count {
                 let line = LogLine { at: Timestamp(u64::from(n)), stderr: false, text: format!("line {n} {}", "x".repeat(1000)) };
                 if out.send(LogChunk { lines: vec![line] }).await.is_err() {

@@ -140,7 +140,7 @@ fn maven_builds_a_jar() {
 
 const SOLUTION: &str = r#"Project("{FAE04EC0}") = "Web", "src\Web\Web.csproj", "{1}""#;
 
-const SHARP: &str = r#"var app = WebApplication.Create(args);
+const CSHARP: &str = r#"var app = WebApplication.Create(args);
 app.MapGet("/", () => app.Configuration["Said"]);
 app.Run();
 "#;
@@ -158,7 +158,7 @@ fn dotnet_publishes_the_web_project_of_a_solution() {
     let files = [
         ("Shop.sln", SOLUTION),
         ("src/Web/Web.csproj", project.as_str()),
-        ("src/Web/Program.cs", SHARP),
+        ("src/Web/Program.cs", CSHARP),
         // This file is published beside the program, and is found only from that directory.
         ("src/Web/appsettings.json", "{ \"Said\": \"built\" }"),
     ];

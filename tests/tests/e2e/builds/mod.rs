@@ -20,7 +20,7 @@ use crate::support::host_address;
 
 /// Prefixes of the environment variables that point package managers at their registries. Corporate nodes have such
 /// settings too.
-const SETTINGS: [&str; 14] = [
+const REGISTRY_ENV_PREFIXES: [&str; 14] = [
     "PIP_",
     "UV_",
     "NPM_",
@@ -36,7 +36,7 @@ const SETTINGS: [&str; 14] = [
     "HTTP_PROXY",
     "HTTPS_PROXY",
 ];
-const HOME: [&str; 5] = [".npmrc", ".cargo/config.toml", ".config/pip/pip.conf", ".config/uv/uv.toml", ".m2/settings.xml"];
+const HOME_CONFIG_FILES: [&str; 5] = [".npmrc", ".cargo/config.toml", ".config/pip/pip.conf", ".config/uv/uv.toml", ".m2/settings.xml"];
 
 /// Starts a single-node cluster whose builds get this machine's package manager settings.
 fn cluster() -> Sandbox {
@@ -48,13 +48,13 @@ fn cluster_with(prepare_home: impl FnOnce(&Path)) -> Sandbox {
     let mut sandbox = Sandbox::new();
     let home = sandbox.path("build-home");
     fs::create_dir(&home).unwrap();
-    let own = PathBuf::from(std::env::var_os("HOME").unwrap_or_default());
-    for file in HOME.iter().filter(|file| own.join(file).is_file()) {
+    let user_home = PathBuf::from(std::env::var_os("HOME").unwrap_or_default());
+    for file in HOME_CONFIG_FILES.iter().filter(|file| user_home.join(file).is_file()) {
         fs::create_dir_all(home.join(file).parent().unwrap()).unwrap();
-        fs::copy(own.join(file), home.join(file)).unwrap();
+        fs::copy(user_home.join(file), home.join(file)).unwrap();
     }
     prepare_home(&home);
-    let env = std::env::vars().filter(|(key, _)| SETTINGS.iter().any(|begin| key.starts_with(begin)));
+    let env = std::env::vars().filter(|(key, _)| REGISTRY_ENV_PREFIXES.iter().any(|prefix| key.starts_with(prefix)));
     let env: String = env.map(|(key, value)| format!("{key} = {value:?}\n")).collect();
     let agent = sandbox.path("dev").join("agent");
     fs::create_dir_all(&agent).unwrap();
@@ -81,8 +81,8 @@ fn deploy_and_get(sandbox: &Sandbox, name: &str, files: &[(&str, &str)]) -> Stri
     fs::create_dir_all(&dir).unwrap();
     write(&dir, files);
     let out = sandbox.run(&["deploy", dir.to_str().unwrap()]).expect(0);
-    let copies = sandbox.ready_replicas(name, 1);
-    let (status, body) = wait_for("an answer", || http_get(port_of(&copies[0]), "/").ok().filter(|(status, _)| *status > 0));
+    let replicas = sandbox.ready_replicas(name, 1);
+    let (status, body) = wait_for("an answer", || http_get(port_of(&replicas[0]), "/").ok().filter(|(status, _)| *status > 0));
     assert_eq!(status, 200, "{body}\n{}", out.all());
     body
 }
@@ -98,8 +98,8 @@ fn python_is_built_once_and_caches_its_dependencies() {
     assert_eq!(builds(&sandbox).len(), 1);
 
     let dir = sandbox.path("snake");
-    let again = sandbox.run(&["deploy", dir.to_str().unwrap()]).expect(0);
-    assert!(again.stderr.contains("already up to date"), "{}", again.all());
+    let redeploy = sandbox.run(&["deploy", dir.to_str().unwrap()]).expect(0);
+    assert!(redeploy.stderr.contains("already up to date"), "{}", redeploy.all());
     assert_eq!(builds(&sandbox).len(), 1, "an unchanged source is not built again");
 
     let changed = BOTTLE.replace("'built'", "'other'");
@@ -132,8 +132,8 @@ fn build_steps_can_run_optimus_from_an_inaccessible_directory() {
     let hidden = sandbox.project("bin", &[]);
     fs::set_permissions(&hidden, fs::Permissions::from_mode(0o700)).unwrap();
     let programs = ["optimus", "optimus-runner"].map(|name| sandbox.bin.join(name));
-    let put = |how: &str| Command::new("cp").arg(how).args(&programs).arg(&hidden).output().unwrap().status.success();
-    assert!(put("--link") || put("--force"));
+    let copy_with = |flag: &str| Command::new("cp").arg(flag).args(&programs).arg(&hidden).output().unwrap().status.success();
+    assert!(copy_with("--link") || copy_with("--force"));
     sandbox.bin = hidden;
     sandbox.dev(&[]);
     let said = deploy_failing_build(&sandbox, "asking", r#"["optimus --version", "exit 3"]"#);
@@ -168,8 +168,8 @@ fn misbehaving_build_is_contained_and_cleaned_up() {
     wait_for("the end of a build that prints a gigabyte", || {
         builds(&sandbox).iter().any(|build| build["workload"] == "printing" && build["phase"] == "failed").then_some(())
     });
-    let kept = sandbox.run(&["builds", "printing"]).expect(0).stdout;
-    assert!((1 << 20..20 << 20).contains(&kept.len()), "{} bytes were kept", kept.len());
+    let build_log = sandbox.run(&["builds", "printing"]).expect(0).stdout;
+    assert!((1 << 20..20 << 20).contains(&build_log.len()), "{} bytes were kept", build_log.len());
 
     let said = deploy_failing_build(&sandbox, "greedy", r#"{ steps = ["head -c 200M /dev/zero | tail"], memory = "32M" }"#);
     assert!(said.contains("out of memory"), "{said}");
@@ -190,11 +190,11 @@ fn misbehaving_build_is_contained_and_cleaned_up() {
     let dir = sandbox.path("dev").join("agent/builds");
     for build in builds(&sandbox) {
         let id = build["id"].as_str().unwrap();
-        let of_it =
+        let is_build_process =
             |pid: fs::DirEntry| fs::read_to_string(pid.path().join("cgroup")).is_ok_and(|groups| groups.contains(&format!("build.{id}")));
         wait_for("the directories and processes of a build to go", || {
-            let runs = fs::read_dir("/proc").unwrap().flatten().any(of_it);
-            (!runs && !dir.join(id).join("app").exists()).then_some(())
+            let is_running = fs::read_dir("/proc").unwrap().flatten().any(is_build_process);
+            (!is_running && !dir.join(id).join("app").exists()).then_some(())
         });
     }
 }
@@ -247,7 +247,7 @@ fn oversized_and_malicious_sources_are_rejected() {
     spec["workloads"]["built"]["artifact"] = spec["workloads"]["slip"]["artifact"].clone();
     sandbox.run(&["api", "POST", "/v1/deploy", &spec.to_string()]).expect(0);
     for (kind, expected) in kinds {
-        let is_reported = || sandbox.replicas(kind).iter().any(|copy| copy.to_string().contains(expected)).then_some(());
+        let is_reported = || sandbox.replicas(kind).iter().any(|replica| replica.to_string().contains(expected)).then_some(());
         wait_for(&format!("what is wrong with the source of {kind}"), is_reported);
     }
     wait_for("the end of the build", || {
@@ -290,7 +290,7 @@ fn build_moves_to_another_node_on_failure_and_can_be_cancelled() {
     sandbox.process(index).kill();
     fs::write(open, "").unwrap();
     sandbox.ready_replicas("slow", 1);
-    assert_eq!(sandbox.process(deploy).wait(), Some(0), "who deployed it has waited for all of it");
+    assert_eq!(sandbox.process(deploy).wait(), Some(0), "the deploy command must wait for the retried build");
     wait_for("what was made", || sandbox.run(&["logs", "slow"]).stdout.contains("done").then_some(()));
     let build = &builds(&sandbox)[0];
     assert_eq!((build["id"].as_str(), build["phase"].as_str()), (Some(id.as_str()), Some("succeeded")));
@@ -314,9 +314,9 @@ fn a_build_reaches_neither_the_host_nor_the_control_plane() {
     let sandbox = cluster();
     let host = TcpListener::bind("0.0.0.0:0").unwrap();
     let port = host.local_addr().unwrap().port();
-    let own = host_address();
+    let host_ip = host_address();
     let script = format!(
-        "import socket\nfor to in [('127.0.0.1', {port}), ('{own}', {port}), ('127.0.0.1', {})]:\n    \
+        "import socket\nfor to in [('127.0.0.1', {port}), ('{host_ip}', {port}), ('127.0.0.1', {})]:\n    \
          try:\n        link = socket.create_connection(to, 3); link.sendall(b'x'); link.settimeout(3); print('reached', to, link.recv(1))\n    \
          except OSError as error: print('refused', to, error)\nraise SystemExit(1)\n",
         sandbox.api_port
@@ -325,11 +325,11 @@ fn a_build_reaches_neither_the_host_nor_the_control_plane() {
         let text = format!("name = \"curious\"\nrun = \"true\"\nbuild = {{ steps = [\"python3 look.py\"], network = \"{network}\" }}\n");
         let dir = sandbox.project("curious", &[("optimus.toml", &text), ("look.py", &script)]);
         let said = sandbox.run(&["deploy", dir.to_str().unwrap()]).all();
-        assert!(said.contains("refused ('127.0.0.1'") && said.contains(&format!("refused ('{own}'")), "{said}");
+        assert!(said.contains("refused ('127.0.0.1'") && said.contains(&format!("refused ('{host_ip}'")), "{said}");
         assert!(!said.contains("reached ("), "{said}");
     }
     host.set_nonblocking(true).unwrap();
-    assert!(host.accept().is_err(), "nobody came");
+    assert!(host.accept().is_err(), "the build must not connect to the host");
 }
 
 #[test]
@@ -342,7 +342,7 @@ fn intercepted_connections_keep_their_original_destination() {
         let own = TcpListener::bind("127.0.0.1:0").unwrap();
         TcpStream::connect(own.local_addr().unwrap()).unwrap();
         own.accept().unwrap();
-        assert!(TcpStream::connect("127.0.0.1:9").is_err(), "its own loopback is its own");
+        assert!(TcpStream::connect("127.0.0.1:9").is_err(), "the namespace must have its own loopback");
         let mut stream = TcpStream::connect_timeout(&"203.0.113.7:8443".parse().unwrap(), Duration::from_secs(5)).unwrap();
         stream.write_all(b"x").unwrap();
     });

@@ -21,39 +21,39 @@ const FAULTS: [(&str, &[&str]); 4] = [
 /// Runs all four faults with all three strategies concurrently.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn broken_release_is_rolled_back_with_a_reason() {
-    let world = TestCluster::new();
+    let cluster = TestCluster::new();
     let mut cases = Vec::new();
     for (strategy, update) in STRATEGIES {
-        for (fault, words) in FAULTS {
+        for (fault, expected) in FAULTS {
             // Only the broken release gets a short deadline. It is long enough for the fault to show on a busy machine.
             let (good, bad) = (format!("update = {{ {update} }}"), format!("update = {{ {update}, deadline = \"15s\" }}"));
-            cases.push((format!("{fault}-{strategy}"), fault, good, bad, words));
+            cases.push((format!("{fault}-{strategy}"), fault, good, bad, expected));
         }
     }
-    let web = |name, mode, more| WebService { mode, cpu: "0.03", ..WebService::new(name, 2, "v1", more) };
+    let web = |name, mode, extra| WebService { mode, cpu: "0.03", ..WebService::new(name, 2, "v1", extra) };
     let good: Vec<WebService<'_>> = cases.iter().map(|(name, _, update, ..)| web(name, "ok", update)).collect();
-    world.deploy("all", &good);
+    cluster.deploy("all", &good);
     let names: Vec<&str> = cases.iter().map(|(name, ..)| name.as_str()).collect();
-    let edge = world.edge("edge", &names).await;
+    let edge = cluster.edge("edge", &names).await;
     let mut before = Vec::new();
     for name in &names {
-        world.wait_phase(name, &["done"]).await;
+        cluster.wait_phase(name, &["done"]).await;
         wait_routed(&edge, name, 2).await;
-        before.push(world.pids(name));
+        before.push(cluster.pids(name));
     }
     let bad: Vec<WebService<'_>> =
         cases.iter().map(|(name, fault, _, update, _)| WebService { version: "v2", ..web(name, fault, update) }).collect();
-    world.deploy("all", &bad);
-    for ((name, .., words), pids) in cases.iter().zip(before) {
-        let ended = world.wait_phase(name, &["rolled_back"]).await;
+    cluster.deploy("all", &bad);
+    for ((name, .., expected), pids) in cases.iter().zip(before) {
+        let ended = cluster.wait_phase(name, &["rolled_back"]).await;
         let message = reason_message(&ended["reason"]);
-        assert!(words.iter().all(|word| message.contains(word)), "{name}: the reason names {words:?}: {message}");
+        assert!(expected.iter().all(|word| message.contains(word)), "{name}: the reason names {expected:?}: {message}");
         assert_eq!(ended["from_release"], 1, "{ended:#}");
         // The old release kept running throughout, and receives all traffic again.
-        let seen = wait_routed(&edge, name, 2).await;
-        world.expect_intact(name, &pids, 1, &seen);
-        let listed = world.sandbox.run(&["deployments", "list", name]).expect(0).stdout;
-        assert!(listed.contains("rolled") && listed.contains(words[0]), "{listed}");
+        let endpoints = wait_routed(&edge, name, 2).await;
+        cluster.expect_intact(name, &pids, 1, &endpoints);
+        let listed = cluster.sandbox.run(&["deployments", "list", name]).expect(0).stdout;
+        assert!(listed.contains("rolled") && listed.contains(expected[0]), "{listed}");
     }
 }
 

@@ -22,49 +22,49 @@ fn limits(replica: &Value) -> (&Value, &Value) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn limits_are_resized_in_place_but_not_below_current_usage() {
-    let world = TestCluster::new();
-    let held = "labels = { team = \"shop\" }";
-    world.deploy("web", &[WebService { cpu: "0.2", memory: "32M..128M", mode: "ok", ..WebService::new("web", 2, "v1", held) }]);
-    world.wait_phase("web", &["done"]).await;
-    let pids = world.pids("web");
+    let cluster = TestCluster::new();
+    let labels = "labels = { team = \"shop\" }";
+    cluster.deploy("web", &[WebService { cpu: "0.2", memory: "32M..128M", mode: "ok", ..WebService::new("web", 2, "v1", labels) }]);
+    cluster.wait_phase("web", &["done"]).await;
+    let pids = cluster.pids("web");
     let limit = |pid: i32| cgroup_value(pid, "memory", "memory.limit_in_bytes") >> 20;
     assert_eq!(pids.iter().map(|pid| limit(*pid)).collect::<Vec<_>>(), [128, 128]);
 
     // Raise the limits in place.
-    world.sandbox.run(&["scale", "web", "--cpu", "0.3", "--memory", "64M..256M"]).expect(0);
-    let done = world.wait_phase("web", &["done"]).await;
+    cluster.sandbox.run(&["scale", "web", "--cpu", "0.3", "--memory", "64M..256M"]).expect(0);
+    let done = cluster.wait_phase("web", &["done"]).await;
     assert_eq!((done["trigger"].as_str(), done["release"].as_u64()), (Some("resize"), Some(2)));
-    assert_eq!(world.pids("web"), pids, "nothing was restarted");
+    assert_eq!(cluster.pids("web"), pids, "nothing was restarted");
     assert_eq!(pids.iter().map(|pid| limit(*pid)).collect::<Vec<_>>(), [256, 256]);
     assert_eq!(cgroup_value(pids[0], "cpu", "cpu.cfs_quota_us") * 1000 / cgroup_value(pids[0], "cpu", "cpu.cfs_period_us"), 300);
-    for copy in world.sandbox.replicas("web") {
+    for copy in cluster.sandbox.replicas("web") {
         assert_eq!(limits(&copy), (&Value::from(0.3), &Value::from(256 << 20)), "{copy:#}");
         assert_eq!((&copy["restarts"], &copy["release"]), (&Value::from(0), &Value::from(2)));
     }
-    assert!(world.sandbox.run(&["explain", "web-0"]).expect(0).stdout.contains("256 MiB"), "explain names the limits");
+    assert!(cluster.sandbox.run(&["explain", "web-0"]).expect(0).stdout.contains("256 MiB"), "explain names the limits");
 
     // Lower the limits through a deploy, also in place.
-    world.deploy("web", &[WebService { cpu: "0.2", memory: "32M..96M", mode: "ok", ..WebService::new("web", 2, "v1", held) }]);
-    world.wait_phase("web", &["done"]).await;
-    assert_eq!((world.pids("web"), limit(pids[1])), (pids.clone(), 96));
+    cluster.deploy("web", &[WebService { cpu: "0.2", memory: "32M..96M", mode: "ok", ..WebService::new("web", 2, "v1", labels) }]);
+    cluster.wait_phase("web", &["done"]).await;
+    assert_eq!((cluster.pids("web"), limit(pids[1])), (pids.clone(), 96));
 
     // A limit below the current usage is rejected, reported and rolled back.
-    world.deploy(
+    cluster.deploy(
         "big",
         &[WebService { cpu: "0.1", memory: "64M..128M", version: "v1\", WEB_HOLD = \"64", ..WebService::new("big", 1, "", "") }],
     );
-    world.wait_phase("big", &["done"]).await;
-    let big = world.pids("big");
-    world.sandbox.run(&["scale", "big", "--memory", "32M"]).expect(6);
-    let ended = world.wait_phase("big", &["rolled_back"]).await;
+    cluster.wait_phase("big", &["done"]).await;
+    let big = cluster.pids("big");
+    cluster.sandbox.run(&["scale", "big", "--memory", "32M"]).expect(6);
+    let ended = cluster.wait_phase("big", &["rolled_back"]).await;
     let why = ended["reason"]["message"].as_str().unwrap();
     assert!(why.contains("cannot enforce") && why.contains("memory"), "{why}");
-    until("the old limits to be told", async || {
-        let copy = world.sandbox.replicas("big").remove(0);
+    until("the old limits to be reported", async || {
+        let copy = cluster.sandbox.replicas("big").remove(0);
         (copy["limits"]["memory_limit"] == 128 << 20 && copy["release"] == 1 && copy["reason"].is_null()).then_some(())
     })
     .await;
-    assert_eq!((world.pids("big"), limit(big[0])), (big.clone(), 128));
-    let nothing = world.sandbox.run(&["scale", "web", "--memory", "128K"]);
-    assert!(nothing.code != 0 && nothing.stderr.contains("memory"), "{}", nothing.all());
+    assert_eq!((cluster.pids("big"), limit(big[0])), (big.clone(), 128));
+    let too_small = cluster.sandbox.run(&["scale", "web", "--memory", "128K"]);
+    assert!(too_small.code != 0 && too_small.stderr.contains("memory"), "{}", too_small.all());
 }

@@ -15,24 +15,24 @@ const POLL: Duration = Duration::from_millis(10);
 /// A workload that runs the test web server in one of its modes.
 pub struct WebService<'a> {
     pub name: &'a str,
-    pub copies: u32,
+    pub replicas: u32,
     pub version: &'a str,
     pub mode: &'a str,
     /// The CPU cores, in project file syntax. `memory` is the reservation and limit.
     pub cpu: &'a str,
     pub memory: &'a str,
     /// Extra lines for the workload's table in the project file.
-    pub more: &'a str,
+    pub extra_lines: &'a str,
 }
 
 impl<'a> WebService<'a> {
     /// A healthy workload.
     pub fn new(name: &'a str, copies: u32, version: &'a str, more: &'a str) -> WebService<'a> {
-        WebService { name, copies, version, mode: "ok", cpu: "0.05", memory: "8M..32M", more }
+        WebService { name, replicas: copies, version, mode: "ok", cpu: "0.05", memory: "8M..32M", extra_lines: more }
     }
 
     fn table(&self) -> String {
-        let WebService { name, copies, version, mode, cpu, memory, more } = self;
+        let WebService { name, replicas: copies, version, mode, cpu, memory, extra_lines: more } = self;
         let program = bin_dir().join("optimus-test-web");
         format!(
             "[service.{name}]\nrun = [\"{}\"]\ncopies = {copies}\nport = \"auto\"\ncpu = {cpu}\nmemory = \"{memory}\"\nhealth = {{ http = \"/healthz\", interval = \"100ms\" }}\nrestart = {{ delay = \"100ms\", delay_max = \"100ms\" }}\nenv = {{ WEB_MODE = \"{mode}\", WEB_VERSION = \"{version}\", WEB_DELAY_MS = \"5\" }}\n{more}\n",
@@ -76,10 +76,10 @@ impl TestCluster {
 
     async fn get(&self, path: &str) -> Value {
         // Retry, because a connection can time out on an overloaded machine.
-        let answered = async || self.api.get(0, path, WAIT_TIMEOUT).await.ok().filter(|answer| !answer.is_retryable());
-        let answer = until(path, answered).await;
-        assert!(answer.is_success(), "{path}: {} {}", answer.status, answer.body);
-        answer.body
+        let try_get = async || self.api.get(0, path, WAIT_TIMEOUT).await.ok().filter(|response| !response.is_retryable());
+        let response = until(path, try_get).await;
+        assert!(response.is_success(), "{path}: {} {}", response.status, response.body);
+        response.body
     }
 
     /// The newest deployment of a workload.
@@ -112,13 +112,13 @@ impl TestCluster {
     /// Asserts that exactly these processes run, that they are ready and on `release`, and that the router weights them
     /// equally.
     #[track_caller]
-    pub fn expect_intact(&self, workload: &str, pids: &[i32], release: u64, seen: &EndpointView) {
+    pub fn expect_intact(&self, workload: &str, pids: &[i32], release: u64, view: &EndpointView) {
         let copies = self.sandbox.replicas(workload);
         assert_eq!(self.pids(workload), pids, "{workload}: {copies:#?}");
         assert!(copies.iter().all(|c| c["ready"] == true && c["release"] == release), "{workload}: {copies:#?}");
-        let weights: BTreeSet<u32> = seen.set.endpoints.iter().map(|e| e.weight).collect();
-        assert!(weights.len() == 1 && !weights.contains(&0), "{workload}: {seen:?}");
-        assert!(seen.releases.values().all(|r| *r == release), "{workload}: {seen:?}");
+        let weights: BTreeSet<u32> = view.set.endpoints.iter().map(|e| e.weight).collect();
+        assert!(weights.len() == 1 && !weights.contains(&0), "{workload}: {view:?}");
+        assert!(view.releases.values().all(|r| *r == release), "{workload}: {view:?}");
     }
 }
 
@@ -134,7 +134,7 @@ pub async fn until<T>(what: &str, mut condition: impl AsyncFnMut() -> Option<T>)
         if let Some(value) = condition().await {
             return value;
         }
-        assert!(Instant::now() < end, "gave up waiting for {what}");
+        assert!(Instant::now() < end, "timed out waiting for {what}");
         tokio::time::sleep(POLL).await;
     }
 }
@@ -142,8 +142,8 @@ pub async fn until<T>(what: &str, mut condition: impl AsyncFnMut() -> Option<T>)
 /// Waits until the router has `n` endpoints for a workload, all with a positive weight.
 pub async fn wait_routed(edge: &EdgeRouter, workload: &str, n: usize) -> EndpointView {
     until(&format!("{n} endpoints of {workload}"), async || {
-        let seen = edge.endpoints(workload);
-        (seen.set.endpoints.len() == n && seen.set.endpoints.iter().all(|e| e.weight > 0)).then_some(seen)
+        let view = edge.endpoints(workload);
+        (view.set.endpoints.len() == n && view.set.endpoints.iter().all(|e| e.weight > 0)).then_some(view)
     })
     .await
 }

@@ -111,15 +111,15 @@ impl OutputStore {
     pub fn resume(&mut self) -> i32 {
         self.next = self.position;
         self.pending.clear();
-        self.catch_up = self.position.streams.map(|at| CatchUp { active: at.ns > 0, seen: 0 });
+        self.catch_up = self.position.streams.map(|cursor| CatchUp { active: cursor.ns > 0, seen: 0 });
         self.partial_line = [false; 2];
-        let newest = self.position.streams.iter().map(|at| at.ns).max().unwrap_or(0);
+        let newest = self.position.streams.iter().map(|cursor| cursor.ns).max().unwrap_or(0);
         i32::try_from((newest / 1_000_000_000).saturating_sub(SKEW_SECS)).unwrap_or(0)
     }
 
     /// Buffers one message from the engine: a timestamp, a space, and a complete or partial line.
-    pub fn push(&mut self, piece: &LogOutput) {
-        let (stream, message) = match piece {
+    pub fn push(&mut self, fragment: &LogOutput) {
+        let (stream, message) = match fragment {
             LogOutput::StdErr { message } => (1, message),
             LogOutput::StdOut { message } | LogOutput::Console { message } | LogOutput::StdIn { message } => (0, message),
         };
@@ -134,25 +134,25 @@ impl OutputStore {
         if self.is_already_stored(stream, ns) {
             return;
         }
-        let at = &mut self.next.streams[stream];
-        *at = if at.ns == ns { StreamCursor { ns, count: at.count + 1 } } else { StreamCursor { ns, count: 1 } };
-        let (text, whole) = match text.strip_suffix(b"\n") {
+        let cursor = &mut self.next.streams[stream];
+        *cursor = if cursor.ns == ns { StreamCursor { ns, count: cursor.count + 1 } } else { StreamCursor { ns, count: 1 } };
+        let (text, is_complete) = match text.strip_suffix(b"\n") {
             Some(line) => (line, true),
             None => (text, false),
         };
         // A lone newline after an exactly full fragment is not an additional line.
-        let only_the_end = self.partial_line[stream] && text.is_empty() && whole;
-        self.partial_line[stream] = !whole;
-        if only_the_end {
+        let is_newline_after_split = self.partial_line[stream] && text.is_empty() && is_complete;
+        self.partial_line[stream] = !is_complete;
+        if is_newline_after_split {
             return;
         }
         let letter = if stream == 1 { 'E' } else { 'O' };
-        let mut pieces = text.chunks(FRAGMENT_MAX);
-        let first = pieces.next().unwrap_or_default(); // an empty line also counts
-        for piece in std::iter::once(first).chain(pieces) {
+        let mut fragments = text.chunks(FRAGMENT_MAX);
+        let first = fragments.next().unwrap_or_default(); // an empty line also counts
+        for fragment in std::iter::once(first).chain(fragments) {
             self.pending.extend_from_slice(format!("{} {letter} ", ns / 1_000_000).as_bytes());
             // Store one line per fragment: an embedded newline would be read as a new record.
-            self.pending.extend(piece.iter().map(|b| if *b == b'\n' { b' ' } else { *b }));
+            self.pending.extend(fragment.iter().map(|b| if *b == b'\n' { b' ' } else { *b }));
             self.pending.push(b'\n');
         }
     }

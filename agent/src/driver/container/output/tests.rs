@@ -23,8 +23,8 @@ fn lines(dir: &Path) -> Vec<String> {
 
 fn push_all(store: &mut OutputStore, messages: &[LogOutput]) {
     store.resume();
-    for piece in messages {
-        store.push(piece);
+    for message in messages {
+        store.push(message);
     }
     store.flush().unwrap();
 }
@@ -38,7 +38,7 @@ fn lines_keep_the_engines_time_and_stream() {
     store.push(&log_message(true, 1_700_000_000_124_000_000, "\n"));
     store.flush().unwrap();
     assert_eq!(lines(dir.path()), ["1700000000123 O hello world", "1700000000124 E "]);
-    assert_eq!(store.resume(), 1_699_999_990, "some seconds back, for the other stream");
+    assert_eq!(store.resume(), 1_699_999_990, "the request must start earlier, to cover skew between the streams");
 }
 
 #[test]
@@ -99,9 +99,9 @@ fn segments_stay_within_the_budget_and_go_oldest_first() {
         }
     }
     store.flush().unwrap();
-    let held = segments::list_run_dir(dir.path()).unwrap();
-    assert_eq!(held.len() as u64, SEGMENTS);
-    let bytes: u64 = held.iter().map(|(_, path)| fs::metadata(path).unwrap().len()).sum();
+    let stored_segments = segments::list_run_dir(dir.path()).unwrap();
+    assert_eq!(stored_segments.len() as u64, SEGMENTS);
+    let bytes: u64 = stored_segments.iter().map(|(_, path)| fs::metadata(path).unwrap().len()).sum();
     assert!(bytes <= SIZE.0 / 2, "{bytes}");
     assert!(lines(dir.path()).last().unwrap().ends_with("line 4999"));
 }

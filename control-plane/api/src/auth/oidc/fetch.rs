@@ -84,23 +84,23 @@ pub fn parse_certificates(pem: &str) -> Result<Vec<Certificate>, String> {
 
 pub async fn discover(client: &Client, issuer: &str) -> Result<DiscoveryDocument, FetchError> {
     let url = format!("{}/.well-known/openid-configuration", issuer.trim_end_matches('/'));
-    let found: DiscoveryDocument = send_json(client.get(url)).await?;
-    if found.issuer != issuer {
+    let document: DiscoveryDocument = send_json(client.get(url)).await?;
+    if document.issuer != issuer {
         // Otherwise the provider could impersonate another issuer.
         return Err(FetchError::Unavailable(format!(
             "the discovery document has issuer `{}`, expected `{issuer}`",
-            found.issuer.chars().take(200).collect::<String>()
+            document.issuer.chars().take(200).collect::<String>()
         )));
     }
-    Ok(found)
+    Ok(document)
 }
 
-pub async fn keys(client: &Client, found: &DiscoveryDocument) -> Result<Vec<Jwk>, FetchError> {
+pub async fn keys(client: &Client, document: &DiscoveryDocument) -> Result<Vec<Jwk>, FetchError> {
     #[derive(Deserialize)]
     struct Set {
         keys: Vec<serde_json::Value>,
     }
-    let set: Set = send_json(client.get(&found.jwks_uri)).await?;
+    let set: Set = send_json(client.get(&document.jwks_uri)).await?;
     // Skip keys of unknown types, which may appear next to supported ones.
     Ok(set.keys.into_iter().filter_map(|key| serde_json::from_value(key).ok()).collect())
 }
@@ -115,18 +115,18 @@ pub async fn send_json<T: DeserializeOwned>(request: RequestBuilder) -> Result<T
     let mut response = client.execute(request).await.map_err(unavailable)?;
     let status = response.status();
     let mut body = Vec::new();
-    while let Some(piece) = response.chunk().await.map_err(unavailable)? {
-        if body.len() + piece.len() > RESPONSE_MAX {
+    while let Some(bytes) = response.chunk().await.map_err(unavailable)? {
+        if body.len() + bytes.len() > RESPONSE_MAX {
             return Err(FetchError::Unavailable(format!("the response is larger than {} KiB", RESPONSE_MAX >> 10)));
         }
-        body.extend_from_slice(&piece);
+        body.extend_from_slice(&bytes);
     }
     if status.is_success() {
         return serde_json::from_slice(&body).map_err(|error| FetchError::Unavailable(format!("invalid response: {error}")));
     }
     match serde_json::from_slice::<OAuthErrorResponse>(&body) {
         Ok(OAuthErrorResponse { error, error_description }) if status.is_client_error() => {
-            let message = error_description.map_or(error.clone(), |more| format!("{error}: {more}"));
+            let message = error_description.map_or(error.clone(), |description| format!("{error}: {description}"));
             Err(FetchError::Refused(message.chars().filter(|c| !c.is_control()).take(300).collect()))
         }
         _ => Err(FetchError::Unavailable(format!("HTTP status {status}"))),

@@ -122,7 +122,7 @@ fn check_claims(claims: &Claims, expected: ExpectedClaims<'_>) -> Result<(), IdT
         }
         _ => false,
     };
-    for (name, good) in [
+    for (name, valid) in [
         ("iss", text("iss") == Some(expected.issuer)),
         ("aud", audience),
         ("azp", claims.get("azp").is_none_or(|azp| azp.as_str() == Some(expected.client))),
@@ -132,7 +132,7 @@ fn check_claims(claims: &Claims, expected: ExpectedClaims<'_>) -> Result<(), IdT
         ("iat", seconds("iat").is_some_and(|iat| iat <= now + skew && (expected.nonce.is_none() || now <= iat + skew + age_max))),
         ("nonce", expected.nonce.is_none_or(|nonce| text("nonce") == Some(nonce))),
     ] {
-        if !good {
+        if !valid {
             return Err(IdTokenError::Claim(name));
         }
     }
@@ -150,22 +150,22 @@ impl Jwk {
         kind && self.alg.as_deref().is_none_or(|alg| alg == algorithm)
     }
 
-    fn verifies_signature(&self, algorithm: &str, message: &[u8], signed: &[u8]) -> bool {
+    fn verifies_signature(&self, algorithm: &str, message: &[u8], signature_bytes: &[u8]) -> bool {
         let part = |part: &Option<String>| part.as_deref().and_then(decode_base64url).unwrap_or_default();
-        let by = |algorithm: &'static dyn VerificationAlgorithm, key: Vec<u8>| {
-            UnparsedPublicKey::new(algorithm, key).verify(message, signed).is_ok()
+        let verify_with = |algorithm: &'static dyn VerificationAlgorithm, key: Vec<u8>| {
+            UnparsedPublicKey::new(algorithm, key).verify(message, signature_bytes).is_ok()
         };
         // ring requires integers without leading zeros.
         let rsa = |parameters| {
             let trimmed = |part: Vec<u8>| part.into_iter().skip_while(|byte| *byte == 0).collect::<Vec<u8>>();
             let key = RsaPublicKeyComponents { n: trimmed(part(&self.n)), e: trimmed(part(&self.e)) };
-            key.verify(parameters, message, signed).is_ok()
+            key.verify(parameters, message, signature_bytes).is_ok()
         };
         match algorithm {
             "RS256" => rsa(&signature::RSA_PKCS1_2048_8192_SHA256),
             "PS256" => rsa(&signature::RSA_PSS_2048_8192_SHA256),
-            "ES256" => by(&signature::ECDSA_P256_SHA256_FIXED, [vec![4], part(&self.x), part(&self.y)].concat()),
-            "EdDSA" => by(&signature::ED25519, part(&self.x)),
+            "ES256" => verify_with(&signature::ECDSA_P256_SHA256_FIXED, [vec![4], part(&self.x), part(&self.y)].concat()),
+            "EdDSA" => verify_with(&signature::ED25519, part(&self.x)),
             _ => false,
         }
     }
@@ -243,10 +243,10 @@ mod tests {
     #[test]
     fn token_is_accepted_only_for_its_provider_and_login() {
         let (pair, key) = provider();
-        let good = token(&pair, &header(), &claims());
+        let valid = token(&pair, &header(), &claims());
         let keys = [key];
-        assert_eq!(verify(&good, &keys, EXPECTED).unwrap()["sub"], "42");
-        let refused = |expected| verify(&good, &keys, expected).unwrap_err();
+        assert_eq!(verify(&valid, &keys, EXPECTED).unwrap()["sub"], "42");
+        let refused = |expected| verify(&valid, &keys, expected).unwrap_err();
         assert_eq!(refused(ExpectedClaims { nonce: Some("n2"), ..EXPECTED }), IdTokenError::Claim("nonce"));
         assert_eq!(refused(ExpectedClaims { issuer: "https://id.example/", ..EXPECTED }), IdTokenError::Claim("iss"));
         assert_eq!(refused(ExpectedClaims { client: "another", ..EXPECTED }), IdTokenError::Claim("aud"));
@@ -254,9 +254,9 @@ mod tests {
         assert_eq!(refused(ExpectedClaims { now: Timestamp(NOW.0 - 61_000), ..EXPECTED }), IdTokenError::Claim("iat"));
         // A small clock skew is tolerated.
         for now in [NOW + Span::secs(359), Timestamp(NOW.0 - 59_000)] {
-            assert!(verify(&good, &keys, ExpectedClaims { now, ..EXPECTED }).is_ok());
+            assert!(verify(&valid, &keys, ExpectedClaims { now, ..EXPECTED }).is_ok());
         }
-        assert_eq!(verify(&good, &[], EXPECTED), Err(IdTokenError::UnknownKey));
+        assert_eq!(verify(&valid, &[], EXPECTED), Err(IdTokenError::UnknownKey));
         // A program's token is accepted at any age until it expires.
         let old = token(&pair, &header(), &with(claims(), "iat", json!(NOW.0 / 1000 - 3600)));
         assert!(verify(&old, &keys, ExpectedClaims { nonce: None, ..EXPECTED }).is_ok());
@@ -312,12 +312,12 @@ mod tests {
         ] {
             assert_eq!(verify(&token(&pair, &with(header(), name, value), &claims()), &keys, EXPECTED), Err(why), "{name}");
         }
-        let good = token(&pair, &header(), &claims());
+        let valid = token(&pair, &header(), &claims());
         let other = Ed25519KeyPair::from_seed_unchecked(&[8; 32]).unwrap();
-        let stranger = token(&other, &header(), &claims());
-        let (head, signature) = good.rsplit_once('.').unwrap();
+        let wrong_signer = token(&other, &header(), &claims());
+        let (head, signature) = valid.rsplit_once('.').unwrap();
         let changed = format!("{}.{}.{signature}", head.split_once('.').unwrap().0, b64(with(claims(), "sub", json!("1")).to_string()));
-        for forged in [stranger, changed] {
+        for forged in [wrong_signer, changed] {
             assert_eq!(verify(&forged, &keys, EXPECTED), Err(IdTokenError::Signature));
         }
         for garbage in ["", ".", "..", "a.b.c", &"x".repeat(TOKEN_MAX + 1)] {
@@ -325,7 +325,7 @@ mod tests {
         }
         // An encryption key must not verify signatures.
         let encrypts = Jwk { usage: Some("enc".into()), ..key1 };
-        assert_eq!(verify(&good, &[encrypts], EXPECTED), Err(IdTokenError::UnknownKey));
+        assert_eq!(verify(&valid, &[encrypts], EXPECTED), Err(IdTokenError::UnknownKey));
     }
 
     #[test]

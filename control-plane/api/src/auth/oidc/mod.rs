@@ -140,7 +140,7 @@ impl Drop for BreakerGuard<'_> {
         let mut breakers = self.breakers.lock().unwrap_or_else(PoisonError::into_inner);
         let Some(breaker) = breakers.get_mut(self.name) else { return };
         match self.succeeded {
-            Some(answered) => breaker.record(answered, self.clock.monotonic()),
+            Some(success) => breaker.record(success, self.clock.monotonic()),
             None => breaker.abandon(self.clock.monotonic()),
         }
         if breaker.is_healthy() {
@@ -163,25 +163,26 @@ struct LoginSecrets {
 
 impl LoginSecrets {
     fn derive(tokens: &dyn TokenBox, name: &Name, seed: &[u8]) -> Self {
-        let made = |what: &str| URL_SAFE_NO_PAD.encode(tokens.derive(what, &[name.as_str().as_bytes(), b" ", seed].concat()));
-        LoginSecrets { state: made("state"), nonce: made("nonce"), verifier: made("verifier") }
+        let derive_secret =
+            |purpose: &str| URL_SAFE_NO_PAD.encode(tokens.derive(purpose, &[name.as_str().as_bytes(), b" ", seed].concat()));
+        LoginSecrets { state: derive_secret("state"), nonce: derive_secret("nonce"), verifier: derive_secret("verifier") }
     }
 }
 
-/// Builds the login cookie: `provider.expiry.seed.proof`.
+/// Builds the login cookie: `provider.expiry.seed.mac`.
 fn encode_cookie(tokens: &dyn TokenBox, name: &Name, until: Timestamp, seed: &[u8]) -> String {
-    let said = format!("{name}.{}.{}", until.0, URL_SAFE_NO_PAD.encode(seed));
-    let proof = tokens.derive("cookie", said.as_bytes());
-    format!("{said}.{}", URL_SAFE_NO_PAD.encode(proof))
+    let payload = format!("{name}.{}.{}", until.0, URL_SAFE_NO_PAD.encode(seed));
+    let mac = tokens.derive("cookie", payload.as_bytes());
+    format!("{payload}.{}", URL_SAFE_NO_PAD.encode(mac))
 }
 
 /// Verifies a login cookie and returns its provider and login secrets.
 fn decode_cookie(tokens: &dyn TokenBox, cookie: &str, now: Timestamp) -> Option<(Name, LoginSecrets)> {
-    let (said, proof) = cookie.rsplit_once('.')?;
-    if !bool::from(decode_base64url(proof)?.ct_eq(&tokens.derive("cookie", said.as_bytes()))) {
+    let (payload, mac) = cookie.rsplit_once('.')?;
+    if !bool::from(decode_base64url(mac)?.ct_eq(&tokens.derive("cookie", payload.as_bytes()))) {
         return None;
     }
-    let mut parts = said.split('.');
+    let mut parts = payload.split('.');
     let (name, until, seed) = (parts.next()?, parts.next()?, parts.next()?);
     let (name, until) = (Name::new(name).ok()?, Timestamp(until.parse().ok()?));
     (now < until).then(|| (name.clone(), LoginSecrets::derive(tokens, &name, &decode_base64url(seed).unwrap_or_default())))
@@ -242,23 +243,25 @@ impl OidcClient {
         (name, provider, secret): (&Name, &Arc<IdentityProviderRow>, Option<SecretValue>),
         redirect_uri: &str,
         headers: &HeaderMap,
-        returned: CallbackParams<'_>,
+        callback: CallbackParams<'_>,
         env: &Env,
     ) -> Result<VerifiedIdentity, ProviderError> {
         let clock = &*env.clock;
         let found = super::session::cookie_named(COOKIE_NAME, headers).and_then(|cookie| decode_cookie(tokens, cookie, clock.now()));
-        let (_, flow) = found.filter(|(at, flow)| at == name && flow.state == returned.state).ok_or(ProviderError::NotStarted)?;
-        if returned.issuer.is_some_and(|issuer| issuer != provider.issuer) {
+        let (_, flow) = found
+            .filter(|(cookie_provider, flow)| cookie_provider == name && flow.state == callback.state)
+            .ok_or(ProviderError::NotStarted)?;
+        if callback.issuer.is_some_and(|issuer| issuer != provider.issuer) {
             return Err(ProviderError::Refused("the callback came from a different issuer".into()));
         }
         let cached = self.discover(name, provider, clock).await?;
-        if cached.discovery.says_who && returned.issuer.is_none() {
+        if cached.discovery.says_who && callback.issuer.is_none() {
             return Err(ProviderError::Refused("the callback does not identify its issuer".into()));
         }
         let _permit = self.permits.try_acquire().map_err(|_| ProviderError::Busy)?;
-        let given = exchange_code(&cached, secret, redirect_uri, returned.code, &flow.verifier).await?;
-        let mut claims = self.verify_token(name, &cached, &given.id_token, Some(&flow.nonce), clock).await?;
-        add_userinfo(&cached, &given, &mut claims).await?;
+        let token_response = exchange_code(&cached, secret, redirect_uri, callback.code, &flow.verifier).await?;
+        let mut claims = self.verify_token(name, &cached, &token_response.id_token, Some(&flow.nonce), clock).await?;
+        add_userinfo(&cached, &token_response, &mut claims).await?;
         identity_from_claims(provider, &claims)
     }
 
@@ -298,36 +301,36 @@ impl OidcClient {
 
     /// Returns a provider's discovery document and keys, fetching them if they are not cached.
     async fn discover(&self, name: &Name, provider: &Arc<IdentityProviderRow>, clock: &dyn Clock) -> Result<CachedProvider, ProviderError> {
-        let held = || self.cache.lock().unwrap_or_else(PoisonError::into_inner);
+        let lock_cache = || self.cache.lock().unwrap_or_else(PoisonError::into_inner);
         let now = clock.monotonic();
         let fresh = |cached: &&CachedProvider| cached.config == *provider && now.saturating_sub(cached.fetched_at) < DISCOVERY_TTL;
-        if let Some(cached) = held().get(name).filter(fresh) {
+        if let Some(cached) = lock_cache().get(name).filter(fresh) {
             return Ok(cached.clone());
         }
         let _permit = self.permits.try_acquire().map_err(|_| ProviderError::Busy)?;
-        let may_ask = self.breakers.lock().unwrap_or_else(PoisonError::into_inner).entry(name.clone()).or_default().try_acquire(now);
-        may_ask.map_err(|BreakerOpen(pause)| {
+        let breaker_result = self.breakers.lock().unwrap_or_else(PoisonError::into_inner).entry(name.clone()).or_default().try_acquire(now);
+        breaker_result.map_err(|BreakerOpen(pause)| {
             ProviderError::Unavailable(format!("it failed repeatedly; the circuit breaker allows a retry in {}", Span::from(pause)))
         })?;
-        let mut asking = BreakerGuard { breakers: &self.breakers, name, clock, succeeded: None };
-        let asked = async {
+        let mut guard = BreakerGuard { breakers: &self.breakers, name, clock, succeeded: None };
+        let request = async {
             let client = fetch::client(provider.ca_pem.as_deref())?;
-            let says = fetch::discover(&client, &provider.issuer).await?;
-            let keys = Arc::new(fetch::keys(&client, &says).await?);
+            let document = fetch::discover(&client, &provider.issuer).await?;
+            let keys = Arc::new(fetch::keys(&client, &document).await?);
             Ok::<_, FetchError>(CachedProvider {
                 config: provider.clone(),
                 client,
-                discovery: Arc::new(says),
+                discovery: Arc::new(document),
                 keys,
                 fetched_at: now,
                 keys_refreshed_at: None,
             })
         };
-        let answer = asked.await;
-        asking.succeeded = Some(answer.is_ok());
-        drop(asking);
-        let cached = answer?;
-        held().insert(name.clone(), cached.clone());
+        let result = request.await;
+        guard.succeeded = Some(result.is_ok());
+        drop(guard);
+        let cached = result?;
+        lock_cache().insert(name.clone(), cached.clone());
         Ok(cached)
     }
 
@@ -344,9 +347,9 @@ impl OidcClient {
     }
 
     /// Drops the cached data of providers that have been removed.
-    pub fn retain(&self, there: impl Fn(&Name) -> bool) {
-        self.cache.lock().unwrap_or_else(PoisonError::into_inner).retain(|name, _| there(name));
-        self.breakers.lock().unwrap_or_else(PoisonError::into_inner).retain(|name, _| there(name));
+    pub fn retain(&self, exists: impl Fn(&Name) -> bool) {
+        self.cache.lock().unwrap_or_else(PoisonError::into_inner).retain(|name, _| exists(name));
+        self.breakers.lock().unwrap_or_else(PoisonError::into_inner).retain(|name, _| exists(name));
     }
 }
 
@@ -379,18 +382,18 @@ async fn exchange_code(
 
 /// Adds claims from the userinfo endpoint, where many providers report names and groups. The ID token's claims take
 /// precedence.
-async fn add_userinfo(cached: &CachedProvider, given: &TokenResponse, claims: &mut Claims) -> Result<(), ProviderError> {
+async fn add_userinfo(cached: &CachedProvider, token_response: &TokenResponse, claims: &mut Claims) -> Result<(), ProviderError> {
     let provider = &cached.config;
-    let mut wanted = [&provider.name_claim, &provider.groups_claim].into_iter().chain(provider.require.keys());
-    let (Some(url), Some(token)) = (&cached.discovery.userinfo_endpoint, &given.access_token) else { return Ok(()) };
-    if wanted.all(|name| id_token::claim(claims, name).is_some()) {
+    let mut needed_claims = [&provider.name_claim, &provider.groups_claim].into_iter().chain(provider.require.keys());
+    let (Some(url), Some(token)) = (&cached.discovery.userinfo_endpoint, &token_response.access_token) else { return Ok(()) };
+    if needed_claims.all(|name| id_token::claim(claims, name).is_some()) {
         return Ok(());
     }
-    let more: Claims = fetch::send_json(cached.client.get(url).bearer_auth(token)).await?;
-    if more.get("sub") != claims.get("sub") {
+    let userinfo: Claims = fetch::send_json(cached.client.get(url).bearer_auth(token)).await?;
+    if userinfo.get("sub") != claims.get("sub") {
         return Err(IdTokenError::Claim("sub").into());
     }
-    for (name, value) in more {
+    for (name, value) in userinfo {
         claims.entry(name).or_insert(value);
     }
     Ok(())
@@ -407,16 +410,17 @@ fn check_required_claims(provider: &IdentityProviderRow, claims: &Claims) -> Res
 /// Builds the user's identity from the claims, according to the provider's configuration.
 fn identity_from_claims(provider: &IdentityProviderRow, claims: &Claims) -> Result<VerifiedIdentity, ProviderError> {
     check_required_claims(provider, claims)?;
-    let said = id_token::claim(claims, &provider.name_claim).and_then(Value::as_str);
-    let said = said.ok_or_else(|| ProviderError::ClaimsRejected(format!("the username claim `{}` is missing", provider.name_claim)))?;
+    let username = id_token::claim(claims, &provider.name_claim).and_then(Value::as_str);
+    let username =
+        username.ok_or_else(|| ProviderError::ClaimsRejected(format!("the username claim `{}` is missing", provider.name_claim)))?;
     if provider.name_claim == "email" && id_token::claim_matches(claims, "email_verified", "false") {
         return Err(ProviderError::ClaimsRejected("your email address is not verified".into()));
     }
-    let name = UserName::new(&said.to_ascii_lowercase()).map_err(|error| {
+    let name = UserName::new(&username.to_ascii_lowercase()).map_err(|error| {
         ProviderError::ClaimsRejected(format!(
             "claim `{}` is `{}`, which is not a valid username: {error}",
             provider.name_claim,
-            said.chars().take(60).collect::<String>()
+            username.chars().take(60).collect::<String>()
         ))
     })?;
     let groups = match id_token::claim(claims, &provider.groups_claim) {

@@ -38,24 +38,24 @@ fn headers(cookie: &str) -> HeaderMap {
 #[test]
 fn login_finishes_on_any_server_but_only_in_its_browser_and_in_time() {
     let (name, other) = (Name::new("okta").unwrap(), Name::new("keycloak").unwrap());
-    let (here, there, stranger) = (KeyedTokenBox(1), KeyedTokenBox(1), KeyedTokenBox(2));
-    let cookie = encode_cookie(&here, &name, NOW + PENDING_LOGIN_TTL, &[7; 32]);
-    let flow = LoginSecrets::derive(&here, &name, &[7; 32]);
+    let (issuing_server, peer_server, other_cluster) = (KeyedTokenBox(1), KeyedTokenBox(1), KeyedTokenBox(2));
+    let cookie = encode_cookie(&issuing_server, &name, NOW + PENDING_LOGIN_TTL, &[7; 32]);
+    let flow = LoginSecrets::derive(&issuing_server, &name, &[7; 32]);
     let check =
         |tokens: &KeyedTokenBox, cookie: &str, state: &str, now| OidcClient::callback_provider(tokens, &headers(cookie), state, now);
-    assert_eq!(check(&there, &cookie, &flow.state, NOW), Ok(name.clone()));
+    assert_eq!(check(&peer_server, &cookie, &flow.state, NOW), Ok(name.clone()));
     for (tokens, cookie, state, now) in [
-        (&stranger, cookie.as_str(), flow.state.as_str(), NOW),
-        (&here, &cookie, &flow.nonce, NOW),
-        (&here, &cookie, "", NOW),
-        (&here, &cookie, &flow.state, NOW + PENDING_LOGIN_TTL),
-        (&here, &cookie.replace("okta", "keycloak"), &flow.state, NOW),
-        (&here, "", &flow.state, NOW),
-        (&here, "a.b.c.d", &flow.state, NOW),
+        (&other_cluster, cookie.as_str(), flow.state.as_str(), NOW),
+        (&issuing_server, &cookie, &flow.nonce, NOW),
+        (&issuing_server, &cookie, "", NOW),
+        (&issuing_server, &cookie, &flow.state, NOW + PENDING_LOGIN_TTL),
+        (&issuing_server, &cookie.replace("okta", "keycloak"), &flow.state, NOW),
+        (&issuing_server, "", &flow.state, NOW),
+        (&issuing_server, "a.b.c.d", &flow.state, NOW),
     ] {
         assert_eq!(check(tokens, cookie, state, now), Err(ProviderError::NotStarted), "{cookie} {state}");
     }
-    assert_ne!(flow.state, LoginSecrets::derive(&here, &other, &[7; 32]).state, "a code of one provider is not taken to another");
+    assert_ne!(flow.state, LoginSecrets::derive(&issuing_server, &other, &[7; 32]).state, "the login state must differ between providers");
     assert!(!cookie.contains(&flow.verifier) && !cookie.contains(&flow.state));
 }
 
@@ -96,23 +96,26 @@ async fn abandoned_login_does_not_block_later_ones() {
     let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let (ca, _) = Ca::create(ClusterId(uuid::Uuid::from_u128(1)), &HostEnv::new()).unwrap();
     let issuer = format!("https://{}", silent.local_addr().unwrap());
-    let of = Arc::new(IdentityProviderRow { issuer, ca_pem: Some(pem(ca.certificate())), ..provider() });
+    let config = Arc::new(IdentityProviderRow { issuer, ca_pem: Some(pem(ca.certificate())), ..provider() });
     let (name, providers) = (Name::new("okta").unwrap(), OidcClient::default());
     let mut failed = Breaker::default();
     (0..FAILURE_THRESHOLD).for_each(|_| failed.record(false, Duration::ZERO));
     providers.breakers.lock().unwrap().insert(name.clone(), failed);
-    let early = providers.discover(&name, &of, &FrozenClock(Duration::ZERO)).await.err().unwrap();
+    let early = providers.discover(&name, &config, &FrozenClock(Duration::ZERO)).await.err().unwrap();
     assert!(early.to_string().contains("allows a retry in"), "{early}");
     for _ in 0..3 {
-        assert!(providers.discover(&name, &of, &FrozenClock(PAUSE)).now_or_never().is_none(), "refused, and nobody is asking");
+        assert!(
+            providers.discover(&name, &config, &FrozenClock(PAUSE)).now_or_never().is_none(),
+            "an abandoned probe must not leave the circuit breaker open"
+        );
     }
 }
 
 #[test]
 fn claims_map_to_a_user_and_groups_or_an_error() {
-    let check = |of: &IdentityProviderRow, claims: Value| {
+    let check = |config: &IdentityProviderRow, claims: Value| {
         let Value::Object(claims) = claims else { unreachable!() };
-        identity_from_claims(of, &claims)
+        identity_from_claims(config, &claims)
     };
     let asserted = json!({"sub": "7", "preferred_username": "Ana", "groups": ["dev", 3, "ops"], "hd": "example.com"});
     let ana = check(&provider(), asserted.clone()).unwrap();
@@ -121,7 +124,7 @@ fn claims_map_to_a_user_and_groups_or_an_error() {
     let require = |name: &str, value: &str| IdentityProviderRow { require: [(name.to_owned(), value.to_owned())].into(), ..provider() };
     assert!(check(&require("hd", "example.com"), asserted.clone()).is_ok());
     assert!(check(&require("groups", "ops"), asserted.clone()).is_ok());
-    for (of, claims, why) in [
+    for (config, claims, why) in [
         (require("hd", "other.example"), asserted.clone(), "`hd` is not `other.example`"),
         (require("email_verified", "true"), asserted, "`email_verified` is not `true`"),
         (provider(), json!({"sub": "7"}), "the username claim `preferred_username` is missing"),
@@ -132,7 +135,7 @@ fn claims_map_to_a_user_and_groups_or_an_error() {
             "is not verified",
         ),
     ] {
-        let error = check(&of, claims).unwrap_err().to_string();
+        let error = check(&config, claims).unwrap_err().to_string();
         assert!(error.contains(why), "{error}");
     }
 }

@@ -35,7 +35,7 @@ pub(crate) enum MergeEvent<K> {
 }
 
 /// Maximum number of lines emitted at once.
-const BATCH: usize = 256;
+const BATCH_SIZE: usize = 256;
 
 pub(crate) struct LogMerger<K> {
     sources: Vec<Source<K>>,
@@ -46,8 +46,8 @@ pub(crate) struct LogMerger<K> {
 }
 
 impl<K: Copy> LogMerger<K> {
-    pub fn new(patience: Duration) -> Self {
-        LogMerger { sources: Vec::new(), max_delay: patience, held_since: None }
+    pub fn new(delay: Duration) -> Self {
+        LogMerger { sources: Vec::new(), max_delay: delay, held_since: None }
     }
 
     pub fn is_empty(&self) -> bool {
@@ -74,12 +74,12 @@ impl<K: Copy> LogMerger<K> {
                 return MergeEvent::Empty;
             }
             let silent = self.sources.iter().any(|source| source.buffered.is_empty());
-            let holding = self.sources.iter().any(|source| !source.buffered.is_empty());
+            let has_buffered = self.sources.iter().any(|source| !source.buffered.is_empty());
             if !silent {
                 self.held_since = None;
                 return MergeEvent::Lines(self.take(false));
             }
-            if !holding {
+            if !has_buffered {
                 self.held_since = None;
                 self.receive().await;
                 continue;
@@ -95,7 +95,7 @@ impl<K: Copy> LogMerger<K> {
     /// Takes lines for as long as their order is certain. With `late`, does not stop at a stream that has run empty.
     fn take(&mut self, late: bool) -> Vec<(K, LogLine)> {
         let mut lines = Vec::new();
-        while lines.len() < BATCH {
+        while lines.len() < BATCH_SIZE {
             let heads = self.sources.iter_mut().filter(|source| !source.buffered.is_empty());
             // Ties go to the first stream, which keeps the order stable within one timestamp.
             let Some(source) = heads.min_by_key(|source| source.buffered.front().map(|line| line.at)) else { break };
@@ -117,7 +117,7 @@ impl<K: Copy> LogMerger<K> {
             while source.buffered.is_empty() {
                 let Some(receiver) = &mut source.receiver else { break };
                 match receiver.try_recv() {
-                    Ok(chunk) => source.put(chunk),
+                    Ok(chunk) => source.push_chunk(chunk),
                     Err(mpsc::error::TryRecvError::Empty) => break,
                     Err(mpsc::error::TryRecvError::Disconnected) => source.receiver = None,
                 }
@@ -132,7 +132,7 @@ impl<K: Copy> LogMerger<K> {
             for source in self.sources.iter_mut().filter(|source| source.buffered.is_empty()) {
                 let Some(receiver) = &mut source.receiver else { continue };
                 match receiver.poll_recv(cx) {
-                    Poll::Ready(Some(chunk)) => source.put(chunk),
+                    Poll::Ready(Some(chunk)) => source.push_chunk(chunk),
                     Poll::Ready(None) => source.receiver = None,
                     Poll::Pending => continue,
                 }
@@ -145,7 +145,7 @@ impl<K: Copy> LogMerger<K> {
 }
 
 impl<K> Source<K> {
-    fn put(&mut self, chunk: LogChunk) {
+    fn push_chunk(&mut self, chunk: LogChunk) {
         for line in chunk.lines {
             if let Some((at, count)) = &mut self.skip {
                 if line.at < *at {
@@ -176,12 +176,12 @@ mod tests {
     }
 
     async fn all(merge: &mut LogMerger<u8>) -> Vec<(u8, u64)> {
-        let mut seen = Vec::new();
+        let mut merged = Vec::new();
         loop {
             match merge.next().await {
-                MergeEvent::Lines(lines) => seen.extend(lines.iter().map(|(key, line)| (*key, line.at.0))),
+                MergeEvent::Lines(lines) => merged.extend(lines.iter().map(|(key, line)| (*key, line.at.0))),
                 MergeEvent::Ended(_) => {}
-                MergeEvent::Empty => return seen,
+                MergeEvent::Empty => return merged,
             }
         }
     }
@@ -220,15 +220,15 @@ mod tests {
         merge.add(0, ra, None);
         send(&a, &[1, 5, 5]).await;
         drop(a);
-        let mut seen = 0;
+        let mut line_count = 0;
         let position = loop {
             match merge.next().await {
-                MergeEvent::Lines(lines) => seen += lines.len(),
+                MergeEvent::Lines(lines) => line_count += lines.len(),
                 MergeEvent::Ended(source) => break source.position,
                 MergeEvent::Empty => unreachable!(),
             }
         };
-        assert_eq!((seen, position), (3, Some((Timestamp(5), 2))));
+        assert_eq!((line_count, position), (3, Some((Timestamp(5), 2))));
         let (a, ra) = mpsc::channel(8);
         merge.add(0, ra, position);
         send(&a, &[5, 5, 5, 6]).await;

@@ -23,7 +23,7 @@ use self::merge::{LogMerger, MergeEvent};
 use super::{allocations, reads, workloads};
 use crate::problem::ApiError;
 use crate::request::context::Ctx;
-use crate::request::ndjson::{self, HEARTBEAT, NdjsonWriter};
+use crate::request::ndjson::{self, HEARTBEAT_INTERVAL, NdjsonWriter};
 
 /// Maximum number of replicas in one response. If there are more, ended replicas are left out.
 pub const REPLICAS_MAX: usize = 256;
@@ -37,7 +37,7 @@ const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
 const MERGE_DELAY: Duration = Duration::from_secs(5);
 const MERGE_DELAY_FOLLOWING: Duration = Duration::from_millis(200);
 /// Delay before reopening the broken stream of a running replica.
-const REOPEN_PAUSE: Duration = Duration::from_secs(2);
+const REOPEN_DELAY: Duration = Duration::from_secs(2);
 /// Interval between checks of the replicas while following, in addition to a check at every state change.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// Stream name of the server's own notices, such as that a replica's node is not responding.
@@ -104,7 +104,7 @@ pub(crate) async fn workload_logs(ctx: Ctx) -> Result<Response, ApiError> {
     }
     if replicas.is_empty() && !selection.follow {
         return Err(ApiError::not_found(match &selection.replica {
-            Some(copy) => format!("workload {} has no replica `{}`", selection.key, copy.chars().take(80).collect::<String>()),
+            Some(name) => format!("workload {} has no replica `{}`", selection.key, name.chars().take(80).collect::<String>()),
             None => format!("workload {} has no replicas yet", selection.key),
         }));
     }
@@ -116,9 +116,9 @@ pub(crate) async fn workload_logs(ctx: Ctx) -> Result<Response, ApiError> {
         && opened.iter().all(|(_, result)| result.is_err())
         && let Some((alloc, Err(error))) = opened.first()
     {
-        let mut answer = ApiError::from(error.clone());
-        answer.detail = format!("failed to read the logs of {}: {error}", alloc.name());
-        return Err(answer);
+        let mut api_error = ApiError::from(error.clone());
+        api_error.detail = format!("failed to read the logs of {}: {error}", alloc.name());
+        return Err(api_error);
     }
     let store = ctx.store().clone();
     Ok(ndjson::respond(&ctx, state.index, permit, move |lines| stream_logs(lines, store, agents, selection, opened, left_out)))
@@ -150,7 +150,7 @@ impl LogSelection {
         let mut replicas = allocations::for_workload(state, &self.key);
         replicas.retain(|alloc| match self.replica.as_deref() {
             None => true,
-            Some(wanted) => wanted == alloc.name() || wanted == alloc.index.to_string() || wanted == alloc.id.to_string(),
+            Some(selector) => selector == alloc.name() || selector == alloc.index.to_string() || selector == alloc.id.to_string(),
         });
         replicas
     }
@@ -170,24 +170,24 @@ impl LogSelection {
 
 /// Takes `(id, has_ended)` pairs and returns the oldest ended replicas in excess of [`REPLICAS_MAX`].
 fn excess_replicas(replicas: impl ExactSizeIterator<Item = (AllocId, bool)>) -> BTreeSet<AllocId> {
-    let over = replicas.len().saturating_sub(REPLICAS_MAX);
+    let excess = replicas.len().saturating_sub(REPLICAS_MAX);
     let mut ended: Vec<AllocId> = replicas.filter(|(_, ended)| *ended).map(|(id, _)| id).collect();
     ended.sort_unstable(); // ids increase over time
-    ended.into_iter().take(over).collect()
+    ended.into_iter().take(excess).collect()
 }
 
 /// At the limit, evicts replicas that have left the state. They produce no more logs, and new replicas need the space.
-fn evict_removed(tracked: &mut BTreeMap<AllocId, String>, is_there: impl Fn(&AllocId) -> bool) {
+fn evict_removed(tracked: &mut BTreeMap<AllocId, String>, exists: impl Fn(&AllocId) -> bool) {
     if tracked.len() >= TRACKED_MAX {
-        tracked.retain(|id, _| is_there(id));
+        tracked.retain(|id, _| exists(id));
     }
 }
 
 type OpenResult = Result<mpsc::Receiver<LogChunk>, AgentCallError>;
 
 async fn open(agents: &dyn AgentCalls, alloc: Arc<Alloc>, request: LogRequest) -> (Arc<Alloc>, OpenResult) {
-    let answer = tokio::time::timeout(OPEN_TIMEOUT, agents.logs(alloc.node, request)).await;
-    (alloc, answer.unwrap_or(Err(AgentCallError::TimedOut)))
+    let result = tokio::time::timeout(OPEN_TIMEOUT, agents.logs(alloc.node, request)).await;
+    (alloc, result.unwrap_or(Err(AgentCallError::TimedOut)))
 }
 
 async fn open_all(agents: &dyn AgentCalls, selection: &LogSelection, replicas: &[Arc<Alloc>]) -> Vec<(Arc<Alloc>, OpenResult)> {
@@ -228,7 +228,7 @@ async fn stream_logs(
                 if !lines.send([&unavailable_notice(&store, &alloc, &error)]).await {
                     return;
                 }
-                closed.push(PendingReplica { alloc, position: None, retry_at: Instant::now() + REOPEN_PAUSE, notified: true });
+                closed.push(PendingReplica { alloc, position: None, retry_at: Instant::now() + REOPEN_DELAY, notified: true });
             }
         }
     }
@@ -241,7 +241,7 @@ async fn stream_logs(
             biased;
             () = lines.ended() => return,
             next = merge.next(), if !merge.is_empty() => Some(next),
-            () = tokio::time::sleep_until((last_sent + HEARTBEAT).min(poll_at)), if selection.follow => None,
+            () = tokio::time::sleep_until((last_sent + HEARTBEAT_INTERVAL).min(poll_at)), if selection.follow => None,
             changed = applied.changed(), if selection.follow => {
                 if changed.is_err() {
                     return;
@@ -261,15 +261,15 @@ async fn stream_logs(
             Some(MergeEvent::Ended(source)) => {
                 let state = store.state();
                 if let Some(alloc) = state.allocs.get(&source.key).filter(|alloc| selection.follow && !alloc.has_ended()) {
-                    let again_at = Instant::now() + REOPEN_PAUSE;
-                    closed.push(PendingReplica { alloc: alloc.clone(), position: source.position, retry_at: again_at, notified: false });
-                    poll_at = poll_at.min(again_at);
+                    let reopen_at = Instant::now() + REOPEN_DELAY;
+                    closed.push(PendingReplica { alloc: alloc.clone(), position: source.position, retry_at: reopen_at, notified: false });
+                    poll_at = poll_at.min(reopen_at);
                 }
                 continue;
             }
             Some(MergeEvent::Empty) | None => {}
         }
-        if Instant::now() >= last_sent + HEARTBEAT {
+        if Instant::now() >= last_sent + HEARTBEAT_INTERVAL {
             if !lines.heartbeat().await {
                 return;
             }
@@ -291,35 +291,35 @@ async fn stream_logs(
                 closed.push(PendingReplica { alloc, position: None, retry_at: now, notified: false });
             }
         }
-        let mut later = Vec::new();
-        for mut copy in std::mem::take(&mut closed) {
-            if copy.retry_at > now || merge.len() >= REPLICAS_MAX {
-                later.push(copy);
+        let mut still_pending = Vec::new();
+        for mut pending in std::mem::take(&mut closed) {
+            if pending.retry_at > now || merge.len() >= REPLICAS_MAX {
+                still_pending.push(pending);
                 continue;
             }
-            if !state.allocs.contains_key(&copy.alloc.id) {
+            if !state.allocs.contains_key(&pending.alloc.id) {
                 continue;
             }
-            let mut request = selection.request(copy.alloc.id);
+            let mut request = selection.request(pending.alloc.id);
             // Resume a broken stream where it stopped. Read a new replica from the start.
             request.tail = None;
-            request.since = copy.position.map(|(at, _)| at).or(selection.since);
-            let (alloc, result) = open(&*agents, copy.alloc, request).await;
+            request.since = pending.position.map(|(at, _)| at).or(selection.since);
+            let (alloc, result) = open(&*agents, pending.alloc, request).await;
             match result {
-                Ok(receiver) => merge.add(alloc.id, receiver, copy.position),
+                Ok(receiver) => merge.add(alloc.id, receiver, pending.position),
                 Err(error) => {
-                    if !copy.notified && !lines.send([&unavailable_notice(&store, &alloc, &error)]).await {
+                    if !pending.notified && !lines.send([&unavailable_notice(&store, &alloc, &error)]).await {
                         return;
                     }
-                    copy.alloc = alloc;
-                    copy.notified = true;
-                    copy.retry_at = Instant::now() + REOPEN_PAUSE;
-                    later.push(copy);
+                    pending.alloc = alloc;
+                    pending.notified = true;
+                    pending.retry_at = Instant::now() + REOPEN_DELAY;
+                    still_pending.push(pending);
                 }
             }
         }
-        closed = later;
-        let next_try = closed.iter().map(|copy| copy.retry_at).min();
+        closed = still_pending;
+        let next_try = closed.iter().map(|pending| pending.retry_at).min();
         poll_at = next_try.unwrap_or(now + POLL_INTERVAL).min(now + POLL_INTERVAL).max(now + Duration::from_millis(50));
     }
 }
@@ -350,17 +350,17 @@ mod tests {
         // Each slot keeps two records of ended replicas, so 100 replicas have 300 records after two deployments.
         let oldest: BTreeSet<AllocId> = (0..300 - REPLICAS_MAX).map(id).collect();
         assert_eq!(excess_replicas((0..300).map(|n| (id(n), n < 200))), oldest);
-        assert!(excess_replicas((0..REPLICAS_MAX).map(|n| (id(n), true))).is_empty(), "there is room for all");
-        assert!(excess_replicas((0..300).map(|n| (id(n), false))).is_empty(), "none of those that run");
+        assert!(excess_replicas((0..REPLICAS_MAX).map(|n| (id(n), true))).is_empty(), "no replica is left out within the limit");
+        assert!(excess_replicas((0..300).map(|n| (id(n), false))).is_empty(), "running replicas are never left out");
     }
 
     #[test]
     fn long_follow_still_tracks_new_replicas() {
         let mut tracked: BTreeMap<_, _> = (0..TRACKED_MAX).map(|n| (id(n), String::new())).collect();
-        evict_removed(&mut tracked, |copy| *copy >= id(1000));
+        evict_removed(&mut tracked, |replica| *replica >= id(1000));
         assert_eq!(tracked.len(), TRACKED_MAX - 1000);
         evict_removed(&mut tracked, |_| false);
-        assert_eq!(tracked.len(), TRACKED_MAX - 1000, "nobody goes while there is room");
+        assert_eq!(tracked.len(), TRACKED_MAX - 1000, "nothing is evicted below the limit");
     }
 
     #[test]

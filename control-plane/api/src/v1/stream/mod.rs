@@ -51,12 +51,12 @@ pub(crate) async fn stream(mut ctx: Ctx) -> Result<Response, ApiError> {
     }
     let permit = ctx.shared.streams.limiter.try_acquire_for(ctx.principal().name())?;
     let tasks = ctx.shared.streams.tasks.clone();
-    let reader = socket::StreamClient::new(&ctx, credential_headers(&ctx.parts.headers));
+    let client = socket::StreamClient::new(&ctx, credential_headers(&ctx.parts.headers));
     let upgrade = upgrade.read_buffer_size(READ_BUFFER).write_buffer_size(0).max_message_size(MESSAGE_MAX).max_frame_size(MESSAGE_MAX);
     Ok(upgrade.on_upgrade(move |socket| {
         tasks.track_future(async move {
             let _permit = permit;
-            reader.run(socket).await;
+            client.run(socket).await;
         })
     }))
 }
@@ -69,13 +69,13 @@ fn upgrade_required(reason: String) -> ApiError {
 
 /// Returns the request's authentication headers.
 fn credential_headers(headers: &HeaderMap) -> HeaderMap {
-    let mut kept = HeaderMap::new();
+    let mut credential = HeaderMap::new();
     for name in [AUTHORIZATION, COOKIE] {
         for value in headers.get_all(&name) {
-            kept.append(name.clone(), value.clone());
+            credential.append(name.clone(), value.clone());
         }
     }
-    kept
+    credential
 }
 
 /// Create a ticket that opens one stream on this server within 30 s, for clients that cannot send headers.

@@ -31,15 +31,15 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(3);
 const CHECKS_PER_HEARTBEAT: u32 = 5;
 const HEARTBEAT: Duration = Duration::from_secs(CHECK_INTERVAL.as_secs() * CHECKS_PER_HEARTBEAT as u64);
 /// A client that is silent for this long is disconnected.
-const SILENT_MAX: Duration = Duration::from_secs(2 * HEARTBEAT.as_secs() + CHECK_INTERVAL.as_secs());
+const IDLE_TIMEOUT: Duration = Duration::from_secs(2 * HEARTBEAT.as_secs() + CHECK_INTERVAL.as_secs());
 /// Time limit for the client's first message.
-const HELLO_MAX: Duration = Duration::from_secs(10);
+const HELLO_TIMEOUT: Duration = Duration::from_secs(10);
 /// A client that reads nothing for this long is disconnected.
-const STALL_MAX: Duration = Duration::from_secs(30);
+const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Time limit for sending the `bye` message.
-const BYE_MAX: Duration = Duration::from_secs(2);
+const BYE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum time to wait when this server lags behind the client's previous server.
-const CATCH_UP_MAX: Duration = Duration::from_secs(5);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum number of log subscriptions per stream.
 const LOGS_MAX: usize = 8;
 /// Number of log chunks buffered for the client before the agents are blocked.
@@ -93,8 +93,8 @@ impl StreamClient {
         let metrics = self.shared.clone();
         let metrics = &metrics.streams.hub.metrics;
         metrics.open.inc();
-        let mut open = StreamSession {
-            reader: self,
+        let mut session = StreamSession {
+            client: self,
             socket,
             id: IDS.fetch_add(1, Ordering::Relaxed),
             wake: Arc::new(Notify::new()),
@@ -106,17 +106,17 @@ impl StreamClient {
             acked: None,
             due: None,
         };
-        let StreamEnd::Bye(reason) = open.serve().await.unwrap_or_else(|end| end) else {
+        let StreamEnd::Bye(reason) = session.serve().await.unwrap_or_else(|end| end) else {
             metrics.open.dec();
             metrics.ended.with_label_values(&["gone"]).inc();
-            open.end().await;
+            session.end().await;
             return;
         };
-        let why = serde_json::to_value(reason).ok();
-        metrics.ended.with_label_values(&[why.as_ref().and_then(|why| why.as_str()).unwrap_or("other")]).inc();
-        let _ = timeout(BYE_MAX, open.bye(reason)).await;
+        let label = serde_json::to_value(reason).ok();
+        metrics.ended.with_label_values(&[label.as_ref().and_then(|label| label.as_str()).unwrap_or("other")]).inc();
+        let _ = timeout(BYE_TIMEOUT, session.bye(reason)).await;
         metrics.open.dec();
-        open.end().await;
+        session.end().await;
     }
 
     /// Authenticates the client again and returns its current principal.
@@ -137,15 +137,15 @@ impl StreamClient {
         let principal = self.current_principal(&state)?;
         // A missing object is detected later, on subscribing. Only principals with cluster-wide permission may learn
         // that it is missing.
-        let at = channel.scope(&state).unwrap_or(Scope::Everything);
+        let required_scope = channel.scope(&state).unwrap_or(Scope::Everything);
         let permission = channel.permission();
-        if principal.may(permission, &at) { Ok(()) } else { Err(denial_error(&principal, permission, &at).into()) }
+        if principal.may(permission, &required_scope) { Ok(()) } else { Err(denial_error(&principal, permission, &required_scope).into()) }
     }
 }
 
 /// An open stream.
 struct StreamSession {
-    reader: StreamClient,
+    client: StreamClient,
     socket: WebSocket,
     /// Unique among the stream clients of this server.
     id: u64,
@@ -166,8 +166,8 @@ struct StreamSession {
 
 impl StreamSession {
     async fn serve(&mut self) -> Result<StreamEnd, StreamEnd> {
-        let shared = self.reader.shared.clone();
-        let hello = timeout(HELLO_MAX, self.hello()).await.map_err(|_| StreamEnd::Bye(ByeReason::Protocol))??;
+        let shared = self.client.shared.clone();
+        let hello = timeout(HELLO_TIMEOUT, self.hello()).await.map_err(|_| StreamEnd::Bye(ByeReason::Protocol))??;
         let StreamClientMessage::Hello { client, subscriber } = hello else {
             self.send_error(None, ApiError::bad_request("the first message must be `hello`")).await?;
             return Err(StreamEnd::Bye(ByeReason::Protocol));
@@ -175,7 +175,7 @@ impl StreamSession {
         if let Some(name) = subscriber {
             match Name::new(name) {
                 // Subscriber names are scoped to the user.
-                Ok(name) => self.subscriber = Some(format!("{}/{name}", self.reader.user)),
+                Ok(name) => self.subscriber = Some(format!("{}/{name}", self.client.user)),
                 Err(error) => {
                     self.send_error(None, ApiError::bad_request(format!("subscriber: {error}"))).await?;
                     return Err(StreamEnd::Bye(ByeReason::Protocol));
@@ -183,10 +183,10 @@ impl StreamSession {
             }
         }
         let client: String = client.unwrap_or_default().chars().filter(|c| !c.is_control()).take(CLIENT_NAME_MAX).collect();
-        tracing::debug!(client, user = self.reader.user, request_id = self.reader.request_id, "stream opened");
+        tracing::debug!(client, user = self.client.user, request_id = self.client.request_id, "stream opened");
         let index = shared.streams.hub.published_index();
         self.send_json(&StreamServerMessage::<()>::Welcome {
-            session: self.reader.request_id.clone(),
+            session: self.client.request_id.clone(),
             epoch: epoch_of(index),
             index,
             heartbeat_s: HEARTBEAT.as_secs(),
@@ -253,7 +253,7 @@ impl StreamSession {
                     return self.send_error(None, ApiError::bad_request("`ack` needs a `subscriber` in `hello`")).await;
                 }
                 // A client cannot acknowledge beyond the published index.
-                let seq = seq.min(self.reader.shared.streams.hub.published_index());
+                let seq = seq.min(self.client.shared.streams.hub.published_index());
                 self.acked = self.acked.max(Some(seq));
                 Ok(())
             }
@@ -276,13 +276,15 @@ impl StreamSession {
                 ApiError::bad_request(format!("`max_hz` must be between {} and {}", MAX_HZ_RANGE.start(), MAX_HZ_RANGE.end())).into()
             );
         }
-        if self.subscriptions.iter().any(|held| held.feed.channel == channel) || self.logs.iter().any(|(held, _)| *held == channel) {
+        if self.subscriptions.iter().any(|existing| existing.feed.channel == channel)
+            || self.logs.iter().any(|(existing, _)| *existing == channel)
+        {
             return Err(ApiError::conflict(format!("already subscribed to `{channel}`")).into());
         }
         if self.subscriptions.len() + self.logs.len() >= SUBSCRIPTIONS_MAX {
             return Err(ApiError::conflict(format!("a stream can have at most {SUBSCRIPTIONS_MAX} subscriptions")).into());
         }
-        self.reader.authorize(&channel)?;
+        self.client.authorize(&channel)?;
         if let Channel::Logs(key) = &channel {
             if max_hz.is_some() {
                 return Err(ApiError::bad_request(format!("`max_hz` is not supported for `{channel}`: log lines are never skipped")).into());
@@ -292,19 +294,19 @@ impl StreamSession {
         if tail.is_some() {
             return Err(ApiError::bad_request(format!("`tail` is only supported for log channels, not for `{channel}`")).into());
         }
-        let hub = self.reader.shared.streams.hub.clone();
+        let hub = self.client.shared.streams.hub.clone();
         let (since, is_new) = self.resolve(&channel, since)?;
         if let Since::After { epoch, seq } = since
             && epoch == epoch_of(hub.published_index())
-            && timeout(CATCH_UP_MAX, hub.wait_for_index(seq)).await.is_err()
+            && timeout(CATCH_UP_TIMEOUT, hub.wait_for_index(seq)).await.is_err()
         {
             return Err(
                 ApiError::behind(format!("this server is at index {}, behind the requested index {seq}", hub.published_index())).into()
             );
         }
         let start = hub.subscribe(&channel, since, self.id, &self.wake)?;
-        let pace = max_hz.map(|hz| (Instant::now(), Duration::from_secs_f64(1.0 / hz)));
-        self.subscriptions.push(Subscription { feed: start.feed, seq: start.seq, throttle: pace });
+        let rate_limit = max_hz.map(|hz| (Instant::now(), Duration::from_secs_f64(1.0 / hz)));
+        self.subscriptions.push(Subscription { feed: start.feed, seq: start.seq, throttle: rate_limit });
         if is_new {
             // Persist the start position, so that a new subscriber misses nothing even if it disconnects before its
             // first acknowledgement.
@@ -333,25 +335,25 @@ impl StreamSession {
         let Some(name) = self.subscriber.as_ref().filter(|_| *channel == Channel::Events) else {
             return Err(ApiError::bad_request("`acked` requires the `events` channel and a `subscriber` in `hello`"));
         };
-        match self.reader.shared.deps.store.state().subscribers.get(name) {
+        match self.client.shared.deps.store.state().subscribers.get(name) {
             Some(row) => Ok((Since::After { epoch: epoch_of(row.seq), seq: row.seq }, false)),
             None => Ok((Since::Now, true)),
         }
     }
 
     async fn follow_logs(&mut self, channel: &Channel, key: WorkloadKey, tail: Option<u32>) -> Result<(), SubscribeError> {
-        let shared = self.reader.shared.clone();
+        let shared = self.client.shared.clone();
         let store = shared.deps.store.clone();
         crate::v1::workloads::find_workload(&store.state(), &key)?;
         if self.logs.len() >= LOGS_MAX {
             return Err(ApiError::conflict(format!("a stream can follow at most {LOGS_MAX} log channels")).into());
         }
-        let permit = shared.waiters.try_acquire_for(self.reader.principal.name())?;
+        let permit = shared.waiters.try_acquire_for(self.client.principal.name())?;
         let out = self.log_frames.get_or_insert_with(|| mpsc::channel(LOG_QUEUE)).0.clone();
-        let end = CancellationToken::new();
-        let (pieces, mut written) = mpsc::channel(LOG_QUEUE);
-        let lines = NdjsonWriter::new(pieces, end.clone(), permit);
-        self.logs.push((channel.clone(), end.drop_guard()));
+        let cancel = CancellationToken::new();
+        let (chunk_tx, mut chunk_rx) = mpsc::channel(LOG_QUEUE);
+        let lines = NdjsonWriter::new(chunk_tx, cancel.clone(), permit);
+        self.logs.push((channel.clone(), cancel.drop_guard()));
         self.send_json(&StreamServerMessage::<()>::Subscribed {
             channel: channel.to_string(),
             seq: 0,
@@ -364,8 +366,8 @@ impl StreamSession {
             // Move the receiver into this future. Otherwise the writer would block forever after the client
             // disconnects.
             let forward = async move {
-                while let Some(piece) = written.recv().await {
-                    if let Some(text) = render::log_frame(&channel, &piece)
+                while let Some(chunk) = chunk_rx.recv().await {
+                    if let Some(text) = render::log_frame(&channel, &chunk)
                         && out.send(text).await.is_err()
                     {
                         return;
@@ -379,7 +381,7 @@ impl StreamSession {
 
     /// Sends all pending changes of every subscription. With `all`, ignores the subscriptions' rate limits.
     async fn deliver(&mut self, all: bool) -> Result<(), StreamEnd> {
-        let hub = self.reader.shared.streams.hub.clone();
+        let hub = self.client.shared.streams.hub.clone();
         self.due = None;
         for n in 0..self.subscriptions.len() {
             if let Some((next, _)) = self.subscriptions[n].throttle
@@ -389,8 +391,8 @@ impl StreamSession {
                 self.due = Some(self.due.map_or(next, |due| due.min(next)));
                 continue;
             }
-            let Subscription { feed, seq, throttle: pace } = &self.subscriptions[n];
-            let (gap, steps, seq) = hub.next_frames(feed, *seq, pace.is_some());
+            let Subscription { feed, seq, throttle: rate_limit } = &self.subscriptions[n];
+            let (gap, steps, seq) = hub.next_frames(feed, *seq, rate_limit.is_some());
             if let Some((from, to, reason)) = gap {
                 let channel = feed.channel.to_string();
                 self.send_json(&StreamServerMessage::<()>::Gap { channel, from, to, reason }).await?;
@@ -398,11 +400,11 @@ impl StreamSession {
             for text in steps.iter().flat_map(|texts| texts.iter()) {
                 self.send_text(text.clone()).await?;
             }
-            let held = &mut self.subscriptions[n];
-            if let Some((next, every)) = held.throttle.as_mut().filter(|_| held.seq != seq) {
+            let subscription = &mut self.subscriptions[n];
+            if let Some((next, every)) = subscription.throttle.as_mut().filter(|_| subscription.seq != seq) {
                 *next = Instant::now() + *every;
             }
-            held.seq = seq;
+            subscription.seq = seq;
         }
         Ok(())
     }
@@ -410,27 +412,27 @@ impl StreamSession {
     /// Runs every [`CHECK_INTERVAL`]: checks liveness and permissions, persists acknowledgements, and sends a heartbeat
     /// if one is due.
     async fn periodic_check(&mut self, heartbeat: bool) -> Result<(), StreamEnd> {
-        if self.last_received.elapsed() > SILENT_MAX {
+        if self.last_received.elapsed() > IDLE_TIMEOUT {
             return Err(StreamEnd::Bye(ByeReason::Silent));
         }
-        let (store, auth) = (&self.reader.shared.deps.store, &self.reader.shared.deps.auth);
-        let known = !matches!(self.reader.principal.kind(), PrincipalKind::User(..)) || auth.freshness.check(store).await.is_ok();
-        if !known || self.reader.current_principal(&store.state()).is_err() {
+        let (store, auth) = (&self.client.shared.deps.store, &self.client.shared.deps.auth);
+        let is_fresh = !matches!(self.client.principal.kind(), PrincipalKind::User(..)) || auth.freshness.check(store).await.is_ok();
+        if !is_fresh || self.client.current_principal(&store.state()).is_err() {
             return Err(StreamEnd::Bye(ByeReason::Unauthenticated));
         }
-        let channels = self.subscriptions.iter().map(|held| &held.feed.channel).chain(self.logs.iter().map(|(channel, _)| channel));
-        let lost: Vec<_> = channels.filter_map(|channel| Some((channel.to_string(), self.reader.authorize(channel).err()?))).collect();
-        for (channel, error) in lost {
+        let channels = self.subscriptions.iter().map(|existing| &existing.feed.channel).chain(self.logs.iter().map(|(channel, _)| channel));
+        let revoked: Vec<_> = channels.filter_map(|channel| Some((channel.to_string(), self.client.authorize(channel).err()?))).collect();
+        for (channel, error) in revoked {
             self.unsubscribe(&channel);
             self.send_error(Some(channel), error).await?;
         }
         self.persist_ack().await;
         if heartbeat {
-            let seq = self.reader.shared.streams.hub.published_index();
+            let seq = self.client.shared.streams.hub.published_index();
             self.deliver(true).await?;
             // The fleet summary is published on its own timer, so it may still have updates up to this index.
             let follows_log = |channel: &Channel| !channel.is_metrics() && *channel != Channel::Fleet;
-            for subscription in self.subscriptions.iter_mut().filter(|held| follows_log(&held.feed.channel)) {
+            for subscription in self.subscriptions.iter_mut().filter(|existing| follows_log(&existing.feed.channel)) {
                 subscription.seq = subscription.seq.max(seq);
             }
             self.send_json(&StreamServerMessage::<()>::Bookmark { seq }).await?;
@@ -442,14 +444,14 @@ impl StreamSession {
 
     fn unsubscribe(&mut self, channel: &str) {
         self.logs.retain(|(log, _)| log.to_string() != channel);
-        let hub = &self.reader.shared.streams.hub;
+        let hub = &self.client.shared.streams.hub;
         let id = self.id;
-        self.subscriptions.retain(|held| {
-            let stays = held.feed.channel.to_string() != channel;
-            if !stays {
-                hub.unsubscribe(&held.feed, id);
+        self.subscriptions.retain(|subscription| {
+            let keep = subscription.feed.channel.to_string() != channel;
+            if !keep {
+                hub.unsubscribe(&subscription.feed, id);
             }
-            stays
+            keep
         });
     }
 
@@ -458,7 +460,7 @@ impl StreamSession {
     async fn persist_ack(&mut self) {
         let (Some(subscriber), Some(seq)) = (&self.subscriber, self.acked.take()) else { return };
         let command = Command::AckEvents { subscriber: subscriber.clone(), seq };
-        match self.reader.shared.deps.store.propose(command).await {
+        match self.client.shared.deps.store.propose(command).await {
             Ok(optimus_core::state::ApplyResult::Refused(refusal)) => {
                 let _ = self.send_error(None, refusal.into()).await;
             }
@@ -471,7 +473,7 @@ impl StreamSession {
     }
 
     async fn send_error(&mut self, channel: Option<String>, error: ApiError) -> Result<(), StreamEnd> {
-        let problem = Box::new(error.problem(&self.reader.request_id));
+        let problem = Box::new(error.problem(&self.client.request_id));
         self.send_json(&StreamServerMessage::<()>::Err { channel, problem }).await
     }
 
@@ -481,13 +483,13 @@ impl StreamSession {
     }
 
     async fn send_text(&mut self, text: Utf8Bytes) -> Result<(), StreamEnd> {
-        self.reader.shared.streams.hub.metrics.frames.inc();
+        self.client.shared.streams.hub.metrics.frames.inc();
         self.send_frame(Message::Text(text)).await
     }
 
     /// Sends one frame and waits for the client to accept it. Meanwhile, new changes stay in the log.
     async fn send_frame(&mut self, message: Message) -> Result<(), StreamEnd> {
-        match timeout(STALL_MAX, self.socket.send(message)).await {
+        match timeout(WRITE_TIMEOUT, self.socket.send(message)).await {
             Ok(sent) => sent.map_err(|_| StreamEnd::Gone),
             Err(_) => Err(StreamEnd::Bye(ByeReason::SlowConsumer)),
         }
@@ -496,7 +498,7 @@ impl StreamSession {
     async fn bye(&mut self, reason: ByeReason) {
         // Add jitter, because a server that shuts down disconnects thousands of clients at once.
         let mut random = [0u8; 2];
-        self.reader.shared.deps.store.env.entropy.fill(&mut random);
+        self.client.shared.deps.store.env.entropy.fill(&mut random);
         let retry_ms = 500 + u64::from(u16::from_le_bytes(random)) % 2500;
         if self.send_json(&StreamServerMessage::<()>::Bye { reason, retry_ms }).await.is_ok() {
             let _ = self.socket.send(Message::Close(None)).await;
@@ -504,8 +506,8 @@ impl StreamSession {
     }
 
     async fn end(mut self) {
-        for held in &self.subscriptions {
-            self.reader.shared.streams.hub.unsubscribe(&held.feed, self.id);
+        for subscription in &self.subscriptions {
+            self.client.shared.streams.hub.unsubscribe(&subscription.feed, self.id);
         }
         self.persist_ack().await;
     }
@@ -540,7 +542,7 @@ async fn sleep_until_due(due: Option<Instant>) {
 /// Receives the next log frame, or waits forever if there has been no log subscription.
 async fn next_log_frame(output: &mut Option<(mpsc::Sender<Utf8Bytes>, mpsc::Receiver<Utf8Bytes>)>) -> Option<Utf8Bytes> {
     match output {
-        Some((_, pieces)) => pieces.recv().await,
+        Some((_, frames)) => frames.recv().await,
         None => std::future::pending().await,
     }
 }

@@ -24,10 +24,10 @@ impl Applier<'_> {
     }
 
     /// Records that permissions changed, and emits an event.
-    fn permissions_changed(&mut self, subject: &str, what: EventDetail) -> ApplyResult {
+    fn permissions_changed(&mut self, subject: &str, detail: EventDetail) -> ApplyResult {
         let index = self.index;
         self.access().changed = index;
-        self.event(EventKind::AccessChanged, subject, what, None);
+        self.event(EventKind::AccessChanged, subject, detail, None);
         self.done()
     }
 

@@ -6,15 +6,15 @@ use super::*;
 
 impl Applier<'_> {
     pub(super) fn set_provider(&mut self, name: Name, mut row: IdentityProviderRow, vault: Option<WrappedDataKey>) -> ChangeResult {
-        let held = self.state.access.providers.get(&name).cloned();
-        if held.is_none() && self.state.access.providers.len() >= PROVIDERS_MAX {
+        let existing = self.state.access.providers.get(&name).cloned();
+        if existing.is_none() && self.state.access.providers.len() >= PROVIDERS_MAX {
             return Err(too_many("identity providers", PROVIDERS_MAX as u64));
         }
         if let Some(vault) = vault {
             self.ensure_data_key(&SecretScope::cluster(), vault)?;
         }
         if row.secret.is_none() {
-            row.secret = held.filter(|held| held.issuer == row.issuer).and_then(|held| held.secret.clone());
+            row.secret = existing.filter(|existing| existing.issuer == row.issuer).and_then(|existing| existing.secret.clone());
         }
         row.changed_at = self.at;
         self.access().providers.insert(name.clone(), Arc::new(row));

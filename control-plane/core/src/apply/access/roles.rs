@@ -36,7 +36,7 @@ impl Applier<'_> {
             return Err(too_many("roles", ROLES_MAX as u64));
         }
         let row = Role { permissions };
-        if roles.get(&name).is_some_and(|held| **held == row) {
+        if roles.get(&name).is_some_and(|existing| **existing == row) {
             return Ok(self.unchanged());
         }
         self.access().roles.insert(name.clone(), Arc::new(row));

@@ -15,10 +15,10 @@ impl Applier<'_> {
         truncate_utf8(&mut session.client, TEXT_MAX);
         truncate_utf8(&mut session.address, TEXT_MAX);
         let access = self.access();
-        retain(&mut access.sessions, |_, held| held.expires_at > at);
-        let mut theirs: Vec<_> = access.sessions_of(&session.user).map(|(id, held)| (held.used_at, *id)).collect();
-        theirs.sort_unstable();
-        for (_, oldest) in theirs.iter().take((theirs.len() + 1).saturating_sub(SESSIONS_PER_USER_MAX)) {
+        retain(&mut access.sessions, |_, existing| existing.expires_at > at);
+        let mut user_sessions: Vec<_> = access.sessions_of(&session.user).map(|(id, existing)| (existing.used_at, *id)).collect();
+        user_sessions.sort_unstable();
+        for (_, oldest) in user_sessions.iter().take((user_sessions.len() + 1).saturating_sub(SESSIONS_PER_USER_MAX)) {
             access.sessions.remove(oldest);
         }
         if row.identity.is_some() {
@@ -34,8 +34,8 @@ impl Applier<'_> {
     /// accepted.
     pub(super) fn refresh(&mut self, id: SessionId, family: &[u8], presented: &[u8], next: Vec<u8>, expires_at: Timestamp) -> ApplyResult {
         let at = self.at;
-        let goes_on = |session: &&mut Arc<Session>| !session.browser && session.expires_at > at && session.family_hash == family;
-        let Some(session) = self.access().sessions.get_mut(&id).filter(goes_on) else { return self.done() };
+        let is_refreshable = |session: &&mut Arc<Session>| !session.browser && session.expires_at > at && session.family_hash == family;
+        let Some(session) = self.access().sessions.get_mut(&id).filter(is_refreshable) else { return self.done() };
         if session.secret_hash == presented {
             let session = Arc::make_mut(session);
             session.before = Some((std::mem::replace(&mut session.secret_hash, next), at));
@@ -44,8 +44,9 @@ impl Applier<'_> {
             return self.done();
         }
         // The previous response was lost if the token it contained has not been used.
-        let again = |(before, replaced_at): &(Vec<u8>, Timestamp)| *before == presented && at.since(*replaced_at) <= REFRESH_REUSE_WINDOW;
-        if session.secret_hash == next && session.before.as_ref().is_some_and(again) {
+        let is_retry =
+            |(before, replaced_at): &(Vec<u8>, Timestamp)| *before == presented && at.since(*replaced_at) <= REFRESH_REUSE_WINDOW;
+        if session.secret_hash == next && session.before.as_ref().is_some_and(is_retry) {
             return self.done();
         }
         let (user, address) = (session.user.clone(), session.address.clone());
@@ -75,10 +76,10 @@ impl Applier<'_> {
         self.user(&user)?;
         let admissions = &mut self.access().admissions;
         retain(admissions, |_, admission| at.since(zero_if_future(admission.at, at)) < PENDING_LOGIN_TTL);
-        let theirs = admissions.iter().filter(|(_, admission)| admission.user == user);
-        let mut theirs: Vec<_> = theirs.map(|(hash, admission)| (admission.at, hash.clone())).collect();
-        theirs.sort_unstable();
-        for (_, oldest) in theirs.iter().take((theirs.len() + 1).saturating_sub(PENDING_LOGINS_PER_USER_MAX)) {
+        let user_logins = admissions.iter().filter(|(_, admission)| admission.user == user);
+        let mut user_logins: Vec<_> = user_logins.map(|(hash, admission)| (admission.at, hash.clone())).collect();
+        user_logins.sort_unstable();
+        for (_, oldest) in user_logins.iter().take((user_logins.len() + 1).saturating_sub(PENDING_LOGINS_PER_USER_MAX)) {
             admissions.remove(oldest);
         }
         if admissions.len() >= PENDING_LOGINS_MAX {
@@ -91,9 +92,9 @@ impl Applier<'_> {
     pub(super) fn claim_approved_login(&mut self, hash: Vec<u8>, id: SessionId, session: Session) -> ChangeResult {
         let at = self.at;
         let admission = self.access().admissions.remove(&hash);
-        let good =
+        let is_valid =
             |admission: &ApprovedLogin| at.since(zero_if_future(admission.at, at)) < PENDING_LOGIN_TTL && admission.user == session.user;
-        if !admission.as_ref().is_some_and(good) {
+        if !admission.as_ref().is_some_and(is_valid) {
             return Err(refused(AccessChangeError::NotAdmitted));
         }
         self.open_session(id, session)

@@ -38,7 +38,7 @@ impl Applier<'_> {
         if password.is_none() && disabled.is_none() {
             return Ok(self.unchanged());
         }
-        let what = EventDetail::UserSet { password: password.is_some(), disabled };
+        let detail = EventDetail::UserSet { password: password.is_some(), disabled };
         row.password = password.or(row.password);
         row.disabled = disabled.unwrap_or(row.disabled);
         let keep = keep.filter(|_| !row.disabled);
@@ -46,7 +46,7 @@ impl Applier<'_> {
         access.users.insert(name.clone(), Arc::new(row));
         retain(&mut access.sessions, |id, session| session.user != name || keep == Some(*id));
         retain(&mut access.admissions, |_, admission| admission.user != name);
-        Ok(self.permissions_changed(&format!("user/{name}"), what))
+        Ok(self.permissions_changed(&format!("user/{name}"), detail))
     }
 
     pub(super) fn store_federated_user(
@@ -69,11 +69,11 @@ impl Applier<'_> {
     }
 
     fn store_user(&mut self, name: UserName, row: User) -> ChangeResult {
-        let known = self.state.access.users.contains_key(&name);
-        if !known && self.state.access.users.len() >= USERS_MAX {
+        let exists = self.state.access.users.contains_key(&name);
+        if !exists && self.state.access.users.len() >= USERS_MAX {
             return Err(too_many("users", USERS_MAX as u64));
         }
         self.access().users.insert(name.clone(), Arc::new(row));
-        Ok(self.permissions_changed(&format!("user/{name}"), if known { EventDetail::UserRegrouped } else { EventDetail::UserAdded }))
+        Ok(self.permissions_changed(&format!("user/{name}"), if exists { EventDetail::UserRegrouped } else { EventDetail::UserAdded }))
     }
 }

@@ -151,9 +151,9 @@ impl Cluster {
     }
 
     /// Places replicas one after another in one view, and returns their node numbers.
-    pub fn place(&mut self, workload: &str, spec: &WorkloadSpec, copies: usize) -> Vec<usize> {
+    pub fn place(&mut self, workload: &str, spec: &WorkloadSpec, replicas: usize) -> Vec<usize> {
         let key = key(workload);
-        let ids: Vec<AllocId> = (0..copies).map(|_| self.next_id()).collect();
+        let ids: Vec<AllocId> = (0..replicas).map(|_| self.next_id()).collect();
         let mut view = SchedulerView::new(&self.state, NOW);
         let placed = ids.into_iter().map_while(|alloc| view.place(PlacementRequest { key: &key, spec, alloc, avoid_nodes: &[] }));
         placed.map(|(node, _)| (node.0.as_u128() - 100) as usize).collect()
@@ -230,7 +230,7 @@ fn quotas_apply_to_environment_and_project() {
     let web = spec("cpu = 1\nmemory = \"1G\"");
     let scope = |environment: Option<&str>| QuotaKey { project: name("shop"), environment: environment.map(name) };
     cluster.state.quotas.insert(scope(None), Arc::new(Quota { cpu: Some(Millicores(3500)), ..Quota::default() }));
-    assert_eq!(cluster.place("web", &web, 8).len(), 3, "also within one plan");
+    assert_eq!(cluster.place("web", &web, 8).len(), 3, "the quota must also apply within one plan");
     cluster.put("web", &web, node_id(0));
     cluster.put("web", &web, node_id(1));
     assert_eq!(cluster.place("web", &web, 8).len(), 1);
@@ -249,8 +249,8 @@ fn quotas_apply_to_environment_and_project() {
 #[test]
 fn replicas_spread_evenly_or_by_target_shares() {
     let mut cluster = Cluster::with(9, zones);
-    let placed = |cluster: &mut Cluster, lines: &str, copies| {
-        let nodes = cluster.place("web", &spec(lines), copies);
+    let placed = |cluster: &mut Cluster, lines: &str, replicas| {
+        let nodes = cluster.place("web", &spec(lines), replicas);
         let mut zones = [0; 3];
         nodes.iter().for_each(|n| zones[n % 3] += 1);
         zones
@@ -302,10 +302,10 @@ fn loaded_and_failed_nodes_rank_last() {
     let mut cluster = Cluster::with(2, |n, facts| facts.load = if n == 0 { 750 } else { 0 });
     assert_eq!(cluster.place("web", &spec(""), 1), [1]);
     let (web, key) = (spec(""), key("web"));
-    let troubled = [node_id(1)];
+    let failed_nodes = [node_id(1)];
     let mut view = SchedulerView::new(&cluster.state, NOW);
     let (node, _) =
-        view.place(PlacementRequest { key: &key, spec: &web, alloc: AllocId(Uuid::from_u128(5)), avoid_nodes: &troubled }).unwrap();
+        view.place(PlacementRequest { key: &key, spec: &web, alloc: AllocId(Uuid::from_u128(5)), avoid_nodes: &failed_nodes }).unwrap();
     assert_eq!(node, node_id(0));
 }
 
@@ -324,9 +324,9 @@ fn devices_are_exclusive_and_released() {
     let one = spec("devices = [\"fpga\"]");
     let first = cluster.put("web", &one, node_id(0));
     let second = cluster.put("web", &one, node_id(0));
-    let given = |id: AllocId, cluster: &Cluster| cluster.state.allocs[&id].devices.clone();
-    assert_eq!(given(first, &cluster), [("acme/fpga/x1".to_owned(), "a".to_owned())]);
-    assert_eq!(given(second, &cluster), [("acme/fpga/x1".to_owned(), "b".to_owned())]);
+    let assigned = |id: AllocId, cluster: &Cluster| cluster.state.allocs[&id].devices.clone();
+    assert_eq!(assigned(first, &cluster), [("acme/fpga/x1".to_owned(), "a".to_owned())]);
+    assert_eq!(assigned(second, &cluster), [("acme/fpga/x1".to_owned(), "b".to_owned())]);
     assert_eq!(cluster.infeasible_reason(&one, 0), "insufficient devices: requested 1 fpga, 0 free");
     cluster.end(first);
     assert_eq!(assign_devices(&cluster.state, node_id(0), &one), [("acme/fpga/x1".to_owned(), "a".to_owned())]);
@@ -346,40 +346,42 @@ fn most_selective_device_request_is_served_first() {
         facts.devices = vec![group("a100", "80G"), group("t4", "16G")];
     });
     let both = spec("devices = [\"gpu\", \"gpu where memory >= 40G\"]");
-    let given = assign_devices(&cluster.state, node_id(0), &both);
-    assert_eq!(given.iter().map(|(_, id)| id.as_str()).collect::<Vec<_>>(), ["a100", "t4"]);
+    let assigned = assign_devices(&cluster.state, node_id(0), &both);
+    assert_eq!(assigned.iter().map(|(_, id)| id.as_str()).collect::<Vec<_>>(), ["a100", "t4"]);
 }
 
 #[test]
 fn preemption_picks_fewest_and_lowest_victims() {
-    let displaced = |cluster: &mut Cluster, lines: &str| {
+    let preempt = |cluster: &mut Cluster, lines: &str| {
         let (spec, key) = (spec(lines), key("vip"));
-        let ask = cluster.request(&key, &spec);
-        SchedulerView::new(&cluster.state, NOW).plan_preemption(ask)
+        let request = cluster.request(&key, &spec);
+        SchedulerView::new(&cluster.state, NOW).plan_preemption(request)
     };
     let mut cluster = Cluster::new(2);
     let low = cluster.put("low", &spec("cpu = 2\npriority = 20"), node_id(0));
     cluster.put("mid", &spec("cpu = 2\npriority = 45"), node_id(0));
     cluster.put("close", &spec("cpu = 4\npriority = 85"), node_id(1));
     assert_eq!(
-        displaced(&mut cluster, "cpu = 2\npriority = 90"),
+        preempt(&mut cluster, "cpu = 2\npriority = 90"),
         PreemptionDecision::Preempt(vec![low]),
-        "the lowest of those that would do"
+        "the lowest sufficient priority must be preempted"
     );
-    let PreemptionDecision::Preempt(both) = displaced(&mut cluster, "cpu = 4\npriority = 90") else { panic!("two give enough") };
+    let PreemptionDecision::Preempt(both) = preempt(&mut cluster, "cpu = 4\npriority = 90") else {
+        panic!("two victims must free enough capacity")
+    };
     assert_eq!(both.len(), 2);
-    assert_eq!(displaced(&mut cluster, "cpu = 4\npriority = 54"), PreemptionDecision::None, "45 is within ten points of 54");
-    assert_eq!(displaced(&mut cluster, "cpu = 2\npriority = 29"), PreemptionDecision::None, "nobody is ten points below");
+    assert_eq!(preempt(&mut cluster, "cpu = 4\npriority = 54"), PreemptionDecision::None, "45 is within ten points of 54");
+    assert_eq!(preempt(&mut cluster, "cpu = 2\npriority = 29"), PreemptionDecision::None, "no allocation is ten points lower");
     // One large victim is preferred over two small ones.
     let mut cluster = Cluster::new(1);
     cluster.put("s1", &spec("cpu = 1\npriority = 10"), node_id(0));
     cluster.put("s2", &spec("cpu = 1\npriority = 10"), node_id(0));
     let large = cluster.put("large", &spec("cpu = 2\npriority = 30"), node_id(0));
-    assert_eq!(displaced(&mut cluster, "cpu = 2\npriority = 90"), PreemptionDecision::Preempt(vec![large]));
+    assert_eq!(preempt(&mut cluster, "cpu = 2\npriority = 90"), PreemptionDecision::Preempt(vec![large]));
     // An allocation that is already stopping is awaited.
     cluster.state.change_alloc(large, |a| a.run = false);
-    assert_eq!(displaced(&mut cluster, "cpu = 2\npriority = 90"), PreemptionDecision::Pending);
-    assert_eq!(displaced(&mut cluster, "cpu = 8\npriority = 90"), PreemptionDecision::None, "more than the node has");
+    assert_eq!(preempt(&mut cluster, "cpu = 2\npriority = 90"), PreemptionDecision::Pending);
+    assert_eq!(preempt(&mut cluster, "cpu = 8\npriority = 90"), PreemptionDecision::None, "the request exceeds the node's capacity");
 }
 
 #[test]
@@ -388,12 +390,12 @@ fn fixed_port_of_higher_priority_blocks_preemption() {
     cluster.put("high", &spec("cpu = 1\nport = 80\npriority = 90"), node_id(0));
     cluster.put("low", &spec("cpu = 1\npriority = 10"), node_id(0));
     let (vip, vip_key) = (spec("cpu = 1\nport = 80\npriority = 90"), key("vip"));
-    let ask = cluster.request(&vip_key, &vip);
-    assert_eq!(SchedulerView::new(&cluster.state, NOW).plan_preemption(ask), PreemptionDecision::None);
+    let request = cluster.request(&vip_key, &vip);
+    assert_eq!(SchedulerView::new(&cluster.state, NOW).plan_preemption(request), PreemptionDecision::None);
     let mut cluster = Cluster::new(1);
     let holder = cluster.put("low", &spec("cpu = 1\nport = 80\npriority = 10"), node_id(0));
-    let ask = cluster.request(&vip_key, &vip);
-    assert_eq!(SchedulerView::new(&cluster.state, NOW).plan_preemption(ask), PreemptionDecision::Preempt(vec![holder]));
+    let request = cluster.request(&vip_key, &vip);
+    assert_eq!(SchedulerView::new(&cluster.state, NOW).plan_preemption(request), PreemptionDecision::Preempt(vec![holder]));
 }
 
 #[test]
@@ -404,8 +406,8 @@ fn preemption_searches_past_many_full_nodes() {
     }
     let low = cluster.put("low", &spec("cpu = 4\npriority = 10"), node_id(599));
     let (vip, vip_key) = (spec("cpu = 4\npriority = 90"), key("vip"));
-    let ask = cluster.request(&vip_key, &vip);
-    assert_eq!(SchedulerView::new(&cluster.state, NOW).plan_preemption(ask), PreemptionDecision::Preempt(vec![low]));
+    let request = cluster.request(&vip_key, &vip);
+    assert_eq!(SchedulerView::new(&cluster.state, NOW).plan_preemption(request), PreemptionDecision::Preempt(vec![low]));
 }
 
 #[test]
@@ -420,7 +422,7 @@ fn no_preemption_beyond_quota() {
     let (first, second) = (cluster.request(&vip_key, &vip), cluster.request(&vip_key, &vip));
     let mut view = SchedulerView::new(&cluster.state, NOW);
     assert!(matches!(view.plan_preemption(first), PreemptionDecision::Preempt(victims) if victims.len() == 1));
-    assert_eq!(view.plan_preemption(second), PreemptionDecision::None, "the quota has room for one");
+    assert_eq!(view.plan_preemption(second), PreemptionDecision::None, "the quota allows only one replica");
 }
 
 #[test]
@@ -429,14 +431,15 @@ fn large_clusters_group_infeasible_reasons() {
         zones(n, facts);
         facts.cpu = Millicores(1000 + n as u32);
     });
-    let why = |cluster: &Cluster, lines: &str| unschedulable_reason(&cluster.state, &key("web"), &spec(lines), NOW).map(|r| r.to_string());
+    let explain =
+        |cluster: &Cluster, lines: &str| unschedulable_reason(&cluster.state, &key("web"), &spec(lines), NOW).map(|r| r.to_string());
     assert_eq!(
-        why(&cluster, "cpu = 2\nconstraints = [\"label.zone = a\"]").unwrap(),
+        explain(&cluster, "cpu = 2\nconstraints = [\"label.zone = a\"]").unwrap(),
         "unschedulable: 26 nodes: constraint label.zone = a not met: the node's value is b (closest fit: host-1); 14 nodes: insufficient CPU: requested 2 cores, 1.039 free (closest fit: host-39)"
     );
-    assert_eq!(why(&cluster, "cpu = 1"), None);
+    assert_eq!(explain(&cluster, "cpu = 1"), None);
     cluster.state = State::default();
-    assert_eq!(why(&cluster, "").unwrap(), Reason::NoNodes.to_string());
+    assert_eq!(explain(&cluster, "").unwrap(), Reason::NoNodes.to_string());
 }
 
 #[test]

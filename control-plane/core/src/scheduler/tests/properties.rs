@@ -42,7 +42,7 @@ struct GeneratedCluster {
     /// Labels, pool, devices and load of each node.
     nodes: Vec<(u8, u8, bool, u8, u8, u16)>,
     /// Existing allocations: whether each belongs to the workload under test, its node, and whether it has ended.
-    copies: Vec<(bool, u8, bool)>,
+    allocs: Vec<(bool, u8, bool)>,
     pack: bool,
     quota: Option<u8>,
 }
@@ -55,12 +55,12 @@ fn generated_cluster() -> impl Strategy<Value = GeneratedCluster> {
         any::<bool>(),
         proptest::option::weighted(0.3, 0u8..12),
     )
-        .prop_map(|(nodes, copies, pack, quota)| GeneratedCluster { nodes, copies, pack, quota })
+        .prop_map(|(nodes, copies, pack, quota)| GeneratedCluster { nodes, allocs: copies, pack, quota })
 }
 
-fn cluster(made: &GeneratedCluster, spec: &WorkloadSpec) -> Cluster {
-    let mut cluster = Cluster::with(made.nodes.len(), |n, facts| {
-        let (zone, number, pooled, gpus, cores, load) = made.nodes[n];
+fn cluster(generated: &GeneratedCluster, spec: &WorkloadSpec) -> Cluster {
+    let mut cluster = Cluster::with(generated.nodes.len(), |n, facts| {
+        let (zone, number, pooled, gpus, cores, load) = generated.nodes[n];
         if zone < 3 {
             facts.labels.insert("zone".into(), ["a", "b", "c"][usize::from(zone)].into());
         }
@@ -72,8 +72,8 @@ fn cluster(made: &GeneratedCluster, spec: &WorkloadSpec) -> Cluster {
         facts.load = load;
     });
     let other = super::spec("cpu = 0.05\nmemory = \"1M\"");
-    for (own, at, ended) in &made.copies {
-        let node = node_id(usize::from(*at) % made.nodes.len());
+    for (own, at, ended) in &generated.allocs {
+        let node = node_id(usize::from(*at) % generated.nodes.len());
         let (workload, spec) = if *own { ("web", spec) } else { ("other", &other) };
         if *own && fits(&cluster.state, node, &key("web"), spec, None, NOW).is_err() {
             continue;
@@ -83,10 +83,10 @@ fn cluster(made: &GeneratedCluster, spec: &WorkloadSpec) -> Cluster {
             cluster.end(id);
         }
     }
-    if made.pack {
+    if generated.pack {
         cluster.state.pools.insert(name("default"), Arc::new(Pool { name: name("default"), layout: PlacementStrategy::BinPack }));
     }
-    if let Some(copies) = made.quota {
+    if let Some(copies) = generated.quota {
         let quota = Quota { copies: Some(u32::from(copies)), ..Quota::default() };
         cluster.state.quotas.insert(QuotaKey { project: name("shop"), environment: None }, Arc::new(quota));
     }
@@ -100,21 +100,21 @@ proptest! {
     /// Each placement of a plan matches a fresh evaluation of all nodes after the earlier placements are committed, and
     /// passes `fits`.
     #[test]
-    fn property_fast_path_matches_full_evaluation(made in generated_cluster(), lines in placement(), copies in 1usize..25, trouble in proptest::collection::vec(0usize..12, 0..3)) {
+    fn property_fast_path_matches_full_evaluation(generated in generated_cluster(), lines in placement(), replicas in 1usize..25, failed in proptest::collection::vec(0usize..12, 0..3)) {
         let spec = super::spec(&lines);
-        let mut cluster = cluster(&made, &spec);
+        let mut cluster = cluster(&generated, &spec);
         cluster.release("web", &spec);
         let key = key("web");
         let start = cluster.state.clone();
         let mut view = SchedulerView::new(&start, NOW);
-        for n in 0..copies {
+        for n in 0..replicas {
             let alloc = cluster.next_id();
-            let troubled: Vec<NodeId> = if n == 3 { trouble.iter().map(|n| node_id(*n)).collect() } else { vec![] };
-            let ask = PlacementRequest { key: &key, spec: &spec, alloc, avoid_nodes: &troubled };
-            let plain = best_node_uncached(&cluster.state, ask);
-            let quick = view.place(ask);
-            prop_assert_eq!(quick.as_ref().map(|(node, _)| *node), plain, "copy {}", n);
-            let Some((node, ports)) = quick else { break };
+            let failed_nodes: Vec<NodeId> = if n == 3 { failed.iter().map(|n| node_id(*n)).collect() } else { vec![] };
+            let request = PlacementRequest { key: &key, spec: &spec, alloc, avoid_nodes: &failed_nodes };
+            let uncached = best_node_uncached(&cluster.state, request);
+            let cached = view.place(request);
+            prop_assert_eq!(cached.as_ref().map(|(node, _)| *node), uncached, "copy {}", n);
+            let Some((node, ports)) = cached else { break };
             prop_assert_eq!(fits(&cluster.state, node, &key, &spec, Some(&ports), NOW), Ok(()));
             let devices = assign_devices(&cluster.state, node, &spec);
             cluster.insert("web", alloc, node, ports, devices);
@@ -123,9 +123,9 @@ proptest! {
         let mut recounted = cluster.state.clone();
         recounted.reindex();
         prop_assert_eq!(recounted, cluster.state.clone());
-        if let Some(quota) = made.quota {
+        if let Some(quota) = generated.quota {
             let own = cluster.state.allocs.values().filter(|a| !a.has_ended()).count();
-            prop_assert!(own <= usize::from(quota).max(start.allocs.values().filter(|a| !a.has_ended()).count()), "above the quota");
+            prop_assert!(own <= usize::from(quota).max(start.allocs.values().filter(|a| !a.has_ended()).count()), "the quota was exceeded");
         }
     }
 
@@ -148,23 +148,23 @@ proptest! {
             }
         }
         let (vip, vip_key) = (text(cpu, memory, priority, fixed), key("vip"));
-        let ask = cluster.request(&vip_key, &vip);
-        let fits_without = |gone: &[AllocId]| {
+        let request = cluster.request(&vip_key, &vip);
+        let fits_without = |ended: &[AllocId]| {
             let mut rest = Cluster { state: cluster.state.clone(), ids: 0 };
-            gone.iter().for_each(|id| rest.end(*id));
+            ended.iter().for_each(|id| rest.end(*id));
             fits(&rest.state, node_id(0), &vip_key, &vip, None, NOW).is_ok()
         };
         let priority_of = |id: &AllocId| cluster.state.release(&cluster.state.allocs[id].key, 1).unwrap().spec.placement.priority;
         let allowed: Vec<AllocId> = cluster.state.allocs.keys().copied().filter(|id| priority_of(id) + PREEMPTION_DISTANCE <= priority).collect();
         let mut view = SchedulerView::new(&cluster.state, NOW);
-        prop_assume!(view.place(ask).is_none());
-        match view.plan_preemption(ask) {
+        prop_assume!(view.place(request).is_none());
+        match view.plan_preemption(request) {
             PreemptionDecision::Preempt(victims) => {
-                prop_assert!(victims.iter().all(|v| allowed.contains(v)), "one is too close in priority");
+                prop_assert!(victims.iter().all(|v| allowed.contains(v)), "a victim's priority is too high");
                 prop_assert!(fits_without(&victims));
                 for one in &victims {
                     let others: Vec<AllocId> = victims.iter().copied().filter(|v| v != one).collect();
-                    prop_assert!(!fits_without(&others), "one could have stayed");
+                    prop_assert!(!fits_without(&others), "the victim set is not minimal");
                 }
                 let singles: Vec<&AllocId> = allowed.iter().filter(|id| fits_without(&[**id])).collect();
                 if let Some(lowest) = singles.iter().map(|id| priority_of(id)).min() {
@@ -172,27 +172,27 @@ proptest! {
                     prop_assert_eq!(priority_of(&victims[0]), lowest);
                 } else if victims.len() > 2 {
                     let pair = allowed.iter().any(|a| allowed.iter().any(|b| a < b && fits_without(&[*a, *b])));
-                    prop_assert!(!pair, "two would have done");
+                    prop_assert!(!pair, "two victims would have been enough");
                 }
             }
-            PreemptionDecision::None => prop_assert!(!fits_without(&allowed), "there was somebody to displace"),
-            PreemptionDecision::Pending => prop_assert!(false, "nothing is on its way out"),
+            PreemptionDecision::None => prop_assert!(!fits_without(&allowed), "a preemption was possible but not found"),
+            PreemptionDecision::Pending => prop_assert!(false, "no allocation is stopping, so none can be pending"),
         }
     }
 }
 
 /// Evaluates every node without cached results. Returns the best one that `fits`, with ties going to the lowest ID.
-fn best_node_uncached(state: &State, ask: PlacementRequest<'_>) -> Option<NodeId> {
+fn best_node_uncached(state: &State, request: PlacementRequest<'_>) -> Option<NodeId> {
     let mut best: Option<(u64, NodeId)> = None;
-    let mut verdicts = SchedulerView::new(state, NOW).evaluate_nodes(ask);
-    verdicts.sort_by_key(|j| j.node);
-    for judged in verdicts {
-        let fits = fits(state, judged.node, ask.key, ask.spec, None, NOW);
-        assert_eq!(judged.result.as_ref().err(), fits.as_ref().err(), "the explanation and the judge disagree");
-        if let Ok(score) = judged.result
-            && best.is_none_or(|(most, _)| score.total() > most)
+    let mut evaluations = SchedulerView::new(state, NOW).evaluate_nodes(request);
+    evaluations.sort_by_key(|j| j.node);
+    for evaluation in evaluations {
+        let fits = fits(state, evaluation.node, request.key, request.spec, None, NOW);
+        assert_eq!(evaluation.result.as_ref().err(), fits.as_ref().err(), "the explanation disagrees with `fits`");
+        if let Ok(score) = evaluation.result
+            && best.is_none_or(|(best_total, _)| score.total() > best_total)
         {
-            best = Some((score.total(), judged.node));
+            best = Some((score.total(), evaluation.node));
         }
     }
     best.map(|(_, node)| node)

@@ -109,6 +109,7 @@ pub enum Command {
     Report {
         node: NodeId,
         statuses: Vec<AllocStatus>,
+        /// Allocations that the agent has no record of.
         gone: Vec<AllocId>,
     },
     /// Consumes one use of a join token, admits a server and assigns its ID. Only a cluster's sole server needs no

@@ -43,16 +43,16 @@ pub struct NewLimits {
 }
 
 impl NewLimits {
-    /// Applies the limits to `now`. If only one of memory request and limit is given, the other is adjusted so that the
-    /// request does not exceed the limit.
-    pub fn applied_to(self, now: Resources) -> Resources {
-        let cpu = self.cpu.unwrap_or(now.cpu);
+    /// Applies the limits to `current`. If only one of memory request and limit is given, the other is adjusted so that
+    /// the request does not exceed the limit.
+    pub fn applied_to(self, current: Resources) -> Resources {
+        let cpu = self.cpu.unwrap_or(current.cpu);
         let (memory_request, memory_limit) = match (self.memory_request, self.memory_limit) {
-            (None, Some(limit)) => (now.memory_request.min(limit), limit),
-            (Some(request), None) => (request, now.memory_limit.max(request)),
-            (request, limit) => (request.unwrap_or(now.memory_request), limit.unwrap_or(now.memory_limit)),
+            (None, Some(limit)) => (current.memory_request.min(limit), limit),
+            (Some(request), None) => (request, current.memory_limit.max(request)),
+            (request, limit) => (request.unwrap_or(current.memory_request), limit.unwrap_or(current.memory_limit)),
         };
-        Resources { cpu, memory_request, memory_limit, ..now }
+        Resources { cpu, memory_request, memory_limit, ..current }
     }
 }
 

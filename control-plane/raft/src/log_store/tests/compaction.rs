@@ -6,8 +6,8 @@ fn size(disk: &dyn Disk) -> u64 {
     disk.open(tables::FILE).unwrap().len().unwrap()
 }
 
-fn env_or(name: &str, otherwise: u64) -> u64 {
-    std::env::var(name).map_or(otherwise, |n| n.parse().unwrap())
+fn env_or(name: &str, default: u64) -> u64 {
+    std::env::var(name).map_or(default, |n| n.parse().unwrap())
 }
 
 /// On a real disk, the space of purged entries is freed while writes continue. Set `OPTIMUS_COMPACTION_ENTRIES=200000
@@ -24,15 +24,15 @@ async fn purge_frees_disk_space_during_writes() {
     let mut times = Vec::new();
     let mut next = count;
     let mut write = async |o: &mut OpenStore| {
-        let asked = std::time::Instant::now();
+        let started = std::time::Instant::now();
         o.store.blocking_append([entry(1, next, length)]).await.unwrap();
         next += 1;
-        asked.elapsed()
+        started.elapsed()
     };
     for _ in 0..50 {
         times.push(write(&mut o).await);
     }
-    let (before, quiet) = (size(&*disk), *times.iter().max().unwrap());
+    let (before, slowest_before) = (size(&*disk), *times.iter().max().unwrap());
     o.gate.send_replace(Some(count));
     let kept = count / 10;
     let purging = std::time::Instant::now();
@@ -48,7 +48,7 @@ async fn purge_frees_disk_space_during_writes() {
     let (after, took) = (size(&*disk), purging.elapsed());
     println!(
         "{count} entries of {length} bytes: {before} bytes, {after} after {took:?} and {} writes; purge {purge:?}, slowest write {:?}, \
-         median {:?}, slowest before {quiet:?}",
+         median {:?}, slowest before {slowest_before:?}",
         times.len(),
         times.last().unwrap(),
         times[times.len() / 2]
@@ -58,9 +58,9 @@ async fn purge_frees_disk_space_during_writes() {
     o.handle.stop().await;
     drop(o.store);
     let mut o = open_on(disk, IoMode::Threads, None).await.unwrap();
-    let held = all_entries(&mut o.store).await;
-    assert_eq!((held.len(), held.first().map(|e| e.log_id.index)), (expected.len(), Some(count - kept + 1)));
-    assert_eq!(held, expected);
+    let reopened = all_entries(&mut o.store).await;
+    assert_eq!((reopened.len(), reopened.first().map(|e| e.log_id.index)), (expected.len(), Some(count - kept + 1)));
+    assert_eq!(reopened, expected);
     o.handle.stop().await;
 }
 
@@ -79,14 +79,14 @@ async fn compaction_is_abandoned_on_a_full_disk_and_the_log_keeps_working() {
         tokio::task::yield_now().await;
     }
     assert_eq!(o.fatal.get(), None);
-    assert_eq!(disk.list().unwrap(), [journal::JOURNAL, tables::FILE, "raft.witness"], "the unfinished copy is gone");
+    assert_eq!(disk.list().unwrap(), [journal::JOURNAL, tables::FILE, "raft.witness"], "the partial compaction file must be removed");
     disk.set_capacity(None);
     o.store.purge(id(1, 80)).await.unwrap();
     let before = size(&disk);
     let mut turns = 0;
     while size(&disk) == before {
         turns += 1;
-        assert!(turns < 10_000, "it is not tried again");
+        assert!(turns < 10_000, "the compaction must be retried");
         tokio::task::yield_now().await;
     }
     disk.crash(Crash::LoseAll);
@@ -113,9 +113,9 @@ async fn full_disk_error_gives_advice_and_loses_no_acknowledged_write() {
     // The process exits and is restarted, both before and after space is freed.
     drop(o);
     for how in [Crash::KeepAll, Crash::LoseAll] {
-        let again = disk.fork();
-        again.crash(how);
-        let mut o = open(&again).await;
+        let restarted = disk.fork();
+        restarted.crash(how);
+        let mut o = open(&restarted).await;
         assert_eq!(all_entries(&mut o.store).await.len() as u64, written);
         o.store.blocking_append([entry(1, written, 200_000)]).await.unwrap();
     }
@@ -125,10 +125,10 @@ async fn full_disk_error_gives_advice_and_loses_no_acknowledged_write() {
 async fn truncated_file_is_not_mistaken_for_a_new_one() {
     let disk = filled_disk().await;
     let length = size(&disk);
-    for left in [0, 100, 4096, length / 2, length - 4096] {
+    for truncated_len in [0, 100, 4096, length / 2, length - 4096] {
         let copy = disk.fork();
-        copy.open(tables::FILE).unwrap().set_len(left).unwrap();
-        let Err(e) = open_with(&copy, IoMode::Inline).await else { panic!("{left} bytes were accepted") };
+        copy.open(tables::FILE).unwrap().set_len(truncated_len).unwrap();
+        let Err(e) = open_with(&copy, IoMode::Inline).await else { panic!("{truncated_len} bytes were accepted") };
         assert!(e.to_string().contains("raft.redb"), "{e}");
     }
     // A valid database without the log's tables.
@@ -179,10 +179,10 @@ async fn log_changes_during_compaction_are_preserved() {
                 }
             }
             o.store.save_vote(&Vote::new(5, NODE)).await.unwrap();
-            let mut left = 10_000;
-            while disk.exists(tables::COMPACTING).unwrap() || left > 9_900 {
-                left -= 1;
-                assert!(left > 0, "the compaction does not end");
+            let mut turns_left = 10_000;
+            while disk.exists(tables::COMPACTING).unwrap() || turns_left > 9_900 {
+                turns_left -= 1;
+                assert!(turns_left > 0, "the compaction did not finish");
                 tokio::task::yield_now().await;
             }
             let expected: Vec<Entry> = match change {
@@ -199,5 +199,5 @@ async fn log_changes_during_compaction_are_preserved() {
             assert_eq!((o.store.bounds(), o.store.read_vote().await.unwrap()), (bounds, Some(Vote::new(5, NODE))));
         }
     }
-    assert!(underway > 30, "only {underway} changes met a compaction");
+    assert!(underway > 30, "only {underway} changes happened during a compaction");
 }

@@ -13,7 +13,7 @@ struct Model {
 
 fn reopened(disk: &MemDisk) -> Model {
     let (_, newest) = SnapshotStore::open(Arc::new(disk.clone())).unwrap();
-    let (db, opened, _) = tables::open(disk, NODE, journal::BYTES_INLINE, 1).unwrap();
+    let (db, opened, _) = tables::open(disk, NODE, journal::JOURNAL_SIZE_INLINE, 1).unwrap();
     let first = opened.purged.map_or(0, |p| p.index + 1);
     let entries = tables::read(&db, first..=u64::MAX, usize::MAX).unwrap();
     assert_eq!(entries.last().map(|e| e.log_id).or(opened.purged), opened.last);
@@ -95,8 +95,8 @@ impl Script {
                 let covered = self.last().filter(|l| l.index == index).unwrap_or_else(|| id(self.term(), index));
                 let meta = SnapshotMeta { last_log_id: Some(covered), last_membership: Default::default(), snapshot_id: "r".to_owned() };
                 let content = vec![index as u8; 3000];
-                let parts = receive(receiver, &meta, &content, if self.roll(4) == 0 { 2 } else { usize::MAX });
-                if parts {
+                let is_complete = receive(receiver, &meta, &content, if self.roll(4) == 0 { 2 } else { usize::MAX });
+                if is_complete {
                     snapshots.adopt(&meta).unwrap();
                     receiver.installed_for_test();
                     o.gate.send_replace(Some(index));
@@ -145,17 +145,17 @@ async fn every_crash_point(seed: u64, steps: usize) -> usize {
     let (compacted, received) = (renamed(tables::COMPACTING), renamed(crate::snapshots::RECEIVING));
     assert!(compacted > 2 && received > 2, "seed {seed}: {compacted} compactions, {received} snapshots received");
 
-    let again = MemDisk::new();
+    let replayed = MemDisk::new();
     let mut points = 0;
     for (at, change) in journal.iter().enumerate() {
-        again.redo(change);
+        replayed.redo(change);
         let done = at + 1;
         let newest = acknowledged.iter().rposition(|(upto, _)| *upto <= done);
         let allowed: Vec<&Model> = match newest {
             None => vec![&acknowledged[0].1],
             Some(n) => acknowledged[n..(n + 2).min(acknowledged.len())].iter().map(|(_, m)| m).collect(),
         };
-        let pending = again.pending();
+        let pending = replayed.pending();
         let seed = seed ^ (at as u64) << 8;
         for how in [
             Crash::LoseAll,
@@ -163,7 +163,7 @@ async fn every_crash_point(seed: u64, steps: usize) -> usize {
             Crash::Scattered { seed },
             Crash::Scattered { seed: seed + 1 },
         ] {
-            let crashed = again.fork();
+            let crashed = replayed.fork();
             crashed.crash(how);
             let found = reopened(&crashed);
             assert!(allowed.contains(&&found), "seed {seed}, change {at} ({change:?}), {how:?}: found {found:?}, allowed {allowed:?}");

@@ -1,7 +1,7 @@
 //! Tests of the journal: the records that startup replays and the damage that it refuses.
 
 use super::*;
-use crate::log_store::journal::{BYTES_INLINE, JOURNAL};
+use crate::log_store::journal::{JOURNAL, JOURNAL_SIZE_INLINE};
 
 /// Returns the disk of a store that was killed with a vote and `count` small entries only in its journal, and each
 /// record's end offset.
@@ -22,7 +22,7 @@ async fn killed_store(count: u64) -> (MemDisk, Vec<u64>) {
         _ => None,
     });
     let ends: Vec<u64> = ends.collect();
-    assert_eq!(ends.len() as u64, count + 1, "one write for each");
+    assert_eq!(ends.len() as u64, count + 1, "each record must take one write");
     (disk.fork(), ends)
 }
 
@@ -95,11 +95,11 @@ async fn missing_truncated_or_foreign_journal_is_refused() {
     let lost = |disk: &MemDisk| tables::OfflineLog::open(disk).unwrap().lost;
     assert_eq!((lost(&disk.fork()), lost(&copy)), (0, 6));
 
-    for (length, word) in [(0, "0 bytes long"), (4096, "are lost"), (4700, "are lost")] {
+    for (length, expected) in [(0, "0 bytes long"), (4096, "are lost"), (4700, "are lost")] {
         let copy = disk.fork();
         copy.open(JOURNAL).unwrap().set_len(length).unwrap();
         let said = open_error(&copy).await;
-        assert!(said.contains(word), "{length}: {said}");
+        assert!(said.contains(expected), "{length}: {said}");
     }
     let copy = disk.fork();
     copy.corrupt(JOURNAL, 20, 1).unwrap();
@@ -114,7 +114,7 @@ async fn missing_truncated_or_foreign_journal_is_refused() {
 /// After the journal restarts, for example on a truncation, older records follow the newest one. They must never be
 /// replayed.
 #[tokio::test]
-async fn older_records_never_return() {
+async fn stale_records_are_never_replayed() {
     for how in [Crash::LoseAll, Crash::KeepAll] {
         let disk = MemDisk::new();
         let mut o = open(&disk).await;
@@ -130,8 +130,8 @@ async fn older_records_never_return() {
         }
         disk.crash(how);
         let mut o = open(&disk).await;
-        let held = all_entries(&mut o.store).await;
-        assert_eq!((held.len(), &held[9], &held[12]), (13, &entry(1, 9, 200), &entry(2, 12, 190)));
+        let entries = all_entries(&mut o.store).await;
+        assert_eq!((entries.len(), &entries[9], &entries[12]), (13, &entry(1, 9, 200), &entry(2, 12, 190)));
     }
 }
 
@@ -172,14 +172,14 @@ async fn entries_purged_from_the_journal_never_reach_the_database() {
     o.store.blocking_append((0..1000).map(|i| entry(1, i, 5000))).await.unwrap();
     o.store.purge(id(1, 989)).await.unwrap();
     assert!(size() < before + (4 << 20), "{before} bytes were {} after 5 MB that are purged", size());
-    let held = all_entries(&mut o.store).await;
-    assert_eq!((held.len(), held[0].log_id), (10, id(1, 990)));
+    let entries = all_entries(&mut o.store).await;
+    assert_eq!((entries.len(), entries[0].log_id), (10, id(1, 990)));
     let killed = disk.fork();
     killed.crash(Crash::LoseAll);
     o.handle.stop().await;
-    let mut again = open_with(&killed, IoMode::Threads).await.unwrap();
-    assert_eq!(all_entries(&mut again.store).await, held);
-    again.handle.stop().await;
+    let mut reopened = open_with(&killed, IoMode::Threads).await.unwrap();
+    assert_eq!(all_entries(&mut reopened.store).await, entries);
+    reopened.handle.stop().await;
 }
 
 /// Older versions of Optimus do not read the journal, so a clean stop moves everything to the database.
@@ -198,7 +198,7 @@ async fn after_a_clean_stop_the_database_has_everything() {
 
 /// A client can store bytes that look like a record, but not with the right salt.
 #[tokio::test]
-async fn a_record_inside_an_entry_is_not_taken_for_one() {
+async fn forged_record_inside_an_entry_is_ignored() {
     let (other, ends) = killed_store(3).await;
     let mut forged = vec![0; (ends[3] - 4096) as usize];
     other.open(JOURNAL).unwrap().read_at(4096, &mut forged).unwrap();
@@ -215,7 +215,7 @@ async fn a_record_inside_an_entry_is_not_taken_for_one() {
 async fn a_changed_byte_anywhere_in_the_journal_is_refused_or_harmless() {
     let (disk, ends) = killed_store(12).await;
     let mut refused = 0;
-    for at in (0..*ends.last().unwrap()).step_by(3).chain((4096..BYTES_INLINE).step_by(509)) {
+    for at in (0..*ends.last().unwrap()).step_by(3).chain((4096..JOURNAL_SIZE_INLINE).step_by(509)) {
         let copy = disk.fork();
         copy.corrupt(JOURNAL, at, 0x55).unwrap();
         match open_with(&copy, IoMode::Inline).await {

@@ -49,9 +49,9 @@ async fn open_with(disk: &MemDisk, io: IoMode) -> Result<OpenStore, StoreError> 
 }
 
 async fn open_on(disk: Arc<dyn Disk>, io: IoMode, compact_step: Option<usize>) -> Result<OpenStore, StoreError> {
-    let (gate, seen) = watch::channel(None);
+    let (gate, gate_rx) = watch::channel(None);
     let fatal = FatalSignal::new();
-    let (store, handle) = LogStore::open_with(disk, NODE, seen, fatal.clone(), io, compact_step).await?;
+    let (store, handle) = LogStore::open_with(disk, NODE, gate_rx, fatal.clone(), io, compact_step).await?;
     Ok(OpenStore { store, handle, gate, fatal })
 }
 
@@ -158,12 +158,12 @@ async fn g2_a_purge_waits_for_a_durable_snapshot() {
     assert_eq!(a.store.bounds(), (Some(id(1, 5)), Some(id(1, 9))));
     a.fatal.raise("the disk is gone");
     let refused = a.store.purge(id(1, 8)).await;
-    assert!(refused.unwrap_err().to_string().contains("the disk is gone"), "a waiting purge ends with the node");
+    assert!(refused.unwrap_err().to_string().contains("the disk is gone"), "a waiting purge must fail when the node fails");
 }
 
 /// The last line of defence after guard G3.
 #[tokio::test]
-async fn a_hole_is_never_written() {
+async fn gap_is_never_written() {
     for bad in [3, 1, 0] {
         let disk = MemDisk::new();
         let mut a = open(&disk).await;
@@ -176,7 +176,7 @@ async fn a_hole_is_never_written() {
 }
 
 #[tokio::test]
-async fn a_failed_flush_stops_the_store_for_good() {
+async fn failed_flush_stops_the_store_permanently() {
     for io in [IoMode::Inline, IoMode::Threads] {
         let disk = MemDisk::new();
         let mut a = open_with(&disk, io).await.unwrap();
@@ -220,8 +220,8 @@ async fn truncated_and_purged_entries_are_gone_for_readers_at_once() {
     a.store.truncate(id(1, 2990)).await.unwrap();
     a.store.blocking_append([entry(2, 2990, 20)]).await.unwrap();
     a.store.purge(id(1, 2500)).await.unwrap();
-    let seen = all_entries(&mut a.store).await;
-    assert_eq!((seen.len(), seen[0].log_id, seen.last().unwrap().log_id), (490, id(1, 2501), id(2, 2990)));
+    let remaining = all_entries(&mut a.store).await;
+    assert_eq!((remaining.len(), remaining[0].log_id, remaining.last().unwrap().log_id), (490, id(1, 2501), id(2, 2990)));
     assert!(a.store.try_get_log_entries(..2501).await.unwrap().is_empty());
 
     // Purged entries are deleted in slices while the writer is idle.
@@ -237,7 +237,7 @@ async fn truncated_and_purged_entries_are_gone_for_readers_at_once() {
     }
     disk.crash(Crash::LoseAll);
     let mut b = open(&disk).await;
-    assert_eq!(all_entries(&mut b.store).await, seen);
+    assert_eq!(all_entries(&mut b.store).await, remaining);
     assert_eq!(b.store.bounds(), (Some(id(1, 2500)), Some(id(2, 2990))));
 }
 
@@ -275,8 +275,8 @@ async fn reads_for_a_peer_are_bounded_and_cached_reads_equal_stored_ones() {
 async fn a_store_of_another_server_is_refused() {
     let disk = MemDisk::new();
     open(&disk).await.handle.stop().await;
-    let (_gate, seen) = watch::channel(None);
-    let e = LogStore::open(Arc::new(disk.clone()), 8, seen, FatalSignal::new(), IoMode::Inline).await.err().unwrap();
+    let (_gate, gate_rx) = watch::channel(None);
+    let e = LogStore::open(Arc::new(disk.clone()), 8, gate_rx, FatalSignal::new(), IoMode::Inline).await.err().unwrap();
     assert!(e.to_string().contains("belongs to server 7, this is server 8"), "{e}");
 }
 
@@ -289,7 +289,7 @@ async fn a_missing_log_beside_snapshots_is_refused() {
 }
 
 /// Damages the payload of one record inside an intact database, as a bug or a stray write would.
-fn damage(disk: &MemDisk, meta: Option<&'static str>, index: u64, how: impl Fn(&mut Vec<u8>)) {
+fn damage(disk: &MemDisk, meta: Option<&'static str>, index: u64, corrupt: impl Fn(&mut Vec<u8>)) {
     let db = redb::Builder::new().create_with_backend(optimus_host::disk::RedbFile::new(disk.open(tables::FILE).unwrap())).unwrap();
     let write = db.begin_write().unwrap();
     {
@@ -299,7 +299,7 @@ fn damage(disk: &MemDisk, meta: Option<&'static str>, index: u64, how: impl Fn(&
             Some(key) => redb::ReadableTable::get(&table, key).unwrap().unwrap().value().to_vec(),
             None => redb::ReadableTable::get(&log, index).unwrap().unwrap().value().to_vec(),
         };
-        how(&mut bytes);
+        corrupt(&mut bytes);
         match meta {
             Some(key) => drop(table.insert(key, bytes.as_slice()).unwrap()),
             None => drop(log.insert(index, bytes.as_slice()).unwrap()),
@@ -322,7 +322,7 @@ async fn filled_disk() -> MemDisk {
 }
 
 #[tokio::test]
-async fn each_kind_of_damaged_record_is_refused_by_name() {
+async fn each_kind_of_damaged_record_is_named_in_the_error() {
     let records = [
         (Some(tables::VOTE), 0),
         (Some(tables::PURGED), 0),
@@ -333,14 +333,14 @@ async fn each_kind_of_damaged_record_is_refused_by_name() {
         (None, 19),
     ];
     for (meta, index) in records {
-        for how in [
+        for corrupt in [
             |b: &mut Vec<u8>| *b.last_mut().unwrap() ^= 1,
             |b: &mut Vec<u8>| b.truncate(3),
             |b: &mut Vec<u8>| b[4] = 9,
             |b: &mut Vec<u8>| b.clear(),
         ] {
             let disk = filled_disk().await;
-            damage(&disk, meta, index, how);
+            damage(&disk, meta, index, corrupt);
             let Err(e) = open_with(&disk, IoMode::Inline).await else { panic!("{meta:?} {index} was accepted") };
             let text = e.to_string();
             let key = meta.map_or(index.to_string(), str::to_owned);
@@ -382,9 +382,9 @@ async fn bit_rot_never_rolls_back_writes_flushed_before_a_kill() {
     let length = killed.open(tables::FILE).unwrap().len().unwrap();
     let mut refused = 0;
     for at in (0..512).chain((512..length).step_by(97)) {
-        let copy = killed.fork();
-        copy.corrupt(tables::FILE, at, 0x55).unwrap();
-        match open_with(&copy, IoMode::Inline).await {
+        let corrupted = killed.fork();
+        corrupted.corrupt(tables::FILE, at, 0x55).unwrap();
+        match open_with(&corrupted, IoMode::Inline).await {
             Err(_) => refused += 1,
             Ok(mut o) => {
                 assert_eq!(all_entries(&mut o.store).await.len(), 12, "byte {at}");
@@ -407,9 +407,9 @@ async fn a_changed_byte_anywhere_is_refused_or_harmless() {
     let (mut refused, mut harmless) = (0, 0);
     // Every byte of the header, then the rest with a step that is coprime to the page size.
     for at in (0..512).chain((512..length).step_by(997)) {
-        let copy = disk.fork();
-        copy.corrupt(tables::FILE, at, 0x55).unwrap();
-        match open_with(&copy, IoMode::Inline).await {
+        let corrupted = disk.fork();
+        corrupted.corrupt(tables::FILE, at, 0x55).unwrap();
+        match open_with(&corrupted, IoMode::Inline).await {
             Err(_) => refused += 1,
             Ok(mut o) => {
                 harmless += 1;

@@ -3,11 +3,11 @@
 use super::*;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_server_is_not_taken_for_another_one() {
-    let world = Fixture::new();
+async fn server_with_another_id_is_rejected() {
+    let fixture = Fixture::new();
     let echo = Arc::new(Echo::default());
-    let (three, one) = (world.start(3, echo.clone()), world.caller(1));
-    world.server(2);
+    let (three, one) = (fixture.start(3, echo.clone()), fixture.caller(1));
+    fixture.server(2);
     let reason = expect_refusal(&one, &Peer { id: 2, addr: three.addr.to_string() }).await;
     assert!(reason.contains("server/3") && reason.contains("expected server/2"), "{reason}");
     assert_eq!(echo.calls(), 0);
@@ -16,10 +16,10 @@ async fn a_server_is_not_taken_for_another_one() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_agent_cannot_call_as_a_server() {
-    let world = Fixture::new();
+    let fixture = Fixture::new();
     let echo = Arc::new(Echo::default());
-    let two = world.start(2, echo.clone());
-    let agent = QuicPeers::new(world.settings(1, world.agent())).unwrap();
+    let two = fixture.start(2, echo.clone());
+    let agent = QuicPeers::new(fixture.settings(1, fixture.agent())).unwrap();
     let reason = expect_refusal(&agent, &two.peer()).await;
     assert!(reason.contains("not to a server"), "{reason}");
     assert_eq!(echo.calls(), 0);
@@ -37,11 +37,11 @@ async fn caller_without_a_certificate_or_with_the_callees_is_refused() {
             false
         }
     }
-    let world = Fixture::new();
+    let fixture = Fixture::new();
     let echo = Arc::new(Echo::default());
-    let two = world.start(2, echo.clone());
-    let nameless = QuicPeers::new(PeerSettings { certificate: Arc::new(Nothing), ..world.settings(1, world.server(1)) }).unwrap();
-    let reason = expect_refusal(&nameless, &two.peer()).await;
+    let two = fixture.start(2, echo.clone());
+    let anonymous = QuicPeers::new(PeerSettings { certificate: Arc::new(Nothing), ..fixture.settings(1, fixture.server(1)) }).unwrap();
+    let reason = expect_refusal(&anonymous, &two.peer()).await;
     assert!(reason.contains("must present a certificate"), "{reason}");
     let itself = QuicPeers::new(two.settings.clone()).unwrap();
     let reason = expect_refusal(&itself, &two.peer()).await;
@@ -51,20 +51,20 @@ async fn caller_without_a_certificate_or_with_the_callees_is_refused() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn servers_of_another_cluster_are_refused_by_both_ends() {
-    let (world, other) = (Fixture::new(), Fixture::new());
+    let (fixture, other) = (Fixture::new(), Fixture::new());
     let echo = Arc::new(Echo::default());
-    let (two, one) = (world.start(2, echo.clone()), world.caller(1));
+    let (two, one) = (fixture.start(2, echo.clone()), fixture.caller(1));
     append(&one, &two.peer(), "of this cluster").await.unwrap();
 
     // The caller refuses a foreign server's certificate.
     let foreign = other.server(2);
-    let settings = PeerSettings { roots: other.roots.clone(), ..world.settings(2, foreign) };
+    let settings = PeerSettings { roots: other.roots.clone(), ..fixture.settings(2, foreign) };
     let impostor = TestServer::start(settings, echo.clone(), None);
-    let fresh = world.caller(3);
+    let fresh = fixture.caller(3);
     let reason = expect_refusal(&fresh, &impostor.peer()).await;
     println!("{reason}");
     // The callee refuses a foreign caller, even one that trusts this cluster's CA.
-    let foreigner = QuicPeers::new(world.settings(1, other.server(1))).unwrap();
+    let foreigner = QuicPeers::new(fixture.settings(1, other.server(1))).unwrap();
     let reason = expect_refusal(&foreigner, &two.peer()).await;
     assert!(reason.contains("a different cluster"), "{reason}");
 
@@ -72,7 +72,7 @@ async fn servers_of_another_cluster_are_refused_by_both_ends() {
     let key = Key::generate().unwrap();
     let secret = Key::generate().unwrap();
     let ca_key = secret.to_pkcs8();
-    let (mut world, twin_cluster) = (world, ClusterId(HostEnv::new().new_id()));
+    let (mut fixture, twin_cluster) = (fixture, ClusterId(HostEnv::new().new_id()));
     let self_signed = {
         let mut params = rcgen::CertificateParams::default();
         params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Constrained(0));
@@ -80,55 +80,55 @@ async fn servers_of_another_cluster_are_refused_by_both_ends() {
         params.self_signed(secret.pair()).unwrap().der().to_vec()
     };
     let twin = Ca::open(twin_cluster, &self_signed, Key::from_pkcs8(&ca_key).unwrap()).unwrap();
-    world.ca = Ca::open(world.cluster, &self_signed, Key::from_pkcs8(&ca_key).unwrap()).unwrap();
-    world.roots = TrustRoots::new(&[&self_signed]).unwrap();
-    let two = world.start(2, echo.clone());
-    append(&world.caller(1), &two.peer(), "under the same authority").await.unwrap();
-    let certificate = fixed_certificate(twin.issue_server(&key, 1, &[], &world.env).unwrap().certificate, &key);
-    world.pins.set(1, key.fingerprint());
-    let reason = expect_refusal(&QuicPeers::new(world.settings(1, certificate)).unwrap(), &two.peer()).await;
+    fixture.ca = Ca::open(fixture.cluster, &self_signed, Key::from_pkcs8(&ca_key).unwrap()).unwrap();
+    fixture.roots = TrustRoots::new(&[&self_signed]).unwrap();
+    let two = fixture.start(2, echo.clone());
+    append(&fixture.caller(1), &two.peer(), "under the same authority").await.unwrap();
+    let certificate = fixed_certificate(twin.issue_server(&key, 1, &[], &fixture.env).unwrap().certificate, &key);
+    fixture.pins.set(1, key.fingerprint());
+    let reason = expect_refusal(&QuicPeers::new(fixture.settings(1, certificate)).unwrap(), &two.peer()).await;
     assert!(reason.contains("belongs to cluster"), "{reason}");
     assert_eq!(echo.calls(), 2);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn members_connect_after_a_hundred_days_offline() {
-    let world = Fixture::new();
-    let (two, one) = (world.start(2, Arc::new(Echo::default())), world.caller(1));
-    world.advance_days(100);
+    let fixture = Fixture::new();
+    let (two, one) = (fixture.start(2, Arc::new(Echo::default())), fixture.caller(1));
+    fixture.advance_days(100);
     append(&one, &two.peer(), "both certificates have expired").await.unwrap();
 }
 
 /// One host's clock is hours ahead, and the host issues its own certificate with that time.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn not_yet_valid_certificate_is_accepted_only_with_a_pinned_key() {
-    let world = Fixture::new();
-    world.advance_days(1);
-    let (two, one) = (world.start(2, Arc::new(Echo::default())), world.caller(1));
-    world.clock.0.store(0, Ordering::Relaxed);
+    let fixture = Fixture::new();
+    fixture.advance_days(1);
+    let (two, one) = (fixture.start(2, Arc::new(Echo::default())), fixture.caller(1));
+    fixture.clock.0.store(0, Ordering::Relaxed);
     append(&one, &two.peer(), "both certificates are not valid yet").await.unwrap();
-    world.pins.set(1, [0; 32]);
+    fixture.pins.set(1, [0; 32]);
     let refused = append(&QuicPeers::new(one.settings.clone()).unwrap(), &two.peer(), "another key").await;
     assert!(matches!(refused, Err(PeerError::Unreachable(_) | PeerError::NotSent(_))), "{refused:?}");
 }
 
 /// Calls with expired certificates, while the verifying end has `key` pinned for the caller (`ours`) or the callee.
 async fn call_with_expired_certificates(ours: bool, key: Option<[u8; 32]>) -> Result<Bytes, PeerError> {
-    let world = Fixture::new();
-    let (first, second) = (world.server(1), world.server(2));
+    let fixture = Fixture::new();
+    let (first, second) = (fixture.server(1), fixture.server(2));
     let pins = |server: u64| {
         let table = PinTable::new([]);
         for n in 1..=2 {
             use optimus_host::tls::PinnedKeys as _;
-            let held = if n == server { key } else { world.pins.server_key(n) };
-            held.into_iter().for_each(|key| table.set(n, key));
+            let pinned = if n == server { key } else { fixture.pins.server_key(n) };
+            pinned.into_iter().for_each(|key| table.set(n, key));
         }
         table
     };
-    let (their_pins, our_pins) = if ours { (pins(1), world.pins.clone()) } else { (world.pins.clone(), pins(2)) };
-    let two = TestServer::start(PeerSettings { pins: their_pins, ..world.settings(2, second) }, Arc::new(Echo::default()), None);
-    let one = QuicPeers::new(PeerSettings { pins: our_pins, ..world.settings(1, first) }).unwrap();
-    world.advance_days(100);
+    let (their_pins, our_pins) = if ours { (pins(1), fixture.pins.clone()) } else { (fixture.pins.clone(), pins(2)) };
+    let two = TestServer::start(PeerSettings { pins: their_pins, ..fixture.settings(2, second) }, Arc::new(Echo::default()), None);
+    let one = QuicPeers::new(PeerSettings { pins: our_pins, ..fixture.settings(1, first) }).unwrap();
+    fixture.advance_days(100);
     append(&one, &two.peer(), "?").await
 }
 
@@ -147,10 +147,10 @@ async fn expired_certificate_is_accepted_only_with_a_pinned_key() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn key_that_differs_from_the_pin_is_refused() {
-    let world = Fixture::new();
-    let (two, one) = (world.start(2, Arc::new(Echo::default())), world.caller(1));
+    let fixture = Fixture::new();
+    let (two, one) = (fixture.start(2, Arc::new(Echo::default())), fixture.caller(1));
     for server in 1..=2 {
-        world.pins.set(server, [0; 32]);
+        fixture.pins.set(server, [0; 32]);
     }
     let refused = append(&one, &two.peer(), "under a known number").await;
     assert!(matches!(refused, Err(PeerError::Unreachable(_) | PeerError::NotSent(_))), "{refused:?}");
@@ -158,22 +158,22 @@ async fn key_that_differs_from_the_pin_is_refused() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn removed_server_is_refused_from_its_next_call_on() {
-    let world = Fixture::new();
+    let fixture = Fixture::new();
     let echo = Arc::new(Echo::default());
-    let (two, one) = (world.start(2, echo.clone()), world.caller(1));
+    let (two, one) = (fixture.start(2, echo.clone()), fixture.caller(1));
     append(&one, &two.peer(), "a member").await.unwrap();
-    world.pins.remove(1);
+    fixture.pins.remove(1);
     let before = echo.calls();
     let reason = expect_refusal(&one, &two.peer()).await;
     println!("{reason}");
-    assert_eq!(echo.calls(), before, "its request was not even read");
-    let again = QuicPeers::new(one.settings.clone()).unwrap();
-    let reason = expect_refusal(&again, &two.peer()).await;
+    assert_eq!(echo.calls(), before, "a removed server's request must not reach the handler");
+    let reconnected = QuicPeers::new(one.settings.clone()).unwrap();
+    let reason = expect_refusal(&reconnected, &two.peer()).await;
     assert!(reason.contains("revoked"), "{reason}");
     // In the other direction, no server calls a removed one.
-    world.pins.set(1, [1; 32]);
-    world.pins.remove(2);
-    let fresh = world.caller(3);
+    fixture.pins.set(1, [1; 32]);
+    fixture.pins.remove(2);
+    let fresh = fixture.caller(3);
     let reason = expect_refusal(&fresh, &two.peer()).await;
     println!("{reason}");
     assert_eq!(echo.calls(), before);
@@ -181,21 +181,21 @@ async fn removed_server_is_refused_from_its_next_call_on() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn ca_is_rotated_without_downtime() {
-    let mut world = Fixture::new();
-    let old = world.ca.certificate().to_vec();
+    let mut fixture = Fixture::new();
+    let old = fixture.ca.certificate().to_vec();
     let echo = Arc::new(Echo::default());
-    let (two, one) = (world.start(2, echo.clone()), world.caller(1));
+    let (two, one) = (fixture.start(2, echo.clone()), fixture.caller(1));
     append(&one, &two.peer(), "under the old one").await.unwrap();
 
-    let (next, _) = Ca::create(world.cluster, &world.env).unwrap();
+    let (next, _) = Ca::create(fixture.cluster, &fixture.env).unwrap();
     let next_der = next.certificate().to_vec();
-    world.roots.replace(&[&old, &next_der]).unwrap();
-    world.ca = next;
-    let (three, four) = (world.start(3, echo.clone()), world.caller(4));
+    fixture.roots.replace(&[&old, &next_der]).unwrap();
+    fixture.ca = next;
+    let (three, four) = (fixture.start(3, echo.clone()), fixture.caller(4));
     append(&one, &three.peer(), "old calls new").await.unwrap();
     append(&four, &two.peer(), "new calls old").await.unwrap();
 
-    world.roots.replace(&[&next_der]).unwrap();
+    fixture.roots.replace(&[&next_der]).unwrap();
     append(&one, &two.peer(), "what is connected stays").await.unwrap();
     let late = QuicPeers::new(one.settings.clone()).unwrap();
     let reason = expect_refusal(&late, &three.peer()).await;

@@ -14,7 +14,7 @@ use super::*;
 #[derive(Default)]
 pub(super) struct KvMachine {
     values: BTreeMap<String, u64>,
-    seen: Arc<Mutex<BTreeMap<String, u64>>>,
+    published: Arc<Mutex<BTreeMap<String, u64>>>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -36,7 +36,7 @@ impl Machine for KvMachine {
         Ok(())
     }
     fn published(&mut self, _: u64) {
-        *self.seen.lock().unwrap() = self.values.clone();
+        *self.published.lock().unwrap() = self.values.clone();
     }
 }
 
@@ -56,7 +56,7 @@ impl PeerHandler for LateHandler {
 pub(super) struct Member {
     pub node: RaftNode<KvMachine>,
     pub peers: Arc<QuicPeers>,
-    seen: Arc<Mutex<BTreeMap<String, u64>>>,
+    published: Arc<Mutex<BTreeMap<String, u64>>>,
     listening: TestServer,
     disk: MemDisk,
 }
@@ -69,16 +69,16 @@ impl Member {
         let node_id = settings.server;
         let listening = TestServer::serve(settings, server, at);
         let machine = KvMachine::default();
-        let seen = machine.seen.clone();
+        let seen = machine.published.clone();
         let config = RaftConfig { node_id, disk: Arc::new(disk.clone()), machine, tuning, network: peers.clone() };
         let node = RaftNode::start(config).await.unwrap();
         assert!(late.0.set(node.clone()).is_ok());
-        Member { node, peers, seen, listening, disk }
+        Member { node, peers, published: seen, listening, disk }
     }
 
     /// Stops the network first, as when a process dies.
     async fn kill(self) -> (PeerSettings, SocketAddr, MemDisk) {
-        let Member { node, peers, seen: _, listening, disk } = self;
+        let Member { node, peers, published: _, listening, disk } = self;
         let (settings, addr) = listening.kill();
         node.shutdown().await;
         peers.close_endpoint().await;
@@ -93,10 +93,10 @@ pub(super) struct ThreeServers {
 
 impl ThreeServers {
     pub async fn bootstrap(tuning: Tuning) -> Self {
-        let world = Fixture::new();
+        let fixture = Fixture::new();
         let mut members = BTreeMap::new();
         for number in 1..=3 {
-            let settings = world.settings(number, world.server(number));
+            let settings = fixture.settings(number, fixture.server(number));
             members.insert(number, Member::start(settings, None, MemDisk::new(), tuning.clone()).await);
         }
         let addresses = members.iter().map(|(n, m)| (*n, m.listening.addr.to_string())).collect();
@@ -124,7 +124,7 @@ impl ThreeServers {
                     Err(e) => panic!("{e}"),
                 }
             }
-            assert!(Instant::now() < deadline, "{name}: no server took it within 20 s");
+            assert!(Instant::now() < deadline, "{name}: no server accepted the write within 20 s");
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     }
@@ -136,7 +136,7 @@ impl ThreeServers {
     }
 
     async fn wait_for_keys(&self, count: usize) {
-        eventually("all servers hold the same", || self.members.values().all(|m| m.seen.lock().unwrap().len() == count)).await;
+        eventually("all servers have every key", || self.members.values().all(|m| m.published.lock().unwrap().len() == count)).await;
     }
 
     pub async fn stop(self) {

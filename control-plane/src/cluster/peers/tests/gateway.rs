@@ -43,7 +43,7 @@ async fn servers_reach_each_other_on_the_agent_port() {
 
     let other = QuicPeers::new(one.peer_settings(pins)).unwrap();
     let reason = expect_refusal(&other, &peer(&alone)).await;
-    assert!(reason.contains("no common protocol"), "a gateway without peers offers them nothing: {reason}");
+    assert!(reason.contains("no common protocol"), "a gateway without peers must not offer the peer protocol: {reason}");
 
     stop.cancel();
     for gateway in running {

@@ -2,44 +2,44 @@
 
 use super::*;
 use crate::cluster::peers::link::Link;
-use crate::cluster::peers::{BODY_MAX, PART_MAX};
+use crate::cluster::peers::{BODY_MAX, SNAPSHOT_CHUNK_MAX};
 
 type Calls = Vec<tokio::task::JoinHandle<Result<Bytes, PeerError>>>;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn bodies_of_any_size_round_trip_over_one_connection() {
-    let world = Fixture::new();
+    let fixture = Fixture::new();
     let echo = Arc::new(Echo::default());
-    let (two, one) = (world.start(2, echo.clone()), world.caller(1));
+    let (two, one) = (fixture.start(2, echo.clone()), fixture.caller(1));
     for length in [0, 1, 4, 5, 1200, 70_000, (256 << 10) + 1, 5 << 20] {
         let body: Bytes = (0..length).map(|i| (i * 7 % 251) as u8).collect::<Vec<_>>().into();
-        let answer = one.call(two.peer(), PeerRpc::Append, body.clone(), TTL).await.unwrap();
-        assert!(answer == body, "{length} bytes came back as {}", answer.len());
+        let response = one.call(two.peer(), PeerRpc::Append, body.clone(), TTL).await.unwrap();
+        assert!(response == body, "{length} bytes came back as {}", response.len());
     }
     let refused = one.call(two.peer(), PeerRpc::Transfer, Bytes::new(), TTL).await;
     assert_eq!(refused, Err(PeerError::Refused("not today".to_owned())));
-    assert!(echo.calls.lock().unwrap().iter().all(|(from, _)| *from == 1), "the caller is whom its certificate names");
-    eventually("all went over one connection", || two.used() == 1).await;
+    assert!(echo.calls.lock().unwrap().iter().all(|(from, _)| *from == 1), "the caller must be identified by its certificate");
+    eventually("all calls used one connection", || two.used() == 1).await;
     one.close_endpoint().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_body_that_is_too_long_is_refused_before_it_is_sent() {
-    let world = Fixture::new();
+    let fixture = Fixture::new();
     let echo = Arc::new(Echo::default());
-    let (two, one) = (world.start(2, echo.clone()), world.caller(1));
-    for (kind, length) in [(PeerRpc::Append, BODY_MAX + 1), (PeerRpc::Snapshot, PART_MAX + 1)] {
+    let (two, one) = (fixture.start(2, echo.clone()), fixture.caller(1));
+    for (kind, length) in [(PeerRpc::Append, BODY_MAX + 1), (PeerRpc::Snapshot, SNAPSHOT_CHUNK_MAX + 1)] {
         let refused = one.call(two.peer(), kind, vec![0; length].into(), TTL).await;
         assert!(matches!(refused, Err(PeerError::Refused(_))), "{refused:?}");
     }
-    one.call(two.peer(), PeerRpc::Snapshot, vec![0; PART_MAX].into(), TTL).await.unwrap();
+    one.call(two.peer(), PeerRpc::Snapshot, vec![0; SNAPSHOT_CHUNK_MAX].into(), TTL).await.unwrap();
     assert_eq!(echo.calls(), 1);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn many_calls_at_once_share_one_dial() {
-    let world = Fixture::new();
-    let (two, one) = (world.start(2, Arc::new(Echo::default())), world.caller(1));
+    let fixture = Fixture::new();
+    let (two, one) = (fixture.start(2, Arc::new(Echo::default())), fixture.caller(1));
     let calls: Calls = (0..300)
         .map(|_| {
             let (one, peer) = (one.clone(), two.peer());
@@ -49,7 +49,7 @@ async fn many_calls_at_once_share_one_dial() {
     for call in calls {
         assert_eq!(call.await.unwrap().unwrap(), "all at once");
     }
-    eventually("all went over one connection", || two.used() == 1).await;
+    eventually("all calls used one connection", || two.used() == 1).await;
 }
 
 /// Reads a stream's next request, whose body is a short string.
@@ -63,10 +63,10 @@ async fn read_request(receive: &mut quinn::RecvStream) -> String {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn appends_reuse_a_stream_and_late_responses_are_discarded() {
-    let world = Fixture::new();
-    let (runtime, endpoint) = listen(&world.settings(2, world.server(2)), None, &[2; 32]);
+    let fixture = Fixture::new();
+    let (runtime, endpoint) = listen(&fixture.settings(2, fixture.server(2)), None, &[2; 32]);
     let peer = Peer { id: 2, addr: endpoint.local_addr().unwrap().to_string() };
-    let one = world.caller(1);
+    let one = fixture.caller(1);
     let call = |body: &'static str, ttl: Duration| {
         let (one, peer) = (one.clone(), peer.clone());
         tokio::spawn(async move { one.call(peer, PeerRpc::Append, Bytes::from_static(body.as_bytes()), ttl).await })
@@ -93,21 +93,21 @@ async fn appends_reuse_a_stream_and_late_responses_are_discarded() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn slow_responses_do_not_trigger_a_redial() {
-    let world = Fixture::new();
-    let (two, one) = (world.start(2, Arc::new(Echo::default())), world.caller(1));
+    let fixture = Fixture::new();
+    let (two, one) = (fixture.start(2, Arc::new(Echo::default())), fixture.caller(1));
     append(&one, &two.peer(), "first").await.unwrap();
     for _ in 0..6 {
         let late = one.call(two.peer(), PeerRpc::Propose, Bytes::from_static(b"never answered"), Duration::from_millis(100)).await;
         assert_eq!(late, Err(PeerError::Timeout));
     }
     assert_eq!(append(&one, &two.peer(), "still there").await.unwrap(), "still there");
-    eventually("one connection, as the peer acknowledged every packet and so is there", || two.used() == 1).await;
+    eventually("one connection is used, because the peer acknowledged every packet", || two.used() == 1).await;
 }
 
 /// Creates a caller whose connections to `peer` have no idle timeout. If it reaches a restarted server, then its link
 /// has detected the dead connection by other means.
-fn caller_without_idle_timeout(world: &Fixture, peer: &Peer) -> Arc<QuicPeers> {
-    let caller = world.caller(1);
+fn caller_without_idle_timeout(fixture: &Fixture, peer: &Peer) -> Arc<QuicPeers> {
+    let caller = fixture.caller(1);
     let mut transport = quinn::TransportConfig::default();
     transport.max_idle_timeout(None);
     let mut config = caller.client_config(peer.id).unwrap();
@@ -127,31 +127,31 @@ async fn until_answered(from: &Arc<QuicPeers>, to: &Peer) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_killed_server_is_reached_again_soon_after_it_is_back() {
-    let world = Fixture::new();
-    let mut two = world.start(2, Arc::new(Echo::default()));
-    let one = caller_without_idle_timeout(&world, &two.peer());
-    for away in [0, 30, 150, 400, 1500] {
+async fn killed_server_is_reconnected_soon_after_restart() {
+    let fixture = Fixture::new();
+    let mut two = fixture.start(2, Arc::new(Echo::default()));
+    let one = caller_without_idle_timeout(&fixture, &two.peer());
+    for downtime_ms in [0, 30, 150, 400, 1500] {
         let peer = two.peer();
         until_answered(&one, &peer).await;
         let (settings, addr) = two.kill();
         // The caller keeps calling while the server is down.
-        let back = Instant::now() + Duration::from_millis(away);
+        let back = Instant::now() + Duration::from_millis(downtime_ms);
         while Instant::now() < back {
             let _ = one.call(peer.clone(), PeerRpc::Append, Bytes::new(), Duration::from_millis(100).min(back - Instant::now())).await;
         }
         two = TestServer::start(settings, Arc::new(Echo::default()), Some(addr));
         until_answered(&one, &peer).await;
-        assert!(two.accepted() > 0, "the restarted server answered, after {away} ms away");
+        assert!(two.accepted() > 0, "the restarted server answered, after {downtime_ms} ms away");
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn silent_connection_is_redialed_before_the_idle_timeout() {
-    let world = Fixture::new();
-    let two = world.start(2, Arc::new(Echo::default()));
+    let fixture = Fixture::new();
+    let two = fixture.start(2, Arc::new(Echo::default()));
     let peer = two.peer();
-    let one = caller_without_idle_timeout(&world, &peer);
+    let one = caller_without_idle_timeout(&fixture, &peer);
     until_answered(&one, &peer).await;
     let (settings, addr) = two.kill();
     let server = PeerServer::new(&settings, Arc::new(Echo::default()), None);
@@ -162,9 +162,9 @@ async fn silent_connection_is_redialed_before_the_idle_timeout() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_call_waits_for_a_server_that_is_about_to_start() {
-    let world = Fixture::new();
-    let (settings, addr) = world.start(2, Arc::new(Echo::default())).kill();
-    let one = world.caller(1);
+    let fixture = Fixture::new();
+    let (settings, addr) = fixture.start(2, Arc::new(Echo::default())).kill();
+    let one = fixture.caller(1);
     let peer = Peer { id: 2, addr: addr.to_string() };
     let early = one.call(peer.clone(), PeerRpc::Vote, Bytes::from_static(b"early"), Duration::from_millis(50)).await;
     assert_eq!(early, Err(PeerError::Timeout));
@@ -176,9 +176,9 @@ async fn a_call_waits_for_a_server_that_is_about_to_start() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_server_that_moved_is_called_at_its_new_address() {
-    let world = Fixture::new();
+    let fixture = Fixture::new();
     let echo = Arc::new(Echo::default());
-    let (old, one) = (world.start(2, Arc::new(Echo::default())), world.caller(1));
+    let (old, one) = (fixture.start(2, Arc::new(Echo::default())), fixture.caller(1));
     append(&one, &old.peer(), "here").await.unwrap();
     let moved = TestServer::start(old.settings.clone(), echo.clone(), None);
     // Calls go to the old address until the new one answers; then all go there.
@@ -192,13 +192,13 @@ async fn a_server_that_moved_is_called_at_its_new_address() {
     .await;
     let before = echo.calls();
     append(&one, &moved.peer(), "there").await.unwrap();
-    eventually("calls arrive there", || echo.calls() > before).await;
+    eventually("calls arrive at the new address", || echo.calls() > before).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn calls_fail_immediately_after_close() {
-    let world = Fixture::new();
-    let (two, one) = (world.start(2, Arc::new(Echo::default())), world.caller(1));
+    let fixture = Fixture::new();
+    let (two, one) = (fixture.start(2, Arc::new(Echo::default())), fixture.caller(1));
     append(&one, &two.peer(), "first").await.unwrap();
     one.close_endpoint().await;
     assert!(expect_refusal(&one, &two.peer()).await.contains("stopping"));
@@ -208,31 +208,31 @@ async fn calls_fail_immediately_after_close() {
 /// Sends 32 MiB in chunks, `at_once` at a time, with concurrent appends. Returns the total time and each append's
 /// latency.
 async fn appends_beside_a_snapshot(at_once: usize) -> (Duration, Vec<Duration>) {
-    let world = Fixture::new();
-    let (two, one) = (world.start(2, Arc::new(Echo::default())), world.caller(1));
+    let fixture = Fixture::new();
+    let (two, one) = (fixture.start(2, Arc::new(Echo::default())), fixture.caller(1));
     append(&one, &two.peer(), "warm").await.unwrap();
-    let part = Bytes::from(vec![7u8; 4 << 20]);
+    let chunk = Bytes::from(vec![7u8; 4 << 20]);
     let started = Instant::now();
-    let parts: Vec<_> = (0..at_once)
+    let senders: Vec<_> = (0..at_once)
         .map(|_| {
-            let (one, peer, part) = (one.clone(), two.peer(), part.clone());
+            let (one, peer, chunk) = (one.clone(), two.peer(), chunk.clone());
             tokio::spawn(async move {
                 for _ in 0..8 / at_once {
-                    let answer = one.call(peer.clone(), PeerRpc::Snapshot, part.clone(), Duration::from_secs(60)).await;
-                    assert_eq!(answer.unwrap().len(), 4 << 20);
+                    let response = one.call(peer.clone(), PeerRpc::Snapshot, chunk.clone(), Duration::from_secs(60)).await;
+                    assert_eq!(response.unwrap().len(), 4 << 20);
                 }
             })
         })
         .collect();
     let mut waits = Vec::new();
-    while !parts.iter().all(|p| p.is_finished()) {
+    while !senders.iter().all(|p| p.is_finished()) {
         let at = Instant::now();
         append(&one, &two.peer(), "beat").await.unwrap();
         waits.push(at.elapsed());
         tokio::time::sleep(Duration::from_millis(2)).await; // paces the appends
     }
-    for part in parts {
-        part.await.unwrap();
+    for chunk in senders {
+        chunk.await.unwrap();
     }
     let all = started.elapsed();
     waits.sort();

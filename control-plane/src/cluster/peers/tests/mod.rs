@@ -153,7 +153,7 @@ struct TestServer {
     settings: PeerSettings,
     addr: SocketAddr,
     accepted: Arc<AtomicUsize>,
-    overtaken: Arc<AtomicUsize>,
+    unused: Arc<AtomicUsize>,
     server: PeerServer,
     runtime: Option<Runtime>,
 }
@@ -189,7 +189,7 @@ impl TestServer {
                 });
             }
         });
-        TestServer { settings, addr, accepted, overtaken, server, runtime: Some(runtime) }
+        TestServer { settings, addr, accepted, unused: overtaken, server, runtime: Some(runtime) }
     }
 
     fn peer(&self) -> Peer {
@@ -203,8 +203,8 @@ impl TestServer {
     /// Counts the connections, excluding those that closed without a request. On a busy machine, dial attempts overlap,
     /// and the losing ones are closed.
     fn used(&self) -> usize {
-        let overtaken = self.overtaken.load(Ordering::Relaxed);
-        self.accepted() - overtaken
+        let unused = self.unused.load(Ordering::Relaxed);
+        self.accepted() - unused
     }
 
     /// Stops the server without closing its connections. The port is free shortly afterwards.
