@@ -20,6 +20,9 @@ struct Inner {
     changed: BTreeSet<AllocId>,
     gone: VecDeque<AllocId>,
     gone_unreported: Vec<AllocId>,
+    /// Higher than every sequence number of a forgotten allocation. A cluster that is restored from an export can
+    /// request such an allocation again, and ignores its statuses unless they are newer than the exported one.
+    seq_floor: u64,
 }
 
 /// The latest status of every allocation, and which changes are still unreported.
@@ -49,8 +52,8 @@ impl Reports {
         }
         // Sequence numbers start above all those of the previous agent: epochs are milliseconds, and no status changes
         // 4096 times per millisecond. They stay below 2^53, the limit for JSON readers, until 2039.
-        let floor = self.epoch << 12;
-        status.seq = before.map_or(floor, |b| b.seq + 1).max(floor);
+        let floor = (self.epoch << 12).max(inner.seq_floor);
+        status.seq = before.map_or(floor, |b| b.seq + 1);
         inner.changed.insert(status.id);
         inner.statuses.insert(status.id, status.clone());
         drop(inner);
@@ -65,7 +68,9 @@ impl Reports {
     /// Marks an allocation as gone: stopped, cleaned up and no longer desired.
     pub fn forget(&self, alloc: AllocId) {
         let mut inner = self.lock();
-        inner.statuses.remove(&alloc);
+        if let Some(last) = inner.statuses.remove(&alloc) {
+            inner.seq_floor = inner.seq_floor.max(last.seq + 1);
+        }
         inner.changed.remove(&alloc);
         inner.gone_unreported.push(alloc);
         inner.gone.push_back(alloc);
@@ -144,6 +149,17 @@ mod tests {
         assert_eq!(reports.next().await.gone, [got[1].id]);
         let full = reports.full();
         assert_eq!((full.statuses.len(), full.gone.len()), (1, 1));
+    }
+
+    #[test]
+    fn sequence_numbers_keep_growing_when_a_forgotten_allocation_returns() {
+        let reports = Reports::new(3);
+        let (mut stopped, mut returned) = (status(1, Phase::Stopped), status(1, Phase::Starting));
+        reports.publish(&mut status(1, Phase::Running));
+        reports.publish(&mut stopped);
+        reports.forget(stopped.id);
+        reports.publish(&mut returned);
+        assert!(returned.seq > stopped.seq, "{} after {}", returned.seq, stopped.seq);
     }
 
     #[tokio::test]
