@@ -185,6 +185,7 @@ async fn pipeline_logs_in_with_an_identity_token() {
         claims[name] = value;
         claims
     };
+    let requested_at = server.store.env.clock.now();
     let tokens = log_in(valid_claims.clone()).await;
     assert_eq!((tokens.status, &tokens.json()["user"]), (201, &json!("ci")), "{}", tokens.json());
     let access = tokens.json()["access_token"].as_str().unwrap().to_owned();
@@ -193,7 +194,7 @@ async fn pipeline_logs_in_with_an_identity_token() {
     let session = |server: &TestServer| server.store.state().access.sessions.values().next().unwrap().clone();
     let hour = optimus_common::Span::secs(3600);
     let opened = session(&server);
-    assert_eq!(opened.expires_at, opened.created_at + hour);
+    assert!((requested_at + hour..=opened.created_at + hour).contains(&opened.expires_at), "{:?}", opened.expires_at);
     assert_eq!(server.request_tokens(json!({"refresh_token": tokens.json()["refresh_token"]})).await.status, 201);
     assert_eq!(session(&server).expires_at, opened.expires_at);
 
