@@ -162,6 +162,11 @@ pub fn follow(request: &WalWatchParams, stop: &AtomicBool, clock: &dyn Clock, re
     loop {
         let (is_stopping, poll_start) = (stop.load(Ordering::Relaxed), wall_time());
         let is_capture_due = is_stopping || clock.now() >= next_capture;
+        if reported_failing && !is_capture_due {
+            // Only a successful capture ends the failure.
+            clock.sleep(POLL_INTERVAL);
+            continue;
+        }
         let mut poll = || -> io::Result<()> {
             if server.is_none() && is_capture_due {
                 server = find_data_dir(request)?; // `None` until the data directory exists
@@ -231,6 +236,22 @@ mod tests {
 
     fn write_pages(file: &File, segment_position: u64, mut pages: Range<u64>, content: u8) {
         pages.try_for_each(|n| file.write_all_at(&page(segment_position + n * PAGE_SIZE as u64, content), n * PAGE_SIZE as u64)).unwrap();
+    }
+
+    #[test]
+    fn persistent_failure_is_reported_once_and_not_cleared_between_captures() {
+        let dir = tempfile::tempdir().unwrap();
+        let (archive_dir, data_dir) = (dir.path().join("log"), dir.path().join("data"));
+        let segment = create_data_dir(&data_dir);
+        set_recipient(&archive_dir, &WalKey::generate().recipient()).unwrap();
+        write_pages(&segment, 5 * SIZE, 0..3, 1);
+        segment.write_all_at(&4096u32.to_le_bytes(), 36).unwrap(); // an unsupported page size
+        let stop = AtomicBool::new(false);
+        let clock = FakeClock::new(|now| stop.store(now > ARCHIVE_INTERVAL * 3, Ordering::Relaxed));
+        let volumes = vec![optimus_common::backup::BackupSource { name: "data".into(), path: data_dir }];
+        let mut at_risk = Vec::new();
+        follow(&WalWatchParams { log: archive_dir, volumes, inbox: None }, &stop, &clock, &mut |changes| at_risk.push(changes.is_some()));
+        assert_eq!(at_risk, [true]);
     }
 
     #[test]
