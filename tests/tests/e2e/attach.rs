@@ -222,3 +222,9 @@ fn port_forward_cp_and_signal_reach_the_replica() {
         assert!(events.contains(expected), "{expected}: {events}");
     }
 }
+
+#[test]
+fn exec_with_steady_output_outlasts_the_silence_limit() {
+    let result = deployed().run(&["exec", "box", "--", "sh", "-c", "for n in $(seq 50); do echo $n; sleep 1; done"]).expect(0);
+    assert_eq!(result.stdout.lines().last(), Some("50"));
+}

@@ -339,10 +339,12 @@ async fn relay(socket: WebSocket, stream: AttachStream, shutdown: CancellationTo
         }
     };
     let write = async {
+        // Pings continue while output flows, because a client that only reads sends nothing but pongs.
+        let mut pings = tokio::time::interval_at(tokio::time::Instant::now() + PING_INTERVAL, PING_INTERVAL);
         loop {
             let chunk = tokio::select! {
                 chunk = chunk_rx.recv() => chunk,
-                () = tokio::time::sleep(PING_INTERVAL) => {
+                _ = pings.tick() => {
                     if to_client.send(Message::Ping(bytes::Bytes::new())).await.is_err() {
                         return;
                     }
