@@ -100,7 +100,9 @@ fn bucket(duration: Duration) -> usize {
 impl RouteCounters {
     /// Returns the upper bound of the bucket that contains the given quantile, in milliseconds.
     fn quantile(&self, share: f64) -> f64 {
-        let rank = (self.requests as f64 * share).ceil() as u64;
+        // Long polls count as requests, but are in no bucket.
+        let timed: u64 = self.buckets.iter().map(|count| u64::from(*count)).sum();
+        let rank = (timed as f64 * share).ceil() as u64;
         let mut cumulative = 0;
         let found = self.buckets.iter().position(|count| {
             cumulative += u64::from(*count);
@@ -236,6 +238,16 @@ mod tests {
         assert!((10.0..11.5).contains(&first.p50_ms) && first.p99_ms > 450.0, "{first:?}");
         assert_eq!((found.slowest.len(), found.slowest[0].ms), (SLOWEST_SHOWN, 500.0));
         assert_eq!((found.clients[0].client.as_str(), found.clients[0].requests), ("admin", 100));
+    }
+
+    #[test]
+    fn long_polls_do_not_affect_percentiles() {
+        let (analytics, route) = (Analytics::default(), "/v1/workloads");
+        record_request(&analytics, route, 200, 10, "admin", 1000);
+        let (status, duration) = (StatusCode::OK, Duration::from_secs(5));
+        let poll = CompletedRequest { method: &Method::GET, route, status, duration, is_long_poll: true, client: "admin", request_id: "r" };
+        analytics.observe(poll, Timestamp(1000));
+        assert_eq!(analytics.summary(Timestamp(2000)).routes[0].p99_ms, 10.0);
     }
 
     #[test]
