@@ -116,10 +116,11 @@ fn is_safe_ref(text: &str) -> bool {
 /// Returns the URL without its credentials, for display.
 fn display_url(url: &str) -> String {
     let stripped = match url.split_once("://") {
-        Some((scheme, rest)) if rest.split('/').next().is_some_and(|host| host.contains('@')) => {
-            format!("{scheme}://{}", rest.split_once('@').map_or(rest, |(_, rest)| rest))
+        Some((scheme, rest)) => {
+            let authority = rest.split('/').next().unwrap_or_default();
+            format!("{scheme}://{}", &rest[authority.rfind('@').map_or(0, |at| at + 1)..])
         }
-        _ => url.to_owned(),
+        None => url.to_owned(),
     };
     escape_control(&stripped)
 }
@@ -230,6 +231,7 @@ mod tests {
             assert_eq!(is_safe_ref(text), is_safe, "{text}");
         }
         assert_eq!(display_url("https://ana:s3cret@git.example/a.git"), "https://git.example/a.git");
+        assert_eq!(display_url("https://ana:p@ss@git.example/a@b"), "https://git.example/a@b");
         assert_eq!(display_url("git@git.example:a.git"), "git@git.example:a.git");
     }
 }
