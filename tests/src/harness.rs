@@ -320,7 +320,7 @@ impl Sandbox {
 
     /// Waits until `n` replicas of a workload are ready, and returns them.
     pub fn ready_replicas(&self, workload: &str, n: usize) -> Vec<Value> {
-        wait_for(&format!("{n} ready copies of {workload}"), || {
+        wait_for(&format!("{n} ready replicas of {workload}"), || {
             let current = self.replicas(workload);
             (current.len() == n && current.iter().all(|c| c["ready"] == true)).then_some(current)
         })

@@ -248,7 +248,7 @@ pub(crate) async fn federate(ctx: Ctx) -> Result<Response, ApiError> {
         selectors.push(Selector::parse(&value).map_err(|error| ApiError::bad_request(format!("query: match[]: {error}")))?);
     }
     if selectors.is_empty() {
-        return Err(ApiError::bad_request("query: match[] is required").hint(r#"all of it: match[]={__name__=~"optimus_.*"}"#));
+        return Err(ApiError::bad_request("query: match[] is required").hint(r#"to select all metrics: match[]={__name__=~"optimus_.*"}"#));
     }
     // Read local state, because a scrape must not depend on a leader.
     let state = ctx.read(Freshness { consistency: Some(Consistency::Stale), ..Freshness::default() }).await?;

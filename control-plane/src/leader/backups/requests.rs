@@ -166,7 +166,8 @@ pub(super) fn outcome(
         BackupTaskOutput::Backup(created) => {
             let CreatedSnapshot { snapshot, at, files, bytes, added_bytes: _, stored_bytes, took: _, frozen, missed, note, usage } =
                 created;
-            let summary = format!("{files} files, {}, {} new{note}", format_size(bytes), format_size(stored_bytes));
+            let noun = if files == 1 { "file" } else { "files" };
+            let summary = format!("{files} {noun}, {}, {} new{note}", format_size(bytes), format_size(stored_bytes));
             let (volumes, directories) = backups::backup_sources(state, key, &run.task);
             let point = RecoveryPoint {
                 snapshot,
