@@ -101,7 +101,7 @@ impl Load {
         for client in 0..clients {
             let rng = TestRng(seed.wrapping_add(u64::from(client)).wrapping_mul(0x9e37_79b9_7f4a_7c15));
             let (stop, acknowledged, values) = (stop.clone(), acknowledged.clone(), values.clone());
-            let run = Client { api: api.clone(), client, registers, rng: rng, started, stop, acknowledged, values, consistency };
+            let run = Client { api: api.clone(), client, registers, rng, started, stop, acknowledged, values, consistency };
             tasks.spawn(run.run());
         }
         Self { stop, acknowledged, clients: tasks, api: api.clone(), registers, started }

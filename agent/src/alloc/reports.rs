@@ -113,7 +113,7 @@ impl Reports {
 
     fn take(&self) -> Option<Report> {
         let mut inner = self.lock();
-        let Inner { generation, statuses, changed, gone_unreported: unreported_gone, gone: _ } = &mut *inner;
+        let Inner { generation, statuses, changed, gone_unreported: unreported_gone, gone: _, seq_floor: _ } = &mut *inner;
         if changed.is_empty() && unreported_gone.is_empty() {
             return None;
         }

@@ -87,7 +87,7 @@ pub fn explain(found: &Detected) -> String {
     let width = all.iter().map(|decision| decision.what.len()).max().unwrap_or(0);
     let mut text = format!("Detected {}.\n\n", found.title);
     for Decision { what, value, because, change } in all {
-        let _ = writeln!(text, "{what:wide$}  {value}");
+        let _ = writeln!(text, "{what:width$}  {value}");
         let _ = writeln!(text, "{:width$}    because: {because}", "");
         if let Some(change) = change {
             let _ = writeln!(text, "{:width$}    change:  {change}", "");

@@ -143,7 +143,7 @@ impl ArtifactFiles {
         }
         file.set_len(offset).await?;
         file.seek(io::SeekFrom::Start(offset)).await?;
-        Ok(Upload { guard: claim, size, offset: offset, file })
+        Ok(Upload { guard: claim, size, offset, file })
     }
 }
 

@@ -203,7 +203,7 @@ impl Database {
         let (since, archived_up_to, pages) = (archived_up_to, archived_up_to.max(newest), ChangedPages::default());
         Ok(Database {
             name,
-            root: root,
+            root,
             path,
             state,
             pages,
@@ -458,7 +458,7 @@ pub fn follow(request: &WalWatchParams, stop: &AtomicBool, clock: &dyn Clock, re
     // database must therefore not continue.
     progress.retain(|_, (_, progress)| previous_boot == boot || matches!(progress, SavedProgress::Closed(_)));
     let mut follower = Follower {
-        request: request,
+        request,
         databases: BTreeMap::new(),
         unlogged: BTreeMap::new(),
         saved: progress,

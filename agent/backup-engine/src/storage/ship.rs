@@ -50,14 +50,7 @@ struct Shipper<'a> {
 
 impl<'a> Shipper<'a> {
     fn new(request: &'a WalShippingParams) -> Self {
-        Shipper {
-            request: request,
-            storage: None,
-            skipped_paths: BTreeSet::new(),
-            redundant: vec![],
-            listing: None,
-            next_listing: Duration::ZERO,
-        }
+        Shipper { request, storage: None, skipped_paths: BTreeSet::new(), redundant: vec![], listing: None, next_listing: Duration::ZERO }
     }
 
     /// Returns the destination's files if a listing has just finished. A large listing takes seconds, so it runs in the

@@ -69,10 +69,10 @@ impl Contacts {
     fn record_failure(&self, peer: &Peer, error: &PeerError) {
         let mut contacts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let contact = contacts.entry(peer.id).or_default();
-        if contact.missed || contact.heard.is_some_and(|at| Instant::now() - at < UNREACHABLE_AFTER) {
+        if contact.unreachable || contact.last_response.is_some_and(|at| Instant::now() - at < UNREACHABLE_AFTER) {
             return;
         }
-        contact.missed = true;
+        contact.unreachable = true;
         drop(contacts);
         tracing::warn!(peer = peer.id, address = %peer.addr, %error, "server is not responding");
     }
