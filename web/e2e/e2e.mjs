@@ -61,7 +61,7 @@ try {
   await page.getByRole("heading", { level: 1, name: /All 3 replicas of 1 workload are ready/ }).waitFor();
   await page.getByText("live", { exact: true }).waitFor();
   assert.equal(world.cli("scale", "web", "2").status, 0);
-  await page.getByRole("heading", { level: 1, name: /All 2 copies/ }).waitFor();
+  await page.getByRole("heading", { level: 1, name: /All 2 replicas/ }).waitFor();
 
   step("keeps one stream for all tabs, which another tab takes over");
   const other = await context.newPage();
@@ -75,7 +75,7 @@ try {
   await page.reload();
   await until("the other tab to take over", () => sockets === 1);
   assert.equal(world.cli("scale", "web", "2").status, 0);
-  await page.getByRole("heading", { level: 1, name: /All 2 copies/ }).waitFor();
+  await page.getByRole("heading", { level: 1, name: /All 2 replicas/ }).waitFor();
   await other.close();
 
   step("scales by hand, with the keyboard alone");
