@@ -1,34 +1,72 @@
-// Pictures of every page in both themes, wide, middling and narrow: to be looked at. `--only NAME` takes those of one.
+// Takes screenshots of the demo fleet: every page in both themes at 1440 and 375 px, or with `--readme` the README's image.
+// Usage: shots.mjs OPTIMUS [DIR] [--only NAME,...] [--readme] [--warm-up SECONDS]
 import { mkdirSync } from "node:fs";
-import { join } from "node:path";
-import { play } from "./fleet.mjs";
-import { open, PAGES, picture, settled, start } from "./harness.mjs";
+import { dirname, join } from "node:path";
+import { setTimeout as sleep } from "node:timers/promises";
+import { fileURLToPath } from "node:url";
+import { parseArgs } from "node:util";
+import { latestDeployment, startDemoFleet } from "./demo/fleet.mjs";
+import { open, PAGES, settled, start } from "./harness.mjs";
 
-const words = process.argv.slice(2);
-const only = words.includes("--only") ? words.splice(words.indexOf("--only"), 2)[1].split(",") : undefined;
-const [optimus, into = "shots"] = words;
-const root = new URL("../../", import.meta.url).pathname;
-const world = await start(optimus, [join(root, "examples/python-web")]);
-try {
-  world.cli("deploy", "--no-wait", join(root, "examples/memory-hog"));
-  await play(world);
-  const { page } = await open(world);
-  mkdirSync(into, { recursive: true });
-  const deployments = await page.evaluate(async () => (await (await fetch("/v1/deployments?project=shop&environment=prod&workload=web")).json()).items);
-  const pages = [
-    ...PAGES,
+const README_IMAGE = fileURLToPath(new URL("../../docs/images/console.png", import.meta.url));
+const README_PAGE = "/services/shop/prod/web";
+/** Charts are drawn on a canvas after their data has loaded and after each resize. */
+const REDRAW_MS = 500;
+
+const { values: options, positionals } = parseArgs({
+  allowPositionals: true,
+  options: { only: { type: "string" }, readme: { type: "boolean" }, "warm-up": { type: "string" } },
+});
+const [optimus, dir = "shots"] = positionals;
+
+function demoPages(world) {
+  // The shared list of pages names the workload of the end-to-end tests.
+  const retarget = (path) => path.replace("python-web/dev", "shop/prod").replace("project=python-web&environment=dev", "project=shop&environment=prod");
+  return [
+    ...PAGES.map(([name, path]) => [name, retarget(path)]),
     ["node", "/nodes/fra-1"],
-    ["canary", `/deployments/${deployments[0].id}`],
-    ["failed", `/deployments/${deployments[1].id}`],
-    ["big", "/services/search/prod/ranker"],
-    ["config", "/services/shop/prod/web?tab=Config"],
-    ["mailer", "/services/shop/prod/mailer?tab=Why%3F"],
+    ["job", "/jobs/shop/prod/invoices"],
+    ["canary", `/deployments/${latestDeployment(world, "shop/prod/web").id}`],
+    ["rolled-back", `/deployments/${latestDeployment(world, "shop/prod/api").id}`],
+    ["database", "/services/shop/prod/db?tab=Backups"],
+    ["out-of-memory", "/services/shop/prod/thumbnails"],
+    ["crash-loop", "/services/analytics/prod/collector"],
+    ["unschedulable", "/services/analytics/prod/trainer"],
   ];
-  for (const [name, path] of pages.filter(([name]) => !only || only.includes(name))) {
+}
+
+async function capture(page, path, { theme, width, fullPage }) {
+  await page.evaluate((value) => document.documentElement.setAttribute("data-theme", value), theme);
+  await page.setViewportSize({ width, height: 900 });
+  await sleep(REDRAW_MS);
+  mkdirSync(dirname(path), { recursive: true });
+  await page.screenshot({ path, fullPage });
+}
+
+const world = await start(optimus, []);
+let stopRouter;
+try {
+  stopRouter = await startDemoFleet(world);
+  // The README's charts need five minutes of history to fill their range.
+  await sleep(1000 * Number(options["warm-up"] ?? (options.readme ? 300 : 0)));
+  const { page } = await open(world);
+  const visit = async (path) => {
     await page.goto(world.origin + path);
     await settled(page);
-    await picture(page, join(into, name));
+  };
+  if (options.readme) {
+    await visit(README_PAGE);
+    await capture(page, README_IMAGE, { theme: "light", width: 1440, fullPage: false });
+  } else {
+    for (const [name, path] of demoPages(world)) {
+      if (options.only && !options.only.split(",").includes(name)) continue;
+      await visit(path);
+      for (const theme of ["light", "dark"]) {
+        for (const width of [1440, 375]) await capture(page, join(dir, `${name}-${theme}-${width}.png`), { theme, width, fullPage: true });
+      }
+    }
   }
 } finally {
+  stopRouter?.();
   await world.end();
 }
