@@ -3,8 +3,8 @@ import { QueryClient, QueryClientProvider } from "@tanstack/react-query";
 import { useEffect, useMemo, useState } from "react";
 import { createRoot } from "react-dom/client";
 import "./bench.css";
-import { cores } from "../../src/lib/format";
-import { Chart } from "../../src/ui/chart";
+import { TimeChart } from "../../src/ui/chart/time-chart";
+import { UNITS } from "../../src/ui/chart/units";
 import { List } from "../../src/ui/list";
 import { Badge } from "../../src/ui/parts";
 
@@ -23,13 +23,13 @@ function Charts() {
   return (
     <div className="grid grid-cols-4 gap-4">
       {Array.from({ length: CHARTS }, (_, n) => (
-        <Chart
+        <TimeChart
           key={n}
           title={`Chart ${n}`}
           times={times}
           series={["a", "b"].map((name, line) => ({ name, values: times.map((at) => wave(at, n + line / 2)) }))}
-          levels={[{ name: "limit", at: 2.5, look: "limit" }]}
-          show={cores}
+          thresholds={[{ name: "Limit", value: 2.5, kind: "limit" }]}
+          unit={UNITS.cores}
         />
       ))}
     </div>

@@ -1,0 +1,25 @@
+import { nodePath } from "../../api/client";
+import type { Node } from "../../api/types";
+import type { Threshold } from "../../ui/chart/types";
+import { MetricsGrid } from "./metrics-grid";
+
+export const capacityThresholds = (capacity: number, reserved: number): Threshold[] => [
+  { name: "Reserved", value: reserved, kind: "reference" },
+  { name: "Capacity", value: capacity, kind: "limit" },
+];
+
+export function NodeMetrics({ node }: { node: Node }) {
+  return (
+    <MetricsGrid
+      sources={[{ name: node.name, path: `${nodePath(node.name)}/metrics` }]}
+      charts={[
+        { metrics: ["cpu"], thresholds: capacityThresholds(node.cpu, node.cpu_reserved) },
+        { metrics: ["memory_working"], thresholds: capacityThresholds(node.memory, node.memory_reserved) },
+        { title: "Pressure", metrics: ["pressure_cpu", "pressure_memory", "pressure_io"] },
+        { title: "Network", metrics: ["net_receive", "net_transmit"] },
+        { metrics: ["load"] },
+        { metrics: ["disk"], thresholds: node.disk ? [{ name: "Capacity", value: node.disk, kind: "limit" }] : [] },
+      ]}
+    />
+  );
+}

@@ -1,0 +1,20 @@
+import { useNavigate, useSearch } from "@tanstack/react-router";
+
+/** Agents keep six hours of history. */
+export const RANGES = ["5m", "15m", "1h", "6h"] as const;
+/** Servers keep one hour of the fleet's totals. */
+export const FLEET_RANGES = ["5m", "15m", "1h"] as const;
+export type Range = (typeof RANGES)[number];
+
+/** The interval between points, which is also how often a chart is refreshed. */
+export const STEP_MS: Record<Range, number> = { "5m": 2_000, "15m": 5_000, "1h": 20_000, "6h": 120_000 };
+
+const DEFAULT_RANGE = "15m";
+
+/** The time range in the URL's `range` parameter. The route must accept that parameter. */
+export function useRange(ranges: readonly Range[] = RANGES): [Range, (range: Range) => void] {
+  const requested = useSearch({ strict: false, select: (search: { range?: string }) => search.range });
+  const navigate = useNavigate();
+  const setRange = (range: Range) => void navigate({ to: ".", search: (search: object) => ({ ...search, range }), replace: true, resetScroll: false });
+  return [ranges.find((range) => range === requested) ?? DEFAULT_RANGE, setRange];
+}
