@@ -7,7 +7,7 @@ import { stop } from "./api/live";
 import "./app.css";
 import { router } from "./router";
 
-/** A laptop that changes its network breaks off what is under way: that is asked again before anybody is told. What a server answers counts. */
+/** Network failures, such as a laptop switching networks, are retried before they are shown. Error responses are not. */
 const retry = (failures: number, error: unknown) => failures < 2 && error instanceof TypeError;
 
 const client = new QueryClient({ queryCache: new QueryCache(), mutationCache: new MutationCache(), defaultOptions: { queries: { retry, retryDelay: 300 } } });

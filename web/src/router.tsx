@@ -1,33 +1,41 @@
-/** Every page and what of it stands in the address. Pages are loaded when they are gone to, the overview at once. */
+/** The routes and their URL parameters. Pages are loaded lazily, except for the overview and the login page. */
 import { createRootRoute, createRoute, createRouter, lazyRouteComponent, Outlet, redirect } from "@tanstack/react-router";
-import { hasCode, LoginPage } from "./pages/login";
+import { NotFoundPage, PageError } from "./app/error-pages";
+import type { Scope } from "./app/scope";
+import { Shell } from "./app/shell";
+import { hasUrlCredential } from "./features/auth/credentials";
+import { LoginPage } from "./features/auth/login-page";
 import { OverviewPage } from "./pages/overview";
-import { Empty, Title } from "./ui/parts";
-import { Shell } from "./ui/shell";
-
-export interface ListSearch {
-  project?: string;
-  environment?: string;
-  workload?: string;
-}
 
 const text = (value: unknown) => (typeof value === "string" && value !== "" ? value : typeof value === "number" ? String(value) : undefined);
-/** Only these, and only as text: an address is written by anybody. */
+
+/** Declares a route's URL parameters. A URL is untrusted input, so values other than text are dropped. */
 const only =
   <const K extends string>(...names: K[]) =>
   (search: Record<string, unknown>) =>
-    Object.fromEntries(names.map((name) => [name, text(search[name])])) as { [name in K]?: string };
+    Object.fromEntries(names.filter((name) => name in search).map((name) => [name, text(search[name])])) as { [name in K]?: string };
 
-const root = createRootRoute({ component: Outlet, notFoundComponent: Lost });
+const root = createRootRoute({ component: Outlet });
 const login = createRoute({ getParentRoute: () => root, path: "/login", component: LoginPage });
-const admit = createRoute({ getParentRoute: () => root, path: "/admit", component: lazyRouteComponent(() => import("./pages/admit"), "AdmitPage") });
+const admit = createRoute({ getParentRoute: () => root, path: "/admit", component: lazyRouteComponent(() => import("./features/auth/admit-page"), "AdmitPage") });
 const shell = createRoute({
   getParentRoute: () => root,
   id: "shell",
   component: Shell,
-  // A link that logs in is used before anything is asked.
+  validateSearch: only("project", "environment"),
+  search: {
+    middlewares: [
+      // Every link keeps the selected project and environment, unless it sets `project` itself.
+      ({ search, next }) => {
+        const result = next(search);
+        const { project, environment } = search as Scope;
+        return "project" in result ? result : { project, environment, ...result };
+      },
+    ],
+  },
+  // A login link must be redeemed before any page sends a request.
   beforeLoad: () => {
-    if (hasCode()) throw redirect({ to: "/login" });
+    if (hasUrlCredential()) throw redirect({ to: "/login" });
   },
 });
 const getParentRoute = () => shell;
@@ -43,12 +51,12 @@ const pages = [
     getParentRoute,
     path: "/services",
     validateSearch: only("project", "environment", "state", "kind", "find", "order"),
-    component: lazyRouteComponent(() => import("./pages/services"), "ServicesPage"),
+    component: lazyRouteComponent(() => import("./features/services/services-page"), "ServicesPage"),
   }),
   createRoute({
     getParentRoute,
     path: "/services/$project/$environment/$workload",
-    validateSearch: only("tab", "copy", "from", "to", "range", "since", "find", "only", "at"),
+    validateSearch: only("tab", "replica", "copy", "from", "to", "range", "since", "find", "only", "at"),
     component: lazyRouteComponent(() => import("./pages/service"), "ServicePage"),
   }),
   createRoute({ getParentRoute, path: "/deploy", validateSearch: only("project", "environment", "workload", "begin"), component: lazyRouteComponent(() => import("./pages/deploy"), "DeployPage") }),
@@ -86,23 +94,11 @@ const pages = [
     component: lazyRouteComponent(() => import("./pages/access"), "AccessPage"),
   }),
   createRoute({ getParentRoute, path: "/audit", validateSearch: only("user", "row", "find"), component: lazyRouteComponent(() => import("./pages/audit"), "AuditPage") }),
-  createRoute({ getParentRoute, path: "/settings", component: lazyRouteComponent(() => import("./pages/settings"), "SettingsPage") }),
+  createRoute({ getParentRoute, path: "/settings", validateSearch: only("tab"), component: lazyRouteComponent(() => import("./pages/settings"), "SettingsPage") }),
+  createRoute({ getParentRoute, path: "$", component: NotFoundPage }),
 ] as const;
 
-function Lost() {
-  return (
-    <main className="p-8">
-      <Title>There is no such page</Title>
-      <Empty title="The address may be misspelt">
-        <a className="link" href="/">
-          To the overview
-        </a>
-      </Empty>
-    </main>
-  );
-}
-
-export const router = createRouter({ routeTree: root.addChildren([login, admit, shell.addChildren(pages)]), scrollRestoration: true, defaultPreload: "intent" });
+export const router = createRouter({ routeTree: root.addChildren([login, admit, shell.addChildren(pages)]), scrollRestoration: true, defaultPreload: "intent", defaultErrorComponent: PageError });
 
 declare module "@tanstack/react-router" {
   interface Register {

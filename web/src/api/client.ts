@@ -25,7 +25,7 @@ export function withQuery(path: string, query: Query = {}) {
 export async function problemOf(response: Response): Promise<Problem> {
   const unknown: Problem = {
     type: "",
-    title: `the server answered ${response.status}`,
+    title: `The server returned HTTP ${response.status}`,
     status: response.status,
     detail: "",
     code: "",

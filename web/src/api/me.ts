@@ -30,5 +30,5 @@ export function useDenied(...needs: Needs[]): string | false {
   if (!denied) return false;
   const [permission, at] = denied;
   const where = at?.project ? ` in ${[at.project, at.environment].filter(Boolean).join("/")}` : "";
-  return `none of your roles allows it${where}: it takes \`${permission}\``;
+  return `Requires the "${permission}" permission${where}`;
 }

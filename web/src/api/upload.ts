@@ -30,7 +30,7 @@ export async function upload(bytes: Uint8Array<ArrayBuffer>, told: (done: number
     }
     told(artifact.received);
     if (`${artifact.received} ${artifact.holders.length}` !== before) moved = Date.now();
-    else if (Date.now() - moved > STUCK_MS) throw new Error(`only ${artifact.holders.length} of the ${artifact.holders_needed} servers needed have it`);
+    else if (Date.now() - moved > STUCK_MS) throw new Error(`The upload stalled: it reached ${artifact.holders.length} of the ${artifact.holders_needed} required servers`);
   }
   return digest;
 }

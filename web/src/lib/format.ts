@@ -15,7 +15,7 @@ export function cores(n: number): string {
   return `${Number(n.toFixed(n < 0.1 ? 3 : 2))} ${n === 1 ? "core" : "cores"}`;
 }
 
-export const percent = (part: number) => `${Number((part * 100).toFixed(part < 0.1 ? 1 : 0))} %`;
+export const percent = (part: number) => `${Number((part * 100).toFixed(part < 0.1 ? 1 : 0))}%`;
 
 export function count(n: number, one: string, many: string): string {
   return `${n.toLocaleString("en")} ${n === 1 ? one : many}`;
@@ -91,10 +91,10 @@ export function shortBytes(n: number): string {
   return String(n);
 }
 
-const TIME = /\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d(?:\.\d+)?Z/g;
+const TIME = /\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d(?:\.\d+)?(?:Z|[+-]\d\d:\d\d)(?:\[[\w/+-]+\])?/g;
 const LENGTH = /(?<![\w-])(?:\d+(?:ms|[smhd]))+(?![\w-])/g;
 
 /** What the servers say, with times of here and lengths as people say them. */
 export function humane(text: string): string {
-  return text.replace(TIME, (at) => clock(at)).replace(LENGTH, (length) => took(milliseconds(length)));
+  return text.replace(TIME, (at) => clock(at.replace(/\[.*/, ""))).replace(LENGTH, (length) => took(milliseconds(length)));
 }

@@ -28,12 +28,13 @@ describe("format", () => {
     expect(count(12_000, "copy", "copies")).toBe("12,000 copies");
     expect([outOf(0.5, 8, cores), outOf(1, 1, cores), outOf(2 ** 28, 2 ** 29, bytes), outOf(2 ** 20, 2 ** 30, bytes), outOf(1, 3, String)]).toEqual(["0.5 of 8 cores", "1 of 1 core", "256 of 512 MiB", "1 MiB of 1 GiB", "1 of 3"]);
     expect([share(1, 2), share(3, 2), share(1, 0)]).toEqual([0.5, 1, 0]);
-    expect([0.5, 0.012].map(percent)).toEqual(["50 %", "1.2 %"]);
+    expect([0.5, 0.012].map(percent)).toEqual(["50%", "1.2%"]);
     expect(["user ana", "user:ana", "admin token", undefined].map(person)).toEqual(["ana", "ana", "admin token", undefined]);
   });
   test("what servers say has times of here", () => {
     const at = "2026-12-17T14:03:01.676Z";
     expect(humane(`next start at ${at}; ended after 2s2ms, web-3s is up`)).toBe(`next start at ${clock(at)}; ended after 2 s, web-3s is up`);
+    expect(humane("due 2026-12-17T14:03:01+00:00[UTC].")).toBe(`due ${clock(at)}.`);
   });
   test("times", () => {
     expect([0, 59_000, 60_000, 3_600_000, 86_400_000 * 3].map(span)).toEqual(["0 s", "59 s", "1 min", "1 h", "3 d"]);
@@ -126,9 +127,9 @@ describe("phases", () => {
     const [now, newest] = [Date.parse("2026-01-02T04:00:00Z"), { id: "a", at: "2026-01-02T03:00:00Z", bytes: 1 }] as const;
     const state = (of: object) => backupState(of as Parameters<typeof backupState>[0], now).phase;
     const policy = { schedule: { cron: "0 3 * * *" } };
-    expect([state({ newest, policy }), state({ newest }), state({ policy }), state({ newest, policy, concern: "older than promised" })]).toEqual(["covered", "on request", "no backup", "look at it"]);
-    expect([state({ newest, policy, next_at: "2026-01-02T03:30:00Z" }), state({ newest, policy, next_at: "2026-01-02T03:55:00Z" })]).toEqual(["late", "covered"]);
-    expect([state({ newest, last_run: { task: "drill", phase: "working" } }), state({ newest, policy, last_run: { task: "backup", phase: "failed", ended_at: newest.at } })]).toEqual(["on trial", "failed"]);
+    expect([state({ newest, policy }), state({ newest }), state({ policy }), state({ newest, policy, concern: "older than promised" })]).toEqual(["protected", "manual", "no backup", "needs attention"]);
+    expect([state({ newest, policy, next_at: "2026-01-02T03:30:00Z" }), state({ newest, policy, next_at: "2026-01-02T03:55:00Z" })]).toEqual(["overdue", "protected"]);
+    expect([state({ newest, last_run: { task: "drill", phase: "working" } }), state({ newest, policy, last_run: { task: "backup", phase: "failed", ended_at: newest.at } })]).toEqual(["testing restore", "failed"]);
   });
   test("the rail knows what is past", () => {
     expect(stations("health").map((s) => s.state)).toEqual(["past", "past", "past", "now", "ahead", "ahead", "ahead", "ahead"]);

@@ -3,18 +3,19 @@ import type { ReactNode } from "react";
 import { ApiError, get, type Query } from "../api/client";
 import { useLive } from "../api/live";
 import { clock } from "../lib/format";
-import { Failed, Loading } from "./parts";
+import { ErrorBanner } from "./banner";
+import { Skeleton } from "./skeleton";
 
-/** While the stream of events is there it says when to ask again; this is for what no event tells. */
+/** While the event stream is connected, it triggers refetches. Polling only covers changes that emit no event. */
 const LIVE_MS = 30_000;
-const CUT_OFF_MS = 3_000;
+const DISCONNECTED_MS = 3_000;
 
 export function useEvery(everyMs?: number) {
   const live = useLive().state === "live";
-  return everyMs ?? (live ? LIVE_MS : CUT_OFF_MS);
+  return everyMs ?? (live ? LIVE_MS : DISCONNECTED_MS);
 }
 
-/** What one may not see is not asked for by the clock or at each event: the audit log has a row of every refusal. */
+/** Denied requests are not polled, because each denial adds a row to the audit log. */
 export const isRefused = (error: unknown) => error instanceof ApiError && error.problem.status === 403;
 export const isMissing = (error: unknown) => error instanceof ApiError && error.problem.status === 404;
 
@@ -25,29 +26,21 @@ export function useGet<T>(path: string | undefined, query: Query = {}, everyMs?:
     queryFn: ({ signal }) => get<T>(path ?? "", query, signal),
     enabled: path !== undefined,
     refetchInterval: (of) => !isRefused(of.state.error) && every,
-    // The page before stays while the next one comes; another object's never does.
+    // Keep the previous result while the query changes, but never show the data of another object.
     placeholderData: (before, of) => (of?.queryKey[0] === path ? before : undefined),
   });
 }
 
-/** A widget fails alone: its last data stays with its age, or the error stands in its place. */
+/** Renders a query's data. If a refresh fails, the last data stays visible with its age. */
 export function Loaded<T>({ of, lines, children }: { of: UseQueryResult<T>; lines?: number; children: (data: T) => ReactNode }) {
   if (of.data !== undefined) {
     return (
       <>
-        {of.isError && <Old since={of.dataUpdatedAt} />}
+        {of.isError && <p className="m-2 w-fit rounded-md bg-warn-soft px-2 py-1 text-xs text-warn">Could not refresh. Last updated {clock(of.dataUpdatedAt)}.</p>}
         {children(of.data)}
       </>
     );
   }
-  if (of.isError) return <Failed error={of.error} again={() => void of.refetch()} />;
-  return <Loading lines={lines} />;
-}
-
-function Old({ since }: { since: number }) {
-  return (
-    <p className="m-2 inline-block rounded bg-warn-soft px-2 py-0.5 text-xs text-warn">
-      as of {clock(since)}; it cannot be asked now
-    </p>
-  );
+  if (of.isError) return <ErrorBanner error={of.error} onRetry={() => void of.refetch()} className="m-4" />;
+  return <Skeleton lines={lines} />;
 }

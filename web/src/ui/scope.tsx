@@ -1,7 +1,7 @@
 /** Which project and environment a list is of; it stands in the address. */
 import { useState } from "react";
 import type { Environment, Page } from "../api/types";
-import type { ListSearch } from "../router";
+import type { Scope as ListSearch } from "../app/scope";
 import { useGet } from "./query";
 
 /** One page of environments is enough to offer names; others can be typed. */

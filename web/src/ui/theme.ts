@@ -1,11 +1,15 @@
-/** Light, dark, or as the system is. `theme.js` sets it before the first paint. */
+/** The colour theme. `public/theme.js` applies it before the first paint. */
+import { createStore } from "./store";
+
 export const THEMES = ["system", "light", "dark"] as const;
 export type Theme = (typeof THEMES)[number];
 
 const STORED = "theme";
 const system = matchMedia("(prefers-color-scheme: dark)");
 
-export function theme(): Theme {
+const store = createStore(storedTheme());
+
+function storedTheme(): Theme {
   try {
     const stored = localStorage.getItem(STORED);
     return stored === "light" || stored === "dark" ? stored : "system";
@@ -23,11 +27,14 @@ export function setTheme(to: Theme) {
     if (to === "system") localStorage.removeItem(STORED);
     else localStorage.setItem(STORED, to);
   } catch {
-    // Without storage it lasts until the page is left.
+    // Without storage, the choice lasts until the next page load.
   }
+  store.set(to);
   apply(to);
 }
 
-system.addEventListener("change", () => apply(theme()));
+system.addEventListener("change", () => apply(store.get()));
 
 export const isDark = () => document.documentElement.dataset.theme === "dark";
+export const theme = store.get;
+export const useTheme = store.useValue;

@@ -1,0 +1,54 @@
+import type { IconName } from "../ui/icons";
+
+interface Section {
+  to: string;
+  label: string;
+  icon: IconName;
+  /** The key that follows `g` in the page's shortcut. */
+  key: string;
+  group: string;
+  /** Set if the project and environment do not apply to the page. */
+  clusterWide?: boolean;
+}
+
+const LIST = [
+  { to: "/", label: "Overview", icon: "overview", key: "o", group: "" },
+  { to: "/events", label: "Events", icon: "activity", key: "e", group: "" },
+  { to: "/services", label: "Services", icon: "services", key: "s", group: "Workloads" },
+  { to: "/jobs", label: "Jobs", icon: "jobs", key: "j", group: "Workloads" },
+  { to: "/deployments", label: "Deployments", icon: "deployments", key: "d", group: "Workloads" },
+  { to: "/environments", label: "Environments", icon: "environments", key: "v", group: "Workloads" },
+  { to: "/secrets", label: "Secrets", icon: "secrets", key: "x", group: "Workloads" },
+  { to: "/nodes", label: "Nodes", icon: "nodes", key: "n", group: "Infrastructure", clusterWide: true },
+  { to: "/resources", label: "Resources", icon: "resources", key: "r", group: "Infrastructure" },
+  { to: "/backups", label: "Backups", icon: "backups", key: "b", group: "Infrastructure" },
+  { to: "/access", label: "Access", icon: "access", key: "a", group: "Administration", clusterWide: true },
+  { to: "/audit", label: "Audit log", icon: "audit", key: "u", group: "Administration", clusterWide: true },
+  { to: "/settings", label: "Settings", icon: "settings", key: ",", group: "Administration", clusterWide: true },
+] as const satisfies readonly Section[];
+
+/** The pages in the sidebar, in order. */
+export const SECTIONS: readonly (Section & { to: (typeof LIST)[number]["to"] })[] = LIST;
+
+/** Returns the section that a path belongs to. */
+export function sectionOf(pathname: string) {
+  const root = `/${pathname.split("/")[1]}`;
+  return SECTIONS.find(({ to }) => to === (root === "/builds" ? "/deployments" : root));
+}
+
+/** Other destinations that the command palette offers. */
+export const SUBPAGES = [
+  { label: "Deploy a folder or project file", to: "/deploy", tab: undefined },
+  { label: "Builds", to: "/deployments", tab: "builds" },
+  { label: "Quotas", to: "/resources", tab: "quotas" },
+  { label: "Node pools", to: "/resources", tab: "pools" },
+  { label: "Volumes", to: "/resources", tab: "volumes" },
+  { label: "Roles", to: "/access", tab: "roles" },
+  { label: "API keys", to: "/access", tab: "keys" },
+  { label: "Sessions and password", to: "/access", tab: "sessions" },
+  { label: "Identity providers", to: "/access", tab: "providers" },
+  { label: "Check permissions", to: "/access", tab: "check" },
+  { label: "Servers and certificates", to: "/settings", tab: undefined },
+  { label: "Webhooks", to: "/settings", tab: "webhooks" },
+  { label: "Rebalancing", to: "/settings", tab: "rebalancing" },
+] as const;

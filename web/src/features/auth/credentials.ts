@@ -1,0 +1,31 @@
+/** One-time credentials in the URL. They are read once, and removed so that they stay out of the browser history. */
+
+export type Credential = { code: string; state?: string; iss?: string } | { user: string; password: string };
+
+/** Accepts a login code, or the whole link that contains it. */
+export const parseLoginCode = (text: string) => text.trim().replace(/^.*#code=/, "");
+
+const linkCode = location.hash.startsWith("#code=") ? parseLoginCode(location.hash) : undefined;
+const callback = new URLSearchParams(location.pathname === "/login" ? location.search : "");
+if (linkCode || callback.size > 0) history.replaceState(null, "", location.pathname);
+
+const [code, state, iss] = ["code", "state", "iss"].map((name) => callback.get(name) ?? undefined);
+let pending: Credential | undefined = linkCode ? { code: linkCode } : code && state ? { code, state, iss } : undefined;
+
+export const hasUrlCredential = () => pending !== undefined;
+
+/** Returns the credential from a login link or an identity provider's redirect, on the first call only. */
+export function takeUrlCredential() {
+  const credential = pending;
+  pending = undefined;
+  return credential;
+}
+
+/** The identity provider's error code (RFC 6749). Free text is ignored, because anyone can put it in a link. */
+export const providerError = callback.get("error")?.match(/^[a-z_]{1,40}$/)?.[0];
+
+const DEVICE_CODE_KEY = "optimus-admit";
+
+/** The code of a CLI login that awaits approval. It is stored while the user logs in. */
+export const pendingDeviceCode = () => sessionStorage.getItem(DEVICE_CODE_KEY) ?? undefined;
+export const setPendingDeviceCode = (value?: string) => (value ? sessionStorage.setItem(DEVICE_CODE_KEY, value) : sessionStorage.removeItem(DEVICE_CODE_KEY));

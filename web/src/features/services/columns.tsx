@@ -1,0 +1,58 @@
+import type { Workload } from "../../api/types";
+import { bytes, cores, outOf } from "../../lib/format";
+import { Tag } from "../../ui/badge";
+import type { Column } from "../../ui/columns";
+import { Spark } from "../../ui/spark";
+import { Time } from "../../ui/time";
+import { HEALTH_FIELDS } from "../workloads/health";
+import { HealthBadge } from "../workloads/health-badge";
+import { NameCell, ScopeLabel, WorkloadLink } from "../workloads/links";
+import { ReplicaCount } from "../workloads/replica-count";
+
+/** The fields that the columns use. A whole spec is too large for a long list. */
+export const FIELDS = `${HEALTH_FIELDS},copies_running,release,restarts,updated_at,spec.resources,usage`;
+
+/** Shows the total usage of a workload's replicas, with a sparkline of the last 30 minutes. */
+function Usage({ name, values = [], reserved, format }: { name: string; values?: (number | null)[]; reserved: number; format: (value: number) => string }) {
+  if (values.every((value) => value === null)) return <span className="text-soft">–</span>;
+  const latest = values.at(-1);
+  return (
+    <span className="flex items-center gap-2" title={`Using ${outOf(latest ?? 0, reserved, format)} reserved`}>
+      <span className="w-10 shrink-0">
+        <Spark values={values} label={`${name} in the last 30 minutes`} show={format} className="h-5" />
+      </span>
+      {latest != null && format(latest)}
+    </span>
+  );
+}
+
+export const COLUMNS: Column<Workload>[] = [
+  {
+    header: "Name",
+    sortBy: "workload",
+    cell: (row) => (
+      <NameCell scope={row}>
+        <WorkloadLink workload={row} /> {row.spec.kind !== "service" && <Tag>{row.spec.kind}</Tag>}
+      </NameCell>
+    ),
+  },
+  { header: "Environment", showFrom: "md", cell: (row) => <ScopeLabel scope={row} /> },
+  { header: "Status", sortBy: "phase", width: "8.5rem", cell: (row) => <HealthBadge workload={row} linked /> },
+  { header: "Replicas", sortBy: "copies_ready", showFrom: "md", width: "7.5rem", cell: (row) => <ReplicaCount ready={row.copies_ready} running={row.copies_running} desired={row.copies_wanted} /> },
+  { header: "CPU", showFrom: "xl", width: "9rem", cell: (row) => <Usage name="CPU" values={row.usage?.cpu.map((millicores) => millicores && millicores / 1000)} reserved={row.copies_wanted * row.spec.resources.cpu} format={cores} /> },
+  { header: "Memory", showFrom: "xl", width: "8rem", cell: (row) => <Usage name="Memory" values={row.usage?.memory} reserved={row.copies_wanted * row.spec.resources.memory_request} format={bytes} /> },
+  { header: "Release", sortBy: "release", showFrom: "md", align: "right", width: "5.25rem", cell: (row) => row.release },
+  { header: "Restarts", sortBy: "restarts", showFrom: "xl", align: "right", width: "5.5rem", cell: (row) => <span className={row.restarts > 0 ? "font-medium text-warn" : "text-soft"}>{row.restarts}</span> },
+  {
+    header: "Updated",
+    sortBy: "updated_at",
+    showFrom: "xl",
+    align: "right",
+    width: "6rem",
+    cell: (row) => (
+      <span className="text-soft">
+        <Time at={row.updated_at} />
+      </span>
+    ),
+  },
+];

@@ -1,0 +1,92 @@
+/** The lifecycle actions of a workload, shared by page headers and row menus. */
+import { address, workloadPath } from "../../api/client";
+import type { Key, Workload } from "../../api/types";
+import type { Action } from "../../ui/action";
+import { ConfirmName, Field, Input } from "../../ui/form";
+import { isProduction } from "./links";
+
+type Target = Key & Pick<Workload, "phase" | "copies_wanted"> & { spec: Pick<Workload["spec"], "kind"> };
+
+export const lifecycleRequest = (workload: Key, command: "restart" | "stop") => ({ path: `${workloadPath(workload)}:${command}`, cli: `optimus ${command} ${address(workload)}` });
+
+export function editAction({ project, environment, workload }: Key): Action {
+  return { label: "Edit configuration", icon: "edit", needs: ["deploy", { project, environment }], link: { to: "/deploy", search: { project, environment, workload } } };
+}
+
+export function scaleAction(workload: Target): Action {
+  const name = address(workload);
+  return {
+    label: "Scale",
+    icon: "scale",
+    title: `Scale ${name}`,
+    hidden: workload.spec.kind !== "service" || workload.phase === "stopped",
+    needs: ["scale", workload],
+    dialog: (
+      <Field label="Replicas" hint={`Currently ${workload.copies_wanted}.`}>
+        <Input name="replicas" type="number" min={0} max={10_000} defaultValue={workload.copies_wanted} required />
+      </Field>
+    ),
+    request: (form) => {
+      const copies = Number(form.get("replicas"));
+      return { path: `${workloadPath(workload)}:scale`, body: { copies }, cli: `optimus scale ${name} ${copies}` };
+    },
+    success: `Scaling ${name}.`,
+  };
+}
+
+/** Restarts a running workload, or starts a stopped one. The API has one operation for both. */
+export function restartAction(workload: Target): Action {
+  const name = address(workload);
+  const stopped = workload.phase === "stopped";
+  const label = stopped ? "Start" : "Restart";
+  return {
+    label,
+    icon: stopped ? "play" : "restart",
+    title: `${label} ${name}`,
+    hidden: workload.spec.kind === "job",
+    needs: ["restart", workload],
+    dialog: <p>{stopped ? `This will start ${workload.workload} with its last configuration.` : `This will replace all replicas of ${workload.workload}, a few at a time. The configuration will not change.`}</p>,
+    request: () => lifecycleRequest(workload, "restart"),
+    success: `${label}ing ${name}.`,
+  };
+}
+
+export function stopAction(workload: Target): Action {
+  const name = address(workload);
+  return {
+    label: "Stop",
+    icon: "stop",
+    title: `Stop ${name}`,
+    danger: true,
+    hidden: workload.phase === "stopped",
+    needs: ["stop", workload],
+    dialog: (
+      <>
+        <p>This will stop all replicas of {workload.workload}. Its configuration and history will be kept, so you can start or deploy it again.</p>
+        {isProduction(workload.environment) && <ConfirmName name={workload.environment} />}
+      </>
+    ),
+    request: () => lifecycleRequest(workload, "stop"),
+    success: `Stopping ${name}.`,
+  };
+}
+
+export function deleteAction(workload: Key, onSuccess?: () => void): Action {
+  const name = address(workload);
+  return {
+    label: "Delete",
+    icon: "trash",
+    title: `Delete ${name}`,
+    danger: true,
+    needs: ["remove", workload],
+    dialog: (
+      <>
+        <p>This will stop all replicas of {workload.workload} and delete its releases and history. This cannot be undone.</p>
+        <ConfirmName name={workload.workload} />
+      </>
+    ),
+    request: () => ({ method: "DELETE", path: workloadPath(workload), cli: `optimus rm ${name}` }),
+    success: `Deleting ${name}.`,
+    onSuccess,
+  };
+}

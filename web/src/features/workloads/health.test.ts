@@ -1,0 +1,42 @@
+import { expect, test } from "vitest";
+import { type HealthInput, workloadHealth, worstFirst } from "./health";
+
+const workload = (overrides: Partial<HealthInput> = {}): HealthInput => ({ phase: "ready", copies_ready: 3, copies_wanted: 3, spec: { kind: "service" }, ...overrides });
+const noFit = { code: "OPT-2002", message: "0 of 3 nodes fit" };
+const crash = { code: "OPT-2303", message: "crash loop" };
+const job = { kind: "job" } as const;
+
+test.each<[string, Partial<HealthInput>, string]>([
+  ["all replicas ready", { deployment: { phase: "done" } }, "ready"],
+  ["normal rollout", { phase: "deploying", deployment: { phase: "baking" } }, "deploying"],
+  ["paused rollout", { phase: "deploying", deployment: { phase: "baking", paused: true } }, "paused"],
+  ["unplaced replica before the deadline", { phase: "deploying", reason: noFit, deployment: { phase: "placing" } }, "unschedulable"],
+  ["unplaced canary", { phase: "deploying", deployment: { phase: "placing", reason: noFit } }, "unschedulable"],
+  ["crash during a rollout", { phase: "deploying", reason: crash, deployment: { phase: "starting" } }, "crash_looping"],
+  ["rollback in progress", { phase: "deploying", deployment: { phase: "rolling_back", reason: crash } }, "rolling_back"],
+  ["rollback after a crash loop", { deployment: { phase: "rolled_back", reason: crash } }, "rolled_back"],
+  ["failed deployment with healthy replicas", { deployment: { phase: "failed", reason: noFit } }, "deploy_failed"],
+  ["missing replicas after a rollback", { phase: "degraded", copies_ready: 1, deployment: { phase: "rolled_back" } }, "degraded"],
+  ["stopped after a rollback", { phase: "stopped", deployment: { phase: "rolled_back" } }, "stopped"],
+  ["job between runs", { spec: job, copies_ready: 0, copies_wanted: 0 }, "idle"],
+  ["job with an active run", { spec: job }, "running"],
+  ["job whose last run failed", { spec: job, phase: "degraded", copies_ready: 0, copies_wanted: 0 }, "degraded"],
+])("%s", (_name, overrides, state) => {
+  expect(workloadHealth(workload(overrides)).state).toBe(state);
+});
+
+test("a rolled-back workload needs attention and reports the deployment's reason", () => {
+  expect(workloadHealth(workload({ deployment: { phase: "rolled_back", reason: crash } }))).toMatchObject({ needsAttention: true, message: "crash loop" });
+});
+
+test("an outage sorts above a partial failure, and both above a rollback", () => {
+  const expected = [
+    workload({ phase: "degraded", copies_ready: 0 }),
+    workload({ phase: "degraded", copies_ready: 2, reason: crash }),
+    workload({ phase: "deploying", copies_ready: 2, reason: noFit }),
+    workload({ deployment: { phase: "rolled_back" } }),
+    workload(),
+    workload({ phase: "stopped", copies_ready: 0, copies_wanted: 0 }),
+  ];
+  expect(expected.toReversed().sort(worstFirst)).toEqual(expected);
+});

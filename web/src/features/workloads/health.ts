@@ -1,0 +1,91 @@
+/** Derives a workload's health. The API's phase alone hides rollbacks, and failures during a deployment. */
+import type { Deployment, Reason, Workload } from "../../api/types";
+import { all, any, is } from "../../lib/filter";
+import { isOver, type Tone } from "../../lib/phases";
+
+/** The states, worst first. */
+const STATES = {
+  crash_looping: { label: "Crash loop", tone: "bad" },
+  unschedulable: { label: "Unschedulable", tone: "bad" },
+  degraded: { label: "Degraded", tone: "bad" },
+  deploy_failed: { label: "Deploy failed", tone: "warn" },
+  rolling_back: { label: "Rolling back", tone: "warn" },
+  rolled_back: { label: "Rolled back", tone: "warn" },
+  paused: { label: "Paused", tone: "warn" },
+  deploying: { label: "Deploying", tone: "busy" },
+  running: { label: "Running", tone: "good" },
+  ready: { label: "Ready", tone: "good" },
+  idle: { label: "Idle", tone: "idle" },
+  stopped: { label: "Stopped", tone: "idle" },
+} as const satisfies Record<string, { label: string; tone: Tone }>;
+
+export type HealthState = keyof typeof STATES;
+const ORDER = Object.keys(STATES);
+
+/** No nodes, no node fits, quota reached, and a daemon that does not match the node. */
+const UNSCHEDULABLE_CODES = ["OPT-2001", "OPT-2002", "OPT-2005", "OPT-2604"];
+const CRASH_LOOP_CODE = "OPT-2303";
+const FAILED_DEPLOYMENTS: Partial<Record<Deployment["phase"], HealthState>> = { failed: "deploy_failed", rolling_back: "rolling_back", rolled_back: "rolled_back" };
+
+type HealthReason = Pick<Reason, "code" | "message">;
+
+export interface HealthInput extends Pick<Workload, "phase" | "copies_ready" | "copies_wanted"> {
+  spec: Pick<Workload["spec"], "kind">;
+  reason?: HealthReason | null;
+  deployment?: (Pick<Deployment, "phase"> & { paused?: boolean; reason?: HealthReason | null }) | null;
+}
+
+/** The `fields` that a list must request for `workloadHealth`. */
+export const HEALTH_FIELDS = "project,environment,workload,phase,copies_ready,copies_wanted,spec.kind,reason.code,reason.message,deployment.id,deployment.phase,deployment.paused,deployment.reason.code,deployment.reason.message";
+
+const hasProblemCode = (field: string) => any(...[...UNSCHEDULABLE_CODES, CRASH_LOOP_CODE].map((code) => is(field, code)));
+
+/** A `filter` for `/v1/workloads` that selects the workloads whose health has `needsAttention`. */
+export const NEEDS_ATTENTION_FILTER = all(
+  'phase != "stopped"',
+  any(
+    is("phase", "degraded"),
+    hasProblemCode("reason.code"),
+    ...Object.keys(FAILED_DEPLOYMENTS).map((phase) => is("deployment.phase", phase)),
+    `(${all(is("phase", "deploying"), any("deployment.paused = true", hasProblemCode("deployment.reason.code")))})`,
+  ),
+);
+
+export interface Health {
+  state: HealthState;
+  label: string;
+  tone: Tone;
+  /** Higher is worse. A failing workload with no ready replica ranks above all that still have one. */
+  severity: number;
+  needsAttention: boolean;
+  /** The server's explanation, if there is one. */
+  message?: string;
+}
+
+function classify({ phase, spec, reason, deployment, copies_wanted }: HealthInput): [HealthState, (HealthReason | null)?] {
+  if (phase === "stopped") return ["stopped"];
+  const active = deployment && !isOver(deployment.phase) ? deployment : undefined;
+  // A failing canary leaves the stable replicas intact, so only its deployment has the reason.
+  const reasons = [reason, active?.phase === "rolling_back" ? undefined : active?.reason];
+  const crash = reasons.find((candidate) => candidate?.code === CRASH_LOOP_CODE);
+  if (crash) return ["crash_looping", crash];
+  const unplaced = reasons.find((candidate) => candidate && UNSCHEDULABLE_CODES.includes(candidate.code));
+  if (unplaced) return ["unschedulable", unplaced];
+  if (phase === "degraded") return ["degraded", reason ?? deployment?.reason];
+  const failure = deployment && FAILED_DEPLOYMENTS[deployment.phase];
+  if (failure) return [failure, deployment.reason];
+  if (phase === "deploying") return [active?.paused ? "paused" : "deploying", active?.reason ?? reason];
+  if (spec.kind === "job") return [copies_wanted > 0 ? "running" : "idle", reason];
+  return ["ready", reason];
+}
+
+export function workloadHealth(workload: HealthInput): Health {
+  const [state, reason] = classify(workload);
+  const { label, tone } = STATES[state];
+  const outage = tone === "bad" && workload.copies_wanted > 0 && workload.copies_ready === 0;
+  const severity = ORDER.length - ORDER.indexOf(state) + (outage ? ORDER.length : 0);
+  return { state, label, tone, severity, needsAttention: tone === "bad" || tone === "warn", message: reason?.message };
+}
+
+/** A comparator that sorts the least healthy workload first. */
+export const worstFirst = (a: HealthInput, b: HealthInput) => workloadHealth(b).severity - workloadHealth(a).severity;

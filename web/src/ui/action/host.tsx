@@ -1,0 +1,152 @@
+import { useMutation, useQueryClient } from "@tanstack/react-query";
+import { useLocation } from "@tanstack/react-router";
+import { useEffect, useId, useRef, useState } from "react";
+import { curl, sendSurely } from "../../api/client";
+import { Banner, ErrorBanner } from "../banner";
+import { Button } from "../button";
+import { CodeBlock } from "../code";
+import { Dialog } from "../dialog";
+import { Disclosure } from "../form";
+import { toast } from "../toast";
+import { endRun, type Run, runs } from "./runs";
+import type { Action, ActionRequest } from "./types";
+
+/** Runs the started actions and renders their dialogs. Leaving the page closes them. */
+export function ActionHost() {
+  const pathname = useLocation({ select: (location) => location.pathname });
+  // biome-ignore lint/correctness/useExhaustiveDependencies: The cleanup must run whenever the path changes.
+  useEffect(() => () => runs.set([]), [pathname]);
+  return runs.useValue().map((run) => <ActionRun key={run.key} run={run} />);
+}
+
+const requestsOf = (action: Action, form: FormData) => [action.request?.(form) ?? []].flat();
+
+function announceSuccess(action: Action, response: unknown) {
+  const { changed, deployment } = (response ?? {}) as { changed?: boolean; deployment?: { id: string } | null };
+  const id = changed === false ? undefined : deployment?.id;
+  toast(action.success ?? `${action.title ?? action.label}: done.`, { link: id ? { label: "View deployment", options: { to: "/deployments/$id", params: { id } } } : undefined });
+}
+
+/** Sends an action's requests. Each is retried with one idempotency key while no server is available. */
+function useSubmit({ key, action, restoreFocus }: Run) {
+  const client = useQueryClient();
+  const [retrying, setRetrying] = useState(false);
+  const [controller] = useState(() => new AbortController());
+  // Requests that succeeded are skipped when the user submits again after a failure.
+  const completed = useRef(0);
+  const isActive = () => runs.get().some((run) => run.restoreFocus === restoreFocus);
+  const mutation = useMutation({
+    mutationFn: async (form: FormData) => {
+      let response: unknown;
+      for (const request of requestsOf(action, form).slice(completed.current)) {
+        response = await sendSurely(request, controller.signal, () => (isActive() ? setRetrying(true) : controller.abort()));
+        completed.current += 1;
+      }
+      return response;
+    },
+    // `sendSurely` detects a missing network more reliably than the browser's online flag.
+    networkMode: "always",
+    onSettled: () => {
+      setRetrying(false);
+      void client.invalidateQueries();
+    },
+    onSuccess: (response) => {
+      if (!action.result) announceSuccess(action, response);
+      if (!isActive()) return;
+      if (!action.result) {
+        endRun(key);
+        restoreFocus();
+      }
+      action.onSuccess?.(response);
+    },
+    onError: (error) => {
+      if (!isActive() && !controller.signal.aborted) toast(`${action.title ?? action.label} failed: ${error.message}`, { error: true });
+    },
+  });
+  // Closing the dialog or leaving the page stops the retries, so no change is applied unobserved.
+  const abortable = retrying || !!action.dialog;
+  useEffect(
+    () => () => {
+      if (abortable && !runs.get().some((run) => run.restoreFocus === restoreFocus)) controller.abort();
+    },
+    [abortable, controller, restoreFocus],
+  );
+  return { mutation, retrying, completed: completed.current };
+}
+
+function ActionRun({ run }: { run: Run }) {
+  const { action } = run;
+  const { mutation, retrying, completed } = useSubmit(run);
+  const { mutate, isPending, isSuccess, isError } = mutation;
+  const formId = useId();
+  const form = useRef<HTMLFormElement>(null);
+  const [commands, setCommands] = useState<ActionRequest[]>();
+  const sent = useRef(false);
+  useEffect(() => {
+    if (action.dialog || sent.current) return;
+    sent.current = true;
+    mutate(new FormData());
+  }, [action.dialog, mutate]);
+  // An action without a dialog gets one when there is something to report.
+  const [open, setOpen] = useState(!!action.dialog);
+  const showsResult = isSuccess && !!action.result;
+  if (!open && (retrying || isError || showsResult)) setOpen(true);
+  if (!open) return null;
+
+  const close = () => endRun(run.key);
+  const values = () => new FormData(form.current ?? undefined);
+  const title = action.title ?? action.label;
+  if (showsResult) {
+    return (
+      <Dialog title={title} size={action.size} onClose={close} footer={<Button key="done" variant="primary" autoFocus data-autofocus onClick={close}>Done</Button>}>
+        {action.result?.(mutation.data)}
+      </Dialog>
+    );
+  }
+  const footer = (
+    <>
+      <Button data-autofocus={action.danger || undefined} onClick={close}>
+        Cancel
+      </Button>
+      <Button type="submit" form={formId} data-autofocus variant={action.danger ? "danger" : "primary"} loading={isPending}>
+        {action.submitLabel ?? action.label}
+      </Button>
+    </>
+  );
+  return (
+    <Dialog title={title} size={action.size} onClose={close} footer={footer}>
+      <form
+        ref={form}
+        id={formId}
+        className="space-y-4"
+        onChange={() => commands && setCommands(requestsOf(action, values()))}
+        onSubmit={(event) => {
+          event.preventDefault();
+          if (!isPending) mutate(values());
+        }}
+      >
+        {action.dialog}
+        {retrying && (
+          <Banner tone="warn" role="status" title="Waiting for a server">
+            The request will be retried for two minutes and applied only once. Cancel to stop retrying.
+          </Banner>
+        )}
+        {isError && completed > 0 && <p>Completed {completed} of the requests. The next one failed:</p>}
+        {isError && <ErrorBanner error={mutation.error} />}
+        <Disclosure summary="Copy as CLI or curl" onToggle={(event) => setCommands(event.currentTarget.open ? requestsOf(action, values()) : undefined)}>
+          {commands && <Commands requests={commands} />}
+        </Disclosure>
+      </form>
+    </Dialog>
+  );
+}
+
+function Commands({ requests }: { requests: ActionRequest[] }) {
+  const curls = requests.filter((request) => !request.secret).map((request) => curl(request, location.origin));
+  return (
+    <>
+      <CodeBlock label="CLI command">{requests.map((request) => request.cli).join("\n")}</CodeBlock>
+      {curls.length > 0 && <CodeBlock label="curl command">{curls.join("\n")}</CodeBlock>}
+    </>
+  );
+}

@@ -1,0 +1,66 @@
+import type { ReactNode } from "react";
+import { ApiError } from "../api/client";
+import type { Tone } from "../lib/phases";
+import { Button } from "./button";
+import { Code, Message } from "./code";
+import { Icon, type IconName } from "./icons";
+
+const STYLES: Record<Tone, { box: string; colour: string; icon: IconName }> = {
+  good: { box: "border-good-fill/30 bg-good-soft", colour: "text-good", icon: "success" },
+  busy: { box: "border-busy-fill/30 bg-busy-soft", colour: "text-busy", icon: "info" },
+  warn: { box: "border-warn-fill/35 bg-warn-soft", colour: "text-warn", icon: "warning" },
+  bad: { box: "border-bad-fill/30 bg-bad-soft", colour: "text-bad", icon: "error" },
+  idle: { box: "border-line bg-subtle", colour: "text-soft", icon: "info" },
+};
+
+interface BannerProps {
+  tone?: Tone;
+  title?: ReactNode;
+  actions?: ReactNode;
+  /** Set this if the banner appears in response to an event, so that screen readers announce it. */
+  role?: "alert" | "status";
+  className?: string;
+  children?: ReactNode;
+}
+
+export function Banner({ tone = "idle", title, actions, role, className = "", children }: BannerProps) {
+  const { box, colour, icon } = STYLES[tone];
+  return (
+    <div role={role} className={`flex flex-wrap items-center gap-x-4 gap-y-2 rounded-lg border px-3.5 py-3 ${box} ${className}`}>
+      <div className="flex min-w-0 flex-1 basis-64 gap-2.5">
+        <Icon name={icon} className={`mt-0.5 size-4.5 ${colour}`} />
+        <div className="min-w-0 flex-1 space-y-0.5 break-words">
+          {title && <p className="font-semibold">{title}</p>}
+          {children && <div>{children}</div>}
+        </div>
+      </div>
+      {actions && <div className="flex flex-wrap items-center gap-2">{actions}</div>}
+    </div>
+  );
+}
+
+/** Shows a failed request with the server's hint, field errors and request ID. */
+export function ErrorBanner({ error, onRetry, className }: { error: unknown; onRetry?: () => void; className?: string }) {
+  const problem = error instanceof ApiError ? error.problem : undefined;
+  // `fetch` reports a network failure as a TypeError.
+  const fallback = error instanceof Error && !(error instanceof TypeError) ? error.message : "Cannot reach the server";
+  return (
+    <Banner tone="bad" role="alert" className={className} title={<Message>{problem ? problem.detail || problem.title : fallback}</Message>} actions={onRetry && <Button onClick={onRetry}>Retry</Button>}>
+      {problem && (
+        <>
+          <Message>{problem.hint}</Message>
+          {problem.errors?.map(({ pointer, message }) => (
+            <p key={`${pointer} ${message}`}>
+              <Code>{pointer}</Code> {message}
+            </p>
+          ))}
+          {problem.code && (
+            <p className="mt-1 text-xs text-soft">
+              {problem.code} · Request ID {problem.request_id}
+            </p>
+          )}
+        </>
+      )}
+    </Banner>
+  );
+}

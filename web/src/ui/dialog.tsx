@@ -1,0 +1,50 @@
+import { type ComponentProps, type ReactNode, useEffect, useId, useRef, useState } from "react";
+import { Button } from "./button";
+import { rememberFocus } from "./focus";
+
+/** An unstyled modal that is open while it is mounted, and restores focus when it is unmounted. */
+export function Modal({ onClose, ...rest }: Omit<ComponentProps<"dialog">, "onClose"> & { onClose: () => void }) {
+  const dialog = useRef<HTMLDialogElement>(null);
+  const [restoreFocus] = useState(rememberFocus);
+  useEffect(() => {
+    const element = dialog.current;
+    element?.showModal();
+    const field = element?.querySelector<HTMLElement>('input:not([readonly], [type="hidden"]), select, textarea');
+    (field ?? element?.querySelector<HTMLElement>("[data-autofocus]"))?.focus();
+    return restoreFocus;
+  }, [restoreFocus]);
+  // React bubbles the close event of a nested dialog, so the target has to be checked.
+  return <dialog ref={dialog} {...rest} onClose={(event) => event.target === event.currentTarget && onClose()} />;
+}
+
+const WIDTHS = { md: "w-lg", lg: "w-3xl", xl: "w-5xl" };
+export type DialogSize = keyof typeof WIDTHS;
+
+interface DialogProps {
+  title: string;
+  size?: DialogSize;
+  /** Buttons, with the primary one last. */
+  footer?: ReactNode;
+  onClose: () => void;
+  children: ReactNode;
+}
+
+export function Dialog({ title, size = "md", footer, onClose, children }: DialogProps) {
+  const titleId = useId();
+  return (
+    <Modal
+      aria-labelledby={titleId}
+      onClose={onClose}
+      className={`m-auto max-h-[calc(100dvh-2rem)] max-w-[calc(100vw-1.5rem)] scroll-pb-20 rounded-xl border border-line bg-card shadow-overlay motion-safe:animate-enter ${WIDTHS[size]}`}
+    >
+      <div className="flex items-start justify-between gap-3 px-5 pt-4">
+        <h2 id={titleId} className="min-w-0 pt-0.5 text-lg font-semibold break-words">
+          {title}
+        </h2>
+        <Button variant="ghost" size="sm" icon="close" aria-label="Close dialog" className="-mr-1.5" onClick={onClose} />
+      </div>
+      <div className="space-y-4 px-5 pt-2.5 pb-5 break-words">{children}</div>
+      {footer && <div className="sticky bottom-0 flex flex-wrap justify-end gap-2 border-t border-line bg-subtle px-5 py-3">{footer}</div>}
+    </Modal>
+  );
+}
