@@ -4,6 +4,7 @@ import { get } from "../../api/client";
 import type { History } from "../../api/types";
 import { milliseconds } from "../../lib/format";
 import { goOn, joined } from "../../lib/history";
+import { Banner } from "../../ui/banner";
 import { type TimeAction, TimeChart } from "../../ui/chart/time-chart";
 import type { Marker, Series, Threshold } from "../../ui/chart/types";
 import { isRefused } from "../../ui/query";
@@ -64,9 +65,9 @@ export function MetricsGrid({ sources, charts, markers, action }: { sources: Sou
   return (
     <>
       {error && (
-        <p role="status" className="mb-4 rounded-md bg-warn-soft px-3 py-2 text-sm text-warn">
+        <Banner tone="warn" role="status" className="mb-4">
           Could not refresh the metrics of {failed.join(", ")}: {error.message}
-        </p>
+        </Banner>
       )}
       <ChartGrid>
         {charts.map(({ title, metrics, thresholds }) => (

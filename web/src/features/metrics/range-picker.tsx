@@ -1,7 +1,7 @@
-import { Choice } from "../../ui/parts";
+import { SegmentedControl } from "../../ui/tabs";
 import { RANGES, type Range, useRange } from "./range";
 
 export function RangePicker({ ranges = RANGES }: { ranges?: readonly Range[] }) {
   const [range, setRange] = useRange(ranges);
-  return <Choice label="Time range" of={ranges} at={range} to={setRange} />;
+  return <SegmentedControl label="Time range" options={ranges.map((value) => ({ value, label: value }))} value={range} onChange={setRange} />;
 }

@@ -38,7 +38,7 @@ export function alignHistories(histories: (History | undefined)[], range: string
   };
 }
 
-/** A workload's summed usage has no timestamps. Its last point covers the current step of the clock. */
+/** A workload's summed usage has no timestamps. Its last point is placed on the current step of the clock, so times are accurate to one step. */
 export function usageHistory(usage: NonNullable<Workload["usage"]>, fetchedAt: number): History {
   const step = milliseconds(usage.step);
   const from = (Math.floor(fetchedAt / step) - (usage.cpu.length - 1)) * step;

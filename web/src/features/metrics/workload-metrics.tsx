@@ -1,6 +1,7 @@
 import { workloadPath } from "../../api/client";
 import type { Allocation, Key, Page, UsageList, Workload } from "../../api/types";
 import type { TimeAction } from "../../ui/chart/time-chart";
+import { EmptyState } from "../../ui/empty-state";
 import { Loaded, useGet } from "../../ui/query";
 import { useMarkers } from "./markers";
 import { MetricsGrid, type Source } from "./metrics-grid";
@@ -44,7 +45,7 @@ export function WorkloadMetrics({ workload, onShowLogs }: MetricsProps) {
     <Loaded of={replicas}>
       {({ items }) => {
         const sources = replicaSources(workload, busiest.length > 0 ? busiest : items.filter(({ node }) => node).slice(0, MAX_REPLICAS));
-        if (sources.length === 0) return <p className="py-10 text-center text-soft">No metrics yet. Charts appear when a replica is running on a node.</p>;
+        if (sources.length === 0) return <EmptyState title="No metrics">Charts appear when a replica is running on a node.</EmptyState>;
         return (
           <>
             {isLarge && <p className="mb-4 text-sm text-soft">Showing {sources.length} of {workload.copies_wanted} replicas{busiest.length > 0 && ", by highest CPU usage"}.</p>}

@@ -61,7 +61,11 @@ function drawAnnotations(plot: uPlot, { times, thresholds = [], markers }: Chart
   ctx.restore();
 }
 
-function seriesOptions({ series, stacked, stepped }: ChartData, color: (variable: string) => string): uPlot.Series[] {
+/** Dense series get lines of one pixel, which cost a third as much to draw as wider ones. */
+const isDense = ({ times }: ChartData) => times.length > 200;
+
+function seriesOptions(data: ChartData, color: (variable: string) => string): uPlot.Series[] {
+  const { series, stacked, stepped } = data;
   // Overlapping fills add up, so each one is fainter when there are many.
   const opacity = stacked ? 0.35 : 0.18 / series.length;
   const alpha = Math.round(opacity * 255).toString(16).padStart(2, "0");
@@ -70,7 +74,7 @@ function seriesOptions({ series, stacked, stepped }: ChartData, color: (variable
     return {
       stroke,
       fill: withAlpha(stroke, alpha),
-      width: 1.5,
+      width: isDense(data) ? 1 : 1.5,
       paths: stepped ? uPlot.paths.stepped?.({ align: 1 }) : undefined,
       points: { show: false, size: 4, fill: stroke, filter: (plot, index) => isolatedIndexes(plot.data[index] as Values) },
     };
@@ -81,7 +85,7 @@ function seriesOptions({ series, stacked, stepped }: ChartData, color: (variable
 const withAlpha = (hex: string, alpha: string) => `${hex.length === 4 ? hex.replace(/\w/g, "$&$&") : hex}${alpha}`;
 
 /** A change of these properties needs a new uPlot instance; any other change only needs new data. */
-const structureOf = ({ series, stacked, stepped }: ChartData) => JSON.stringify([series.map(seriesColor), stacked, stepped]);
+const structureOf = (data: ChartData) => JSON.stringify([data.series.map(seriesColor), data.stacked, data.stepped, isDense(data)]);
 
 /** Draws into `element` and follows its size and the theme. All plots of a page share one crosshair. */
 export function createPlot(element: HTMLElement, initial: ChartData, onCursor: (cursor?: Cursor) => void): Plot {

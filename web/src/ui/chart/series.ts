@@ -16,7 +16,7 @@ export function stack(series: Values[]): Values[] {
 }
 
 /** Returns the indexes of values with a gap on both sides, which a line cannot show. */
-export const isolatedIndexes = (values: Values): number[] => values.flatMap((value, i) => (value !== null && values[i - 1] == null && values[i + 1] == null ? [i] : []));
+export const isolatedIndexes = (values: Values): number[] => [...values.keys()].filter((i) => values[i] !== null && values[i + 1] == null && values[i - 1] == null);
 
 export const markersBetween = (markers: Marker[] = [], from = 0, to = 0): Marker[] => markers.filter(({ time }) => time >= from && time <= to);
 
