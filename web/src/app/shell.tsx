@@ -69,7 +69,7 @@ export function Shell() {
   ];
   return (
     <div className="min-h-dvh lg:grid lg:grid-cols-[13.5rem_minmax(0,1fr)]">
-      <a href="#main" className="fixed -top-20 left-2 z-30 rounded-md bg-card px-3 py-2 shadow-overlay focus:top-2">
+      <a href="#main" className="fixed -top-20 left-2 z-30 rounded-md bg-card px-3 py-2 focus:top-2 focus:shadow-overlay">
         Skip to content
       </a>
       <aside aria-label="Sidebar" className="border-r border-line bg-card max-lg:hidden">

@@ -10,7 +10,7 @@ import { usePages } from "./use-pages";
 
 const ROW_PX = 44;
 /** The minimum width of a column without its own. The list scrolls sideways rather than go below it. */
-const MIN_COLUMN_REM = 6;
+const MIN_COLUMN_REM = 5.5;
 
 interface ListProps<T> {
   /** The accessible name. */

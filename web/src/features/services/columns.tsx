@@ -1,8 +1,9 @@
 import type { Workload } from "../../api/types";
-import { bytes, cores, outOf } from "../../lib/format";
+import { outOf } from "../../lib/format";
 import { Tag } from "../../ui/badge";
+import { Sparkline } from "../../ui/chart/sparkline";
+import { UNITS } from "../../ui/chart/units";
 import type { Column } from "../../ui/columns";
-import { Spark } from "../../ui/spark";
 import { Time } from "../../ui/time";
 import { HEALTH_FIELDS } from "../workloads/health";
 import { HealthBadge } from "../workloads/health-badge";
@@ -13,15 +14,16 @@ import { ReplicaCount } from "../workloads/replica-count";
 export const FIELDS = `${HEALTH_FIELDS},copies_running,release,restarts,updated_at,spec.resources,usage`;
 
 /** Shows the total usage of a workload's replicas, with a sparkline of the last 30 minutes. */
-function Usage({ name, values = [], reserved, format }: { name: string; values?: (number | null)[]; reserved: number; format: (value: number) => string }) {
+function Usage({ name, values = [], reserved, unit }: { name: string; values?: (number | null)[]; reserved: number; unit: (typeof UNITS)["cores" | "bytes"] }) {
+  const { format } = unit;
   if (values.every((value) => value === null)) return <span className="text-soft">–</span>;
   const latest = values.at(-1);
   return (
     <span className="flex items-center gap-2" title={`Using ${outOf(latest ?? 0, reserved, format)} reserved`}>
       <span className="w-10 shrink-0">
-        <Spark values={values} label={`${name} in the last 30 minutes`} show={format} className="h-5" />
+        <Sparkline values={values} label={`${name} in the last 30 minutes`} unit={unit} className="h-5 w-full" />
       </span>
-      {latest != null && format(latest)}
+      {latest == null ? <span className="text-soft">–</span> : format(latest)}
     </span>
   );
 }
@@ -37,10 +39,10 @@ export const COLUMNS: Column<Workload>[] = [
     ),
   },
   { header: "Environment", showFrom: "md", cell: (row) => <ScopeLabel scope={row} /> },
-  { header: "Status", sortBy: "phase", width: "8.5rem", cell: (row) => <HealthBadge workload={row} linked /> },
-  { header: "Replicas", sortBy: "copies_ready", showFrom: "md", width: "7.5rem", cell: (row) => <ReplicaCount ready={row.copies_ready} running={row.copies_running} desired={row.copies_wanted} /> },
-  { header: "CPU", showFrom: "xl", width: "9rem", cell: (row) => <Usage name="CPU" values={row.usage?.cpu.map((millicores) => millicores && millicores / 1000)} reserved={row.copies_wanted * row.spec.resources.cpu} format={cores} /> },
-  { header: "Memory", showFrom: "xl", width: "8rem", cell: (row) => <Usage name="Memory" values={row.usage?.memory} reserved={row.copies_wanted * row.spec.resources.memory_request} format={bytes} /> },
+  { header: "Status", sortBy: "phase", width: "9rem", cell: (row) => <HealthBadge workload={row} linked /> },
+  { header: "Replicas", sortBy: "copies_ready", showFrom: "md", width: "7rem", cell: (row) => <ReplicaCount ready={row.copies_ready} running={row.copies_running} desired={row.copies_wanted} /> },
+  { header: "CPU", showFrom: "xl", width: "9rem", cell: (row) => <Usage name="CPU" values={row.usage?.cpu.map((millicores) => millicores && millicores / 1000)} reserved={row.copies_wanted * row.spec.resources.cpu} unit={UNITS.cores} /> },
+  { header: "Memory", showFrom: "xl", width: "8rem", cell: (row) => <Usage name="Memory" values={row.usage?.memory} reserved={row.copies_wanted * row.spec.resources.memory_request} unit={UNITS.bytes} /> },
   { header: "Release", sortBy: "release", showFrom: "md", align: "right", width: "5.25rem", cell: (row) => row.release },
   { header: "Restarts", sortBy: "restarts", showFrom: "xl", align: "right", width: "5.5rem", cell: (row) => <span className={row.restarts > 0 ? "font-medium text-warn" : "text-soft"}>{row.restarts}</span> },
   {

@@ -3,7 +3,7 @@ import { type HealthInput, workloadHealth, worstFirst } from "./health";
 
 const workload = (overrides: Partial<HealthInput> = {}): HealthInput => ({ phase: "ready", copies_ready: 3, copies_wanted: 3, spec: { kind: "service" }, ...overrides });
 const noFit = { code: "OPT-2002", message: "0 of 3 nodes fit" };
-const crash = { code: "OPT-2303", message: "crash loop" };
+const crash = { code: "OPT-2301", message: "crash loop", detail: { crash_loop: { last: "starting", restarts: 4, next_start: "2026-01-01T00:00:00Z" } } } as const;
 const job = { kind: "job" } as const;
 
 test.each<[string, Partial<HealthInput>, string]>([
@@ -13,6 +13,8 @@ test.each<[string, Partial<HealthInput>, string]>([
   ["unplaced replica before the deadline", { phase: "deploying", reason: noFit, deployment: { phase: "placing" } }, "unschedulable"],
   ["unplaced canary", { phase: "deploying", deployment: { phase: "placing", reason: noFit } }, "unschedulable"],
   ["crash during a rollout", { phase: "deploying", reason: crash, deployment: { phase: "starting" } }, "crash_looping"],
+  ["crash loop with a log line", { phase: "degraded", reason: { ...crash, detail: { last_line: { reason: crash.detail, line: "panic" } } } }, "crash_looping"],
+  ["single exit", { phase: "degraded", reason: { code: "OPT-2301", message: "exited" } }, "degraded"],
   ["rollback in progress", { phase: "deploying", deployment: { phase: "rolling_back", reason: crash } }, "rolling_back"],
   ["rollback after a crash loop", { deployment: { phase: "rolled_back", reason: crash } }, "rolled_back"],
   ["failed deployment with healthy replicas", { deployment: { phase: "failed", reason: noFit } }, "deploy_failed"],

@@ -24,10 +24,15 @@ const ORDER = Object.keys(STATES);
 
 /** No nodes, no node fits, quota reached, and a daemon that does not match the node. */
 const UNSCHEDULABLE_CODES = ["OPT-2001", "OPT-2002", "OPT-2005", "OPT-2604"];
-const CRASH_LOOP_CODE = "OPT-2303";
 const FAILED_DEPLOYMENTS: Partial<Record<Deployment["phase"], HealthState>> = { failed: "deploy_failed", rolling_back: "rolling_back", rolled_back: "rolled_back" };
 
-type HealthReason = Pick<Reason, "code" | "message">;
+type HealthReason = Pick<Reason, "code" | "message"> & { detail?: Reason["detail"] };
+
+/** A crash loop carries the code of its last exit, so only the detail identifies it. */
+function isCrashLoop(detail?: Reason["detail"]): boolean {
+  if (typeof detail !== "object" || !detail) return false;
+  return "crash_loop" in detail || ("last_line" in detail && isCrashLoop(detail.last_line.reason));
+}
 
 export interface HealthInput extends Pick<Workload, "phase" | "copies_ready" | "copies_wanted"> {
   spec: Pick<Workload["spec"], "kind">;
@@ -36,18 +41,18 @@ export interface HealthInput extends Pick<Workload, "phase" | "copies_ready" | "
 }
 
 /** The `fields` that a list must request for `workloadHealth`. */
-export const HEALTH_FIELDS = "project,environment,workload,phase,copies_ready,copies_wanted,spec.kind,reason.code,reason.message,deployment.id,deployment.phase,deployment.paused,deployment.reason.code,deployment.reason.message";
+export const HEALTH_FIELDS = "project,environment,workload,phase,copies_ready,copies_wanted,spec.kind,reason.code,reason.message,reason.detail,deployment.id,deployment.phase,deployment.paused,deployment.reason.code,deployment.reason.message,deployment.reason.detail";
 
-const hasProblemCode = (field: string) => any(...[...UNSCHEDULABLE_CODES, CRASH_LOOP_CODE].map((code) => is(field, code)));
+const hasProblem = (field: string) => any(...UNSCHEDULABLE_CODES.map((code) => is(`${field}.code`, code)), `${field}.detail.crash_loop:*`, `${field}.detail.last_line.reason.crash_loop:*`);
 
 /** A `filter` for `/v1/workloads` that selects the workloads whose health has `needsAttention`. */
 export const NEEDS_ATTENTION_FILTER = all(
   'phase != "stopped"',
   any(
     is("phase", "degraded"),
-    hasProblemCode("reason.code"),
+    hasProblem("reason"),
     ...Object.keys(FAILED_DEPLOYMENTS).map((phase) => is("deployment.phase", phase)),
-    `(${all(is("phase", "deploying"), any("deployment.paused = true", hasProblemCode("deployment.reason.code")))})`,
+    `(${all(is("phase", "deploying"), any("deployment.paused = true", hasProblem("deployment.reason")))})`,
   ),
 );
 
@@ -67,7 +72,7 @@ function classify({ phase, spec, reason, deployment, copies_wanted }: HealthInpu
   const active = deployment && !isOver(deployment.phase) ? deployment : undefined;
   // A failing canary leaves the stable replicas intact, so only its deployment has the reason.
   const reasons = [reason, active?.phase === "rolling_back" ? undefined : active?.reason];
-  const crash = reasons.find((candidate) => candidate?.code === CRASH_LOOP_CODE);
+  const crash = reasons.find((candidate) => isCrashLoop(candidate?.detail));
   if (crash) return ["crash_looping", crash];
   const unplaced = reasons.find((candidate) => candidate && UNSCHEDULABLE_CODES.includes(candidate.code));
   if (unplaced) return ["unschedulable", unplaced];

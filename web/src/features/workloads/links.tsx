@@ -80,7 +80,7 @@ export function NameCell({ scope, children }: { scope: Location; children: React
   return (
     <>
       {children}
-      <span className="block text-xs text-soft md:hidden">
+      <span className="block truncate text-xs text-soft md:hidden">
         {scope.project}/{scope.environment}
       </span>
     </>
