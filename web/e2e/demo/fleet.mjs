@@ -54,7 +54,7 @@ export async function startDemoFleet(world) {
     run(world, ["volume", "create", `shop/${environment}/data`, "--node", realNode]);
     deploy(world, "search", environment);
   }
-  deploy(world, "shop", "staging", (text) => text.replaceAll(/^copies = \d+/gm, "copies = 1").replace(/\[service\.thumbnails\][^[]*/, ""));
+  deploy(world, "shop", "staging", (text) => text.replaceAll(/^replicas = \d+/gm, "replicas = 1").replace(/\[service\.thumbnails\][^[]*/, ""));
   deploy(world, "shop", "prod");
   deploy(world, "analytics", "prod");
   await waitForDeployment(world, "shop/prod/web", ({ phase }) => phase === "done");
