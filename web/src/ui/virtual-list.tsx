@@ -18,6 +18,8 @@ interface ListProps<T> {
   /** The API path of a paginated collection. */
   path: string;
   query?: Query;
+  /** Rows that are not in the collection, shown before it. */
+  leadingRows?: T[];
   rowKey: (row: T) => string;
   columns: Column<T>[];
   rowMenu?: RowMenu<T>;
@@ -67,8 +69,10 @@ function addTooltip({ target }: PointerEvent) {
 }
 
 /** A virtualized table of a paginated collection. The arrow keys, `j`, `k`, Home and End move between rows. */
-export function List<T>({ label, path, query, rowKey, columns: dataColumns, rowMenu, empty, order, onOrderChange }: ListProps<T>) {
-  const { rows, hasMore, loading, error, retry, setVisibleRows } = usePages<T>(path, { ...query, order_by: order }, rowKey);
+export function List<T>({ label, path, query, leadingRows = [], rowKey, columns: dataColumns, rowMenu, empty, order, onOrderChange }: ListProps<T>) {
+  const { rows: loaded, hasMore, loading, error, retry, setVisibleRows } = usePages<T>(path, { ...query, order_by: order }, rowKey);
+  const offset = leadingRows.length;
+  const rows = offset > 0 ? [...leadingRows, ...loaded] : loaded;
   const scroller = useRef<HTMLElement>(null);
   const virtualizer = useVirtualizer({ count: rows.length + (hasMore ? 1 : 0), getScrollElement: () => scroller.current, estimateSize: () => ROW_PX, overscan: 10 });
   // Cells wrap on narrow screens, so row heights are measured there.
@@ -77,7 +81,7 @@ export function List<T>({ label, path, query, rowKey, columns: dataColumns, rowM
   useEffect(() => virtualizer.measure(), [virtualizer, narrow]);
   const items = virtualizer.getVirtualItems();
   const [first, last] = [items[0]?.index ?? 0, items.at(-1)?.index ?? 0];
-  useEffect(() => setVisibleRows(first, last), [setVisibleRows, first, last]);
+  useEffect(() => setVisibleRows(Math.max(0, first - offset), Math.max(0, last - offset)), [setVisibleRows, first, last, offset]);
 
   const onKeyDown = (event: KeyboardEvent) => {
     if (event.ctrlKey || event.metaKey || event.altKey || isInOverlay(event.target)) return;
