@@ -5,7 +5,7 @@ import type { Scope } from "./app/scope";
 import { Shell } from "./app/shell";
 import { hasUrlCredential } from "./features/auth/credentials";
 import { LoginPage } from "./features/auth/login-page";
-import { OverviewPage } from "./pages/overview";
+import { OverviewPage } from "./features/overview/overview-page";
 
 const text = (value: unknown) => (typeof value === "string" && value !== "" ? value : typeof value === "number" ? String(value) : undefined);
 
@@ -41,12 +41,10 @@ const shell = createRoute({
 const getParentRoute = () => shell;
 const list = only("project", "environment", "find", "order");
 
-const deploymentPages = () => import("./pages/deployments");
-const jobPages = () => import("./pages/jobs");
 const nodePages = () => import("./pages/nodes");
 
 const pages = [
-  createRoute({ getParentRoute, path: "/", component: OverviewPage }),
+  createRoute({ getParentRoute, path: "/", validateSearch: only("range"), component: OverviewPage }),
   createRoute({
     getParentRoute,
     path: "/services",
@@ -56,15 +54,15 @@ const pages = [
   createRoute({
     getParentRoute,
     path: "/services/$project/$environment/$workload",
-    validateSearch: only("tab", "replica", "copy", "from", "to", "range", "since", "find", "only", "at"),
-    component: lazyRouteComponent(() => import("./pages/service"), "ServicePage"),
+    validateSearch: only("tab", "replica", "view", "from", "to", "range", "since", "find", "only", "line", "at"),
+    component: lazyRouteComponent(() => import("./features/service/service-page"), "ServicePage"),
   }),
-  createRoute({ getParentRoute, path: "/deploy", validateSearch: only("project", "environment", "workload", "begin"), component: lazyRouteComponent(() => import("./pages/deploy"), "DeployPage") }),
-  createRoute({ getParentRoute, path: "/deployments", validateSearch: only("tab", "project", "environment", "workload", "state", "find"), component: lazyRouteComponent(deploymentPages, "DeploymentsPage") }),
-  createRoute({ getParentRoute, path: "/deployments/$id", validateSearch: only("with"), component: lazyRouteComponent(deploymentPages, "DeploymentPage") }),
-  createRoute({ getParentRoute, path: "/builds/$id", component: lazyRouteComponent(() => import("./pages/build"), "BuildPage") }),
-  createRoute({ getParentRoute, path: "/jobs", validateSearch: list, component: lazyRouteComponent(jobPages, "JobsPage") }),
-  createRoute({ getParentRoute, path: "/jobs/$project/$environment/$workload", component: lazyRouteComponent(jobPages, "JobPage") }),
+  createRoute({ getParentRoute, path: "/deploy", validateSearch: only("project", "environment", "workload", "sample"), component: lazyRouteComponent(() => import("./features/deploy/deploy-page"), "DeployPage") }),
+  createRoute({ getParentRoute, path: "/deployments", validateSearch: only("tab", "project", "environment", "workload", "state", "find"), component: lazyRouteComponent(() => import("./features/deployments/deployments-page"), "DeploymentsPage") }),
+  createRoute({ getParentRoute, path: "/deployments/$id", validateSearch: only("with"), component: lazyRouteComponent(() => import("./features/deployments/deployment-page"), "DeploymentPage") }),
+  createRoute({ getParentRoute, path: "/builds/$id", component: lazyRouteComponent(() => import("./features/builds/build-page"), "BuildPage") }),
+  createRoute({ getParentRoute, path: "/jobs", validateSearch: list, component: lazyRouteComponent(() => import("./features/jobs/jobs-page"), "JobsPage") }),
+  createRoute({ getParentRoute, path: "/jobs/$project/$environment/$workload", component: lazyRouteComponent(() => import("./features/jobs/job-page"), "JobPage") }),
   createRoute({ getParentRoute, path: "/nodes", validateSearch: only("view", "state", "find", "order", "zoom"), component: lazyRouteComponent(nodePages, "NodesPage") }),
   createRoute({ getParentRoute, path: "/nodes/$node", validateSearch: only("range"), component: lazyRouteComponent(nodePages, "NodePage") }),
   createRoute({
@@ -77,14 +75,14 @@ const pages = [
     getParentRoute,
     path: "/secrets",
     validateSearch: list,
-    component: lazyRouteComponent(() => import("./pages/secrets"), "SecretsPage"),
+    component: lazyRouteComponent(() => import("./features/secrets/secrets-page"), "SecretsPage"),
   }),
-  createRoute({ getParentRoute, path: "/events", validateSearch: only("with", "of"), component: lazyRouteComponent(() => import("./pages/events"), "EventsPage") }),
+  createRoute({ getParentRoute, path: "/events", validateSearch: only("find", "type"), component: lazyRouteComponent(() => import("./features/events/events-page"), "EventsPage") }),
   createRoute({
     getParentRoute,
     path: "/environments",
     validateSearch: only("project", "from", "to"),
-    component: lazyRouteComponent(() => import("./pages/environments"), "EnvironmentsPage"),
+    component: lazyRouteComponent(() => import("./features/environments/environments-page"), "EnvironmentsPage"),
   }),
   createRoute({ getParentRoute, path: "/backups", validateSearch: list, component: lazyRouteComponent(() => import("./pages/backups"), "BackupsPage") }),
   createRoute({

@@ -1,0 +1,155 @@
+import { useQuery } from "@tanstack/react-query";
+import { Link, useSearch } from "@tanstack/react-router";
+import { useId, useState } from "react";
+import { address, post, workloadPath } from "../../api/client";
+import type { Environment, Key, Page, ReadFile, Release, Workload } from "../../api/types";
+import { useSetSearch } from "../../app/scope";
+import { Banner } from "../../ui/banner";
+import { buttonClass } from "../../ui/button";
+import { Card } from "../../ui/card";
+import { EmptyState } from "../../ui/empty-state";
+import { Field, Input, Select } from "../../ui/form";
+import { PageHeader } from "../../ui/page-header";
+import { Loaded, useGet } from "../../ui/query";
+import { NAME_PATTERN } from "../environments/actions";
+import { workloadLink } from "../workloads/links";
+import { FilePicker, FolderPicker, type Source } from "./pickers";
+import { ProjectEditor, READ_PATH } from "./project-editor";
+import { SAMPLES } from "./samples";
+
+export function DeployPage() {
+  const { project, environment, workload } = useSearch({ from: "/shell/deploy" });
+  if (project && environment && workload) return <EditWorkload workload={{ project, environment, workload }} />;
+  return (
+    <>
+      <PageHeader title="Deploy" description="Upload a folder, open a project file or start from a sample." cli="optimus deploy" />
+      <NewDeployment />
+    </>
+  );
+}
+
+function EditWorkload({ workload }: { workload: Key }) {
+  const breadcrumb = [{ label: "Services", link: { to: "/services" } as const }, { label: `${workload.project}/${workload.environment}` }, { label: workload.workload, link: workloadLink(workload) }];
+  return (
+    <>
+      <PageHeader title={`Edit ${workload.workload}`} breadcrumb={breadcrumb} cli="optimus deploy" />
+      <Loaded of={useGet<Workload>(workloadPath(workload))} lines={8}>
+        {({ release }) => <EditRelease key={address(workload)} workload={workload} release={release} />}
+      </Loaded>
+    </>
+  );
+}
+
+function EditRelease({ workload, release }: { workload: Key; release: number }) {
+  const { project, environment } = workload;
+  // Another user's deployment must not replace the text being edited. The plan shows any difference.
+  const [initialRelease] = useState(release);
+  const create = (
+    <Link to="/deploy" search={{ project, environment }} className={buttonClass("primary")}>
+      Write a project file
+    </Link>
+  );
+  return (
+    <Loaded of={useGet<Release>(`${workloadPath(workload)}/releases/${initialRelease}`)} lines={8}>
+      {({ source }) =>
+        source ? (
+          <ProjectEditor initialText={source} project={project} environment={environment} note="The deployed source files are kept. To update them, run `optimus deploy` in their folder." />
+        ) : (
+          <Card>
+            <EmptyState icon="edit" title="No project file" action={create}>
+              {workload.workload} was deployed without a project file. To replace it, deploy a file with a workload of the same name.
+            </EmptyState>
+          </Card>
+        )
+      }
+    </Loaded>
+  );
+}
+
+function NewDeployment() {
+  const search = useSearch({ from: "/shell/deploy" });
+  const setSearch = useSetSearch();
+  const [source, setSource] = useState<Source>();
+  const { project = source?.folder?.project || "hello", environment = "dev" } = search;
+  const sample = SAMPLES.find(({ value }) => value === search.sample) ?? SAMPLES[0];
+  const known = useGet<Page<Environment>>("/v1/envs", { page_size: 200, fields: "project,name" }).data?.items ?? [];
+  const selectSample = (value: string) => {
+    setSource(undefined);
+    setSearch({ sample: value }, true);
+  };
+  return (
+    <div className="space-y-4">
+      <Card>
+        <div className="grid grid-cols-1 gap-4 md:grid-cols-2">
+          <FolderPicker source={source} onPick={setSource} />
+          <FilePicker source={source} onPick={setSource} />
+        </div>
+        <div className="mt-4 grid grid-cols-1 gap-4 sm:grid-cols-3">
+          <Field label="Sample">
+            <Select value={source ? "" : sample.value} onChange={(event) => selectSample(event.target.value)}>
+              {source && <option value="">None</option>}
+              {SAMPLES.map(({ value, label }) => (
+                <option key={value} value={value}>
+                  {label}
+                </option>
+              ))}
+            </Select>
+          </Field>
+          <NameField label="Project" hint="Used unless the file names a project." value={project} suggestions={known.map((item) => item.project)} onChange={(name) => setSearch({ project: name }, true)} />
+          <NameField label="Environment" value={environment} suggestions={["dev", ...known.map((item) => item.name)]} onChange={(name) => setSearch({ environment: name }, true)} />
+        </div>
+      </Card>
+      {source?.folder && source.text === undefined ? (
+        <DetectedProject key={source.id} files={source.folder.digest} project={project} environment={environment} />
+      ) : (
+        <ProjectEditor
+          key={source?.id ?? sample.value}
+          initialText={source?.text ?? sample.source}
+          files={source?.folder?.digest}
+          project={project}
+          environment={environment}
+          note={source?.folder ? undefined : "Without a folder, only container images and programs installed on the nodes can run."}
+        />
+      )}
+    </div>
+  );
+}
+
+function NameField({ label, hint, value, suggestions, onChange }: { label: string; hint?: string; value: string; suggestions: string[]; onChange: (value: string) => void }) {
+  const listId = useId();
+  return (
+    <Field label={label} hint={hint}>
+      <Input key={value} list={listId} defaultValue={value} pattern={NAME_PATTERN} required onBlur={({ target }) => target.value !== value && target.reportValidity() && onChange(target.value)} />
+      <datalist id={listId}>
+        {[...new Set(suggestions)].map((name) => (
+          <option key={name} value={name} />
+        ))}
+      </datalist>
+    </Field>
+  );
+}
+
+/** Edits the project file that the server generates for a folder without one. */
+function DetectedProject({ files, project, environment }: { files: string; project: string; environment: string }) {
+  const detection = useQuery({
+    queryKey: [READ_PATH, files],
+    queryFn: ({ signal }) => post<ReadFile>(READ_PATH, { project, environment, files }, signal),
+    // A refetch could generate a different file and discard the user's edits.
+    staleTime: "static",
+    gcTime: 0,
+  });
+  return (
+    <Loaded of={detection} lines={8}>
+      {({ source, found }) => (
+        <>
+          {found && (
+            <Banner tone="busy" title={`Detected ${found}`}>
+              The project file below was generated for this folder. Review it before you deploy.
+            </Banner>
+          )}
+          <ProjectEditor initialText={source ?? ""} project={project} environment={environment} files={files} />
+        </>
+      )}
+    </Loaded>
+  );
+}

@@ -1,0 +1,91 @@
+/** The actions that control a deployment. Each is hidden unless the server would accept it. */
+import { address, optimus, workloadPath } from "../../api/client";
+import type { Deployment, Workload } from "../../api/types";
+import { took } from "../../lib/format";
+import type { Action } from "../../ui/action";
+import { Banner } from "../../ui/banner";
+import { formText } from "../../ui/form";
+import { useNow } from "../../ui/time";
+import { isRollingOut, isWaitingToStart } from "./deployment";
+import { canarySteps } from "./progress";
+import { ReasonField } from "./rollback-action";
+import { stepName } from "./stepper";
+
+/** These commands address the workload, so Retry needs `workload` to confirm that this is its latest deployment. */
+export function deploymentActions(deployment: Deployment, workload?: Workload) {
+  const { phase, release, from_release, paused, promoted } = deployment;
+  const name = address(deployment);
+  const rollingOut = isRollingOut(deployment);
+  const command = (verb: string, label: string, success: string): Action => ({
+    label,
+    title: `${label} release ${release} of ${name}`,
+    needs: [verb === "approve" ? "approve" : "deploy", deployment],
+    request: (form) => {
+      const reason = formText(form, "reason") || undefined;
+      return { path: `${workloadPath(deployment)}:${verb}`, body: { reason }, cli: optimus(verb, name, ["--reason", reason]) };
+    },
+    success: `${success} release ${release} of ${name}.`,
+  });
+  const confirm = (text: string) => (
+    <>
+      <p>{text}</p>
+      <ReasonField />
+    </>
+  );
+  return {
+    approve: { ...command("approve", "Approve", "Approved"), icon: "check", hidden: phase !== "held", dialog: confirm(`This will start rolling out release ${release}${from_release ? ` in place of release ${from_release}` : ""}.`) },
+    resume: { ...command("resume", "Resume", "Resumed"), icon: "play", hidden: !rollingOut || !paused },
+    promote: {
+      ...command("promote", "Promote", "Promoted"),
+      icon: "up",
+      hidden: promoted || !["shifting", "baking", "promoting"].includes(phase),
+      dialog: <PromoteSummary deployment={deployment} />,
+      submitLabel: phase === "promoting" ? "Promote" : "Skip and promote",
+    },
+    retry: { ...command("retry", "Retry", "Retrying"), icon: "restart", hidden: workload?.deployment?.id !== deployment.id || !["failed", "rolled_back", "cancelled"].includes(phase) },
+    pause: { ...command("pause", "Pause", "Paused"), icon: "pause", hidden: !rollingOut || paused, dialog: confirm("This will pause the rollout, its bake time and its deadline. Failed replicas will still be replaced.") },
+    abort: {
+      ...command("abort", "Abort", "Aborted"),
+      icon: "close",
+      danger: true,
+      hidden: !rollingOut && !isWaitingToStart(deployment),
+      dialog: confirm(from_release ? `This will cancel the deployment. All replicas and traffic will stay on, or return to, release ${from_release}.` : "This will cancel the deployment. There is no previous release, so existing replicas will not change."),
+    },
+  } satisfies Record<string, Action>;
+}
+
+/** Splits the applicable actions into the most likely next one and the rest. */
+export function primaryAndMenu(deployment: Deployment, workload?: Workload): { primary?: Action; menu: Action[] } {
+  const { pause, abort, ...candidates } = deploymentActions(deployment, workload);
+  const [primary, ...rest] = Object.values<Action>(candidates).filter((action) => !action.hidden);
+  return { primary, menu: [...rest, pause, abort] };
+}
+
+function PromoteSummary({ deployment }: { deployment: Deployment }) {
+  const now = useNow();
+  const { phase, release, from_release, deadline_at } = deployment;
+  const left = phase === "baking" && deadline_at ? ` (${took(Math.max(0, Date.parse(deadline_at) - now))} left)` : "";
+  const remaining = canarySteps(deployment, now).flatMap((step, index) => {
+    if (step.state === "pending") return `Step ${index + 1}: ${stepName(step)}`;
+    return step.state === "current" ? `The rest of step ${index + 1}: ${stepName(step)}${left}` : [];
+  });
+  // A blue-green deployment has no steps, but keeps the old replicas for a hold period.
+  const skipped = remaining.length > 0 || phase === "promoting" ? remaining : [`The rest of the hold period${left}`];
+  return (
+    <>
+      <p>
+        This will move all traffic and replicas to release {release}
+        {from_release ? ` and stop release ${from_release}` : ""}.
+      </p>
+      {skipped.length > 0 && (
+        <Banner tone="warn" title="Promoting now will skip">
+          <ul aria-label="Skipped steps" className="list-disc pl-4">
+            {skipped.map((text) => (
+              <li key={text}>{text}</li>
+            ))}
+          </ul>
+        </Banner>
+      )}
+    </>
+  );
+}

@@ -1,0 +1,48 @@
+import { workloadPath } from "../../api/client";
+import type { Key, Release } from "../../api/types";
+import { changes, valueOf as formatValue } from "../../lib/diff";
+import { ErrorBanner } from "../../ui/banner";
+import type { Column } from "../../ui/columns";
+import { Table } from "../../ui/data-table";
+import { EmptyState } from "../../ui/empty-state";
+import { isMissing, useGet } from "../../ui/query";
+import { Skeleton } from "../../ui/skeleton";
+
+export interface FieldChange {
+  /** Set in tables that cover several workloads. */
+  workload?: string;
+  field: string;
+  from?: string | null;
+  to?: string | null;
+}
+
+function Value({ field, value, className }: { field: string; value?: string | null; className: string }) {
+  if (value == null) return <span className="whitespace-nowrap text-soft">Not set</span>;
+  return <code className={`rounded box-decoration-clone px-1 py-0.5 text-xs wrap-anywhere ${className}`}>{formatValue(field, value)}</code>;
+}
+
+/** Shows changed fields with their old and new values. `from` and `to` are the column headers. */
+export function ChangeTable({ label, rows, from, to }: { label: string; rows: FieldChange[]; from: string; to: string }) {
+  const columns: Column<FieldChange>[] = [
+    // Specs still store the replica count under its original name.
+    { header: "Field", cell: ({ field }) => <code className="text-xs">{field === "copies" ? "replicas" : field}</code> },
+    { header: from, cell: (row) => <Value field={row.field} value={row.from} className="bg-bad-soft text-bad" /> },
+    { header: to, cell: (row) => <Value field={row.field} value={row.to} className="bg-good-soft text-good" /> },
+  ];
+  if (rows.some((row) => row.workload)) columns.unshift({ header: "Workload", cell: (row) => <span className="font-medium">{row.workload}</span> });
+  return <Table label={label} rows={rows} rowKey={(row) => `${row.workload} ${row.field}`} columns={columns} />;
+}
+
+/** Loads two releases of a workload and shows how their specs and secret versions differ. */
+export function ReleaseChanges({ workload, from, to }: { workload: Key; from: number; to: number }) {
+  const before = useGet<Release>(`${workloadPath(workload)}/releases/${from}`);
+  const after = useGet<Release>(`${workloadPath(workload)}/releases/${to}`);
+  if (!before.data || !after.data) {
+    const error = before.error ?? after.error;
+    if (isMissing(error)) return <EmptyState title={`Release ${before.error ? from : to} is no longer retained`} />;
+    return error ? <ErrorBanner error={error} className="m-4" /> : <Skeleton lines={2} />;
+  }
+  const rows = [...changes(before.data.spec, after.data.spec), ...changes(before.data.secrets ?? {}, after.data.secrets ?? {}, "secrets")];
+  if (rows.length === 0) return <EmptyState title="No changed fields">Both releases have the same configuration, as after a restart.</EmptyState>;
+  return <ChangeTable label="Changed fields" rows={rows} from={`Release ${from}`} to={`Release ${to}`} />;
+}

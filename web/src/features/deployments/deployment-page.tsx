@@ -1,0 +1,149 @@
+import { Link, useParams, useSearch } from "@tanstack/react-router";
+import { workloadPath } from "../../api/client";
+import type { Deployment, Page, Workload } from "../../api/types";
+import { useSetSearch } from "../../app/scope";
+import { person, short } from "../../lib/format";
+import { isOver, statusLabel, tone } from "../../lib/phases";
+import { Banner } from "../../ui/banner";
+import { buttonClass } from "../../ui/button";
+import { Card, DescriptionList } from "../../ui/card";
+import { Message } from "../../ui/code";
+import { EmptyState } from "../../ui/empty-state";
+import { Select } from "../../ui/form";
+import { NotifyButton } from "../../ui/notify-button";
+import { PageHeader, useDocumentTitle } from "../../ui/page-header";
+import { Loaded, useGet } from "../../ui/query";
+import { Time } from "../../ui/time";
+import { DeploymentBuild } from "../builds/build-card";
+import { WorkloadLink, workloadLink } from "../workloads/links";
+import { primaryAndMenu } from "./actions";
+import { ReleaseChanges } from "./change-table";
+import { Comparison } from "./comparison";
+import { DeploymentBadge, deploymentStatus, duration, isRollingOut } from "./deployment";
+import { FailedReplicas, ReplicasCard } from "./replicas";
+import { rollbackAction } from "./rollback-action";
+import { CanaryStepper, StageStepper } from "./stepper";
+import { WeightChart } from "./weight-chart";
+
+export function DeploymentPage() {
+  const { id } = useParams({ from: "/shell/deployments/$id" });
+  const query = useGet<Deployment>(`/v1/deployments/${encodeURIComponent(id)}`);
+  const deployment = query.data;
+  const workload = useGet<Workload>(deployment && workloadPath(deployment)).data;
+  const title = deployment ? `${deployment.workload}, release ${deployment.release}` : "Deployment";
+  // The status in the tab's title lets the user follow a rollout from another tab.
+  const summary = deployment ? `${deploymentStatus(deployment).label}: ${title}` : title;
+  useDocumentTitle(summary);
+  const { primary, menu = [] } = deployment ? primaryAndMenu(deployment, workload) : {};
+  const ended = !!deployment && isOver(deployment.phase);
+  return (
+    <>
+      <PageHeader
+        title={title}
+        breadcrumb={[{ label: "Deployments", link: { to: "/deployments" } }, ...(deployment ? [{ label: `${deployment.project}/${deployment.environment}` }, { label: deployment.workload, link: workloadLink(deployment) }] : [])]}
+        status={deployment && <DeploymentBadge deployment={deployment} />}
+        primary={primary}
+        actions={[...menu, ended && workload && rollbackAction(workload)]}
+        cli={`optimus deployments show ${id}`}
+      >
+        {deployment && <NotifyButton key={id} outcome={ended ? summary : undefined} />}
+      </PageHeader>
+      <Loaded of={query} lines={8}>
+        {(loaded) => (
+          <div className="space-y-4">
+            <ReasonBanner deployment={loaded} />
+            <Progress deployment={loaded} />
+            {loaded.build && <DeploymentBuild id={loaded.build} />}
+            <FailedReplicas deployment={loaded} />
+            <Comparison deployment={loaded} />
+            {!!loaded.steps?.length && (
+              <Card title="Canary steps">
+                <CanaryStepper deployment={loaded} />
+              </Card>
+            )}
+            <WeightChart deployment={loaded} />
+            <Changes deployment={loaded} />
+            <ReplicasCard deployment={loaded} />
+          </div>
+        )}
+      </Loaded>
+    </>
+  );
+}
+
+function ReasonBanner({ deployment }: { deployment: Deployment }) {
+  const { reason, phase } = deployment;
+  // The stages already show the remaining bake time.
+  if (!reason || (typeof reason.detail === "object" && reason.detail && "baking" in reason.detail)) return null;
+  const title = (
+    <span className="block first-letter:uppercase">
+      <Message>{reason.message}</Message>
+    </span>
+  );
+  return (
+    <Banner tone={phase.startsWith("roll") ? "bad" : tone(deploymentStatus(deployment).status)} title={title}>
+      <Message>{reason.hint}</Message> <span className="text-xs whitespace-nowrap text-soft">{reason.code}</span>
+    </Banner>
+  );
+}
+
+function Progress({ deployment }: { deployment: Deployment }) {
+  const { strategy, trigger, asked_by, approved_by, promoted_from, created_at, ready, wanted } = deployment;
+  return (
+    <Card>
+      <StageStepper deployment={deployment} />
+      <div className="-mx-4 mt-4 border-t border-line px-4 pt-4">
+        <DescriptionList
+          inline
+          items={[
+            ["Workload", <WorkloadLink key="workload" workload={deployment} />],
+            ["Strategy", strategy && statusLabel(strategy)],
+            ["New replicas", isRollingOut(deployment) && `${ready}/${wanted} ready`],
+            ["Trigger", statusLabel(trigger)],
+            ["Triggered by", person(asked_by)],
+            ["Approved by", person(approved_by)],
+            ["Promoted from", promoted_from && `${promoted_from.environment}, release ${promoted_from.release}`],
+            ["Started", <Time key="started" at={created_at} />],
+            ["Duration", duration(deployment)],
+          ]}
+        />
+      </div>
+    </Card>
+  );
+}
+
+/** Compares the release with the previous one, or with that of any recent deployment. */
+function Changes({ deployment }: { deployment: Deployment }) {
+  const { project, environment, workload, release, from_release } = deployment;
+  const search = useSearch({ from: "/shell/deployments/$id" });
+  const setSearch = useSetSearch();
+  const base = Number(search.with) || from_release;
+  const history = useGet<Page<Deployment>>("/v1/deployments", { project, environment, workload, page_size: 100, fields: "id,release,phase,created_at" }).data?.items ?? [];
+  // A release can be deployed several times. Its latest deployment represents it.
+  const others = history.filter((item, index) => item.release !== release && history.findIndex((other) => other.release === item.release) === index);
+  if (!base && others.length === 0) return null;
+  const actions = (
+    <>
+      <Select aria-label="Compare with" value={base ?? ""} onChange={(event) => setSearch({ with: event.target.value || undefined }, true)}>
+        {!base && <option value="">Compare with…</option>}
+        {base && !others.some((item) => item.release === base) && <option value={base}>Release {base}</option>}
+        {others.map((item) => (
+          <option key={item.id} value={item.release}>
+            Release {item.release}
+            {item.release === from_release && " (previous)"} · {statusLabel(item.phase)} · {short(item.created_at)}
+          </option>
+        ))}
+      </Select>
+      {base && (
+        <Link to="/services/$project/$environment/$workload" params={{ project, environment, workload }} search={{ tab: "config", from: String(base), to: String(release) }} className={buttonClass()}>
+          View file diff
+        </Link>
+      )}
+    </>
+  );
+  return (
+    <Card flush title="Changes" actions={actions}>
+      {base ? <ReleaseChanges workload={deployment} from={base} to={release} /> : <EmptyState title="This is the first release">Select another release to compare it with.</EmptyState>}
+    </Card>
+  );
+}

@@ -1,0 +1,33 @@
+/** Small helpers shared by every view of a deployment. */
+import type { LinkOptions } from "@tanstack/react-router";
+import type { Deployment } from "../../api/types";
+import { took } from "../../lib/format";
+import { isOver, statusLabel } from "../../lib/phases";
+import { StatusBadge } from "../../ui/badge";
+
+export const deploymentLink = (id: string): LinkOptions => ({ to: "/deployments/$id", params: { id } });
+
+export const duration = ({ created_at, ended_at }: Deployment) => (ended_at ? took(Date.parse(ended_at) - Date.parse(created_at)) : undefined);
+
+export const isWaitingToStart = ({ phase }: Deployment) => phase === "held" || phase === "building";
+
+/** Whether the new release is being rolled out. Only then do `ready` and `wanted` describe it. */
+export const isRollingOut = (deployment: Deployment) => !isOver(deployment.phase) && deployment.phase !== "rolling_back" && !isWaitingToStart(deployment);
+
+const isAwaitingPromotion = ({ phase, promoted }: Deployment) => phase === "promoting" && !promoted;
+
+export function deploymentStatus(deployment: Deployment) {
+  if (deployment.paused && !isOver(deployment.phase)) return { status: "paused", label: "Paused" };
+  if (isAwaitingPromotion(deployment)) return { status: "held", label: "Awaiting promotion" };
+  return { status: deployment.phase, label: statusLabel(deployment.phase) };
+}
+
+export function DeploymentBadge({ deployment }: { deployment: Deployment }) {
+  return <StatusBadge {...deploymentStatus(deployment)} />;
+}
+
+/** Returns the names of the old and the new side of a rollout. */
+export function sideNames({ strategy }: Deployment): [old: string, next: string] {
+  if (strategy === "canary") return ["Stable", "Canary"];
+  return strategy === "blue-green" ? ["Blue", "Green"] : ["Previous", "New"];
+}

@@ -1,0 +1,128 @@
+/** The replicas that take part in a deployment, and the logs of those that failed. */
+import { useQuery } from "@tanstack/react-query";
+import { Link } from "@tanstack/react-router";
+import { getLines, workloadPath } from "../../api/client";
+import { useMay } from "../../api/me";
+import type { Allocation, Deployment, LogRecord, Page } from "../../api/types";
+import { bytes, count } from "../../lib/format";
+import { isOver, statusLabel } from "../../lib/phases";
+import { StatusBadge, Tag } from "../../ui/badge";
+import { buttonClass } from "../../ui/button";
+import { Card } from "../../ui/card";
+import { Message } from "../../ui/code";
+import { Table } from "../../ui/data-table";
+import { EmptyState } from "../../ui/empty-state";
+import { Loaded, useGet } from "../../ui/query";
+import { Skeleton } from "../../ui/skeleton";
+import { AnsiText } from "../logs/ansi-text";
+import { NodeLink, workloadLink } from "../workloads/links";
+import { sideNames } from "./deployment";
+
+const MAX_ROWS = 100;
+const MAX_FAILURES = 3;
+const LOG_TAIL = 20;
+
+export function useReplicas(deployment: Deployment) {
+  return useGet<Page<Allocation>>(`${workloadPath(deployment)}/allocations`, { all: isOver(deployment.phase) || undefined, page_size: 200 });
+}
+
+/** Links by ID, because a canary shares its name with a stable replica. */
+function ReplicaName({ replica }: { replica: Allocation }) {
+  return (
+    <Link {...workloadLink(replica, { tab: "replicas", replica: replica.id })} className="name-link whitespace-nowrap">
+      {replica.name}
+    </Link>
+  );
+}
+
+function ReplicaStatus({ replica: { phase, ready, current } }: { replica: Allocation }) {
+  const status = phase === "running" ? (ready ? "ready" : "not ready") : phase;
+  return current ? <StatusBadge status={status} /> : <StatusBadge status="unknown" title={`The node is unreachable. Last status: ${statusLabel(status)}`} />;
+}
+
+export function ReplicasCard({ deployment }: { deployment: Deployment }) {
+  const { release, from_release, phase } = deployment;
+  const [oldName, newName] = sideNames(deployment);
+  const role = (replica: Allocation) => !isOver(phase) && from_release && (replica.release === release ? <Tag tone="accent">{newName}</Tag> : <Tag>{oldName}</Tag>);
+  return (
+    <Card flush title="Replicas" description={isOver(phase) && "Current state of the replicas of these releases."}>
+      <Loaded of={useReplicas(deployment)}>
+        {({ items }) => (
+          <Table
+            label="Replicas"
+            rows={items.filter((row) => row.release === release || row.release === from_release).sort((a, b) => Number(b.release === release) - Number(a.release === release)).slice(0, MAX_ROWS)}
+            rowKey={(row) => row.id}
+            empty={<EmptyState title="No replicas" />}
+            columns={[
+              { header: "Replica", cell: (row) => <ReplicaName replica={row} /> },
+              { header: "Release", cell: (row) => <span className="flex items-center gap-2">{row.release} {role(row)}</span> },
+              { header: "Status", cell: (row) => <ReplicaStatus replica={row} /> },
+              { header: "Node", showFrom: "md", cell: (row) => row.node_name && <NodeLink name={row.node_name} /> },
+              { header: "Reason", showFrom: "md", cell: (row) => !row.ready && <span className="text-soft"><Message>{row.reason?.message}</Message></span> },
+            ]}
+          />
+        )}
+      </Loaded>
+    </Card>
+  );
+}
+
+function describeExit({ last_exit: exit }: Allocation) {
+  if (!exit) return undefined;
+  if (exit.oom) return `Out of memory at its limit of ${bytes(exit.oom.limit)}`;
+  return exit.signal ? `Killed by signal ${exit.signal}` : `Exited with status ${exit.code ?? 0}`;
+}
+
+export function FailedReplicas({ deployment }: { deployment: Deployment }) {
+  const { project, environment, workload, release, phase, created_at } = deployment;
+  const replicas = useReplicas(deployment);
+  const failed = (replicas.data?.items ?? []).filter((row) => row.release === release && !row.ready && (row.last_exit || row.phase === "failed" || row.phase === "backoff"));
+  if (phase === "done" || (failed.length === 0 && phase !== "failed" && phase !== "rolled_back")) return null;
+  const logs = (
+    <Link to="/services/$project/$environment/$workload" params={{ project, environment, workload }} search={{ tab: "logs", since: created_at }} className={buttonClass()}>
+      View deployment logs
+    </Link>
+  );
+  return (
+    <Card flush title="Failed replicas" actions={logs} footer={failed.length > MAX_FAILURES && `Showing ${MAX_FAILURES} of ${failed.length} failed replicas.`}>
+      {replicas.isPending && <Skeleton lines={4} />}
+      {!replicas.isPending && failed.length === 0 && <EmptyState title="No record of a failed replica">Logs from the time of the deployment may still be available.</EmptyState>}
+      <ul className="divide-y divide-line">
+        {failed.slice(0, MAX_FAILURES).map((replica) => (
+          <li key={replica.id} className="space-y-2 px-4 py-3">
+            <p className="flex flex-wrap items-baseline gap-x-3">
+              <ReplicaName replica={replica} />
+              <span className="text-bad">{describeExit(replica) ?? <Message>{replica.reason?.message}</Message>}</span>
+              <span className="text-sm text-soft">{[replica.node_name && `Node ${replica.node_name}`, replica.restarts > 0 && count(replica.restarts, "restart", "restarts")].filter(Boolean).join(" · ")}</span>
+              <Link {...workloadLink(replica, { tab: "logs", replica: replica.id })} className="link ml-auto text-sm">
+                View all logs
+              </Link>
+            </p>
+            <LastLogLines replica={replica} />
+          </li>
+        ))}
+      </ul>
+    </Card>
+  );
+}
+
+function LastLogLines({ replica }: { replica: Allocation }) {
+  const reported = replica.last_lines ?? [];
+  const allowed = useMay(["logs", replica]);
+  const path = `${workloadPath(replica)}/logs`;
+  // A replica that was stopped during a restart reports no lines, but its log has those of earlier runs.
+  const log = useQuery({
+    queryKey: [path, replica.id],
+    queryFn: ({ signal }) => getLines<LogRecord>(path, { copy: replica.id, tail: LOG_TAIL }, signal),
+    enabled: reported.length === 0 && !!replica.last_exit && allowed,
+    staleTime: Infinity,
+  });
+  const lines = reported.length > 0 ? reported : (log.data ?? []).filter((line) => line.stream !== "optimus").map((line) => line.text);
+  if (lines.length === 0) return <p className="text-sm text-soft">{!allowed ? 'Reading logs requires the "logs" permission.' : log.isFetching ? "Loading logs…" : log.isError ? "Could not load the logs." : "No log output."}</p>;
+  return (
+    // biome-ignore lint/a11y/noNoninteractiveTabindex: A scrollable region must be reachable by keyboard.
+    <section tabIndex={0} aria-label={`Last log lines of ${replica.name}`} className="max-h-64 overflow-auto rounded-md border border-line bg-subtle p-3 font-mono text-xs leading-5 whitespace-pre">
+      <AnsiText text={lines.join("\n")} />
+    </section>
+  );
+}

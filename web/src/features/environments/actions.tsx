@@ -1,0 +1,103 @@
+import { optimus } from "../../api/client";
+import type { Environment } from "../../api/types";
+import type { Action } from "../../ui/action";
+import { Checkbox, Field, formText, Input } from "../../ui/form";
+
+export const NAME_PATTERN = "[a-z]([a-z0-9\\-]{0,61}[a-z0-9])?";
+
+export const environmentPath = (project: string, name: string) => `/v1/projects/${encodeURIComponent(project)}/envs/${encodeURIComponent(name)}`;
+
+function ProtectedCheckbox({ checked }: { checked?: boolean }) {
+  return <Checkbox name="protected" label="Protected" hint="Every deployment requires approval." defaultChecked={checked} />;
+}
+
+export function createEnvironmentAction(project?: string): Action {
+  return {
+    label: "Create environment",
+    icon: "plus",
+    needs: ["environments:admin", { project }],
+    dialog: (
+      <>
+        <Field label="Project">
+          <Input name="project" required defaultValue={project} pattern={NAME_PATTERN} />
+        </Field>
+        <Field label="Name" hint="Lowercase letters, digits and hyphens, such as staging or prod.">
+          <Input name="name" required pattern={NAME_PATTERN} />
+        </Field>
+        <ProtectedCheckbox />
+      </>
+    ),
+    request: (form) => {
+      const [owner, name, isProtected] = [formText(form, "project"), formText(form, "name"), form.has("protected")];
+      return { method: "PUT", path: environmentPath(owner, name), body: { protected: isProtected, if_revision: 0 }, cli: optimus("env", "create", `${owner}/${name}`, isProtected && "--protected") };
+    },
+    success: "Environment created.",
+  };
+}
+
+/** Formats a timestamp for a `datetime-local` input. */
+function localDateTime(at: string) {
+  const date = new Date(at);
+  return new Date(date.getTime() - date.getTimezoneOffset() * 60_000).toISOString().slice(0, 16);
+}
+
+export function editRulesAction({ project, name, rules, revision }: Environment): Action {
+  return {
+    label: "Edit rules",
+    icon: "edit",
+    title: `Edit rules of ${project}/${name}`,
+    submitLabel: "Save rules",
+    needs: ["environments:admin", { project, environment: name }],
+    dialog: (
+      <>
+        <Field label="Description">
+          <Input name="description" maxLength={500} defaultValue={rules.description ?? ""} />
+        </Field>
+        <ProtectedCheckbox checked={rules.protected} />
+        <Field label="Freeze deployments until" hint="Leave empty for no freeze. Recurring freeze windows still apply.">
+          <Input name="until" type="datetime-local" defaultValue={rules.frozen ? localDateTime(rules.frozen.until) : ""} />
+        </Field>
+        <Field label="Freeze reason">
+          <Input name="reason" maxLength={500} defaultValue={rules.frozen?.why ?? ""} />
+        </Field>
+        <div className="grid grid-cols-1 gap-4 sm:grid-cols-2">
+          <Field label="Max replicas per workload">
+            <Input name="replicas" type="number" min={1} placeholder="No limit" defaultValue={rules.maximum?.copies ?? ""} />
+          </Field>
+          <Field label="Max CPU cores per replica">
+            <Input name="cpu" type="number" min={0} step="any" placeholder="No limit" defaultValue={rules.maximum?.cpu ?? ""} />
+          </Field>
+        </div>
+      </>
+    ),
+    request: (form) => {
+      const text = (field: string) => formText(form, field).trim() || undefined;
+      const number = (field: string) => (text(field) ? Number(text(field)) : undefined);
+      const [description, why, isProtected] = [text("description") ?? "", text("reason"), form.has("protected")];
+      const until = new Date(formText(form, "until")).toJSON();
+      const maximum = { ...rules.maximum, copies: number("replicas"), cpu: number("cpu") };
+      return {
+        method: "PUT",
+        path: environmentPath(project, name),
+        body: { ...rules, description, protected: isProtected, frozen: until ? { until, why } : undefined, maximum, if_revision: revision },
+        cli: optimus("env", "set", `${project}/${name}`, isProtected ? "--protected" : "--unprotected", ["--description", description], ["--freeze-until", until], ["--reason", until && why], ["--max-replicas", maximum.copies], ["--max-cpu", maximum.cpu]),
+      };
+    },
+    success: `Saved the rules of ${project}/${name}.`,
+  };
+}
+
+export function deleteEnvironmentAction({ project, name, workloads, secret_count }: Environment): Action {
+  return {
+    label: "Delete environment",
+    icon: "trash",
+    title: `Delete ${project}/${name}`,
+    danger: true,
+    hidden: workloads.length > 0,
+    disabledReason: secret_count > 0 && "Delete the environment's secrets first",
+    needs: ["environments:admin", { project, environment: name }],
+    dialog: <p>This will delete the environment and its rules.</p>,
+    request: () => ({ method: "DELETE", path: environmentPath(project, name), cli: `optimus env rm ${project}/${name}` }),
+    success: `Deleted ${project}/${name}.`,
+  };
+}

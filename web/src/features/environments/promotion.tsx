@@ -1,0 +1,86 @@
+import { useQuery } from "@tanstack/react-query";
+import { useEffect, useRef } from "react";
+import { post } from "../../api/client";
+import { useMay } from "../../api/me";
+import type { EnvironmentDiff, PromoteAnswer } from "../../api/types";
+import { useSetSearch } from "../../app/scope";
+import { count } from "../../lib/format";
+import { type Action, ActionButton } from "../../ui/action";
+import { Banner, ErrorBanner } from "../../ui/banner";
+import { Button } from "../../ui/button";
+import { Card } from "../../ui/card";
+import { Message } from "../../ui/code";
+import { EmptyState } from "../../ui/empty-state";
+import { ConfirmName } from "../../ui/form";
+import { Loaded, useGet } from "../../ui/query";
+import { ChangeTable, type FieldChange } from "../deployments/change-table";
+import { environmentPath } from "./actions";
+
+/** The diff goes from source to target. A promotion changes the target, so its value is the old one here. */
+function changeRows({ workloads }: EnvironmentDiff): FieldChange[] {
+  return workloads.flatMap(({ name, changes, from, to }): FieldChange[] => {
+    if (changes.length > 0) return changes.map((change) => ({ workload: name, field: change.field, from: change.to, to: change.from }));
+    return from && to ? [] : [{ workload: name, field: "(workload)", from: to ? "deployed" : undefined, to: from ? "deployed" : undefined }];
+  });
+}
+
+/** Compares two environments and promotes the releases of one to the other. */
+export function Promotion({ project, from, to }: { project: string; from: string; to: string }) {
+  const setSearch = useSetSearch();
+  const container = useRef<HTMLDivElement>(null);
+  useEffect(() => void container.current?.scrollIntoView({ block: "nearest" }), []);
+  const diff = useGet<EnvironmentDiff>(`${environmentPath(project, from)}/diff`, { to });
+  const path = `${environmentPath(project, to)}:promote`;
+  const dryRun = useQuery({
+    queryKey: [path, from],
+    queryFn: ({ signal }) => post<PromoteAnswer>(`${path}?dry_run=true`, { from }, signal),
+    enabled: useMay(["deploy", { project, environment: to }]),
+  });
+  const plan = dryRun.data?.plan;
+  const changed = (plan?.workloads ?? []).filter(({ action }) => action !== "unchanged").map(({ workload }) => workload);
+  const missingSecrets = (diff.data?.secrets ?? []).filter((secret) => secret.to == null).map(({ name }) => name);
+  const warnings = [...(dryRun.data?.warnings ?? [])];
+  if (missingSecrets.length > 0) warnings.push(`Secrets missing in ${to}: ${missingSecrets.join(", ")}. Workloads that use them cannot be promoted until they are set.`);
+
+  const promote: Action = {
+    label: `Promote to ${to}`,
+    title: `Promote ${project}/${from} to ${to}`,
+    needs: ["deploy", { project, environment: to }],
+    disabledReason: (dryRun.isError && "The server would reject this promotion") || (!plan && "The plan is loading") || (changed.length === 0 && `${to} is up to date`),
+    dialog: (
+      <>
+        <p>
+          This will deploy {count(changed.length, "workload", "workloads")} from {from} to {to}: <b>{changed.join(", ")}</b>.
+        </p>
+        <ConfirmName name={to} />
+      </>
+    ),
+    request: () => ({ path, body: { from, if_plan: plan?.digest }, cli: `optimus promote --from ${from} --to ${to} --project ${project}` }),
+    success: `Promoting ${from} to ${to}.`,
+  };
+  const actions = (
+    <>
+      <ActionButton action={promote} variant="primary" />
+      <Button variant="ghost" icon="close" aria-label="Close comparison" onClick={() => setSearch({ from: undefined, to: undefined })} />
+    </>
+  );
+  const summary = plan && (changed.length > 0 ? `Will deploy ${changed.join(", ")}.` : `${to} is up to date.`);
+  return (
+    <div ref={container}>
+      <Card flush title={`Promotion from ${from} to ${to}`} description={summary} actions={actions}>
+        {dryRun.isError && <ErrorBanner error={dryRun.error} onRetry={() => void dryRun.refetch()} className="m-4" />}
+        {warnings.map((warning) => (
+          <Banner key={warning} tone="warn" className="m-4">
+            <Message>{warning}</Message>
+          </Banner>
+        ))}
+        <Loaded of={diff} lines={6}>
+          {(loaded) => {
+            const rows = changeRows(loaded);
+            return rows.length > 0 ? <ChangeTable label="Differences" rows={rows} from={`In ${to}`} to={`In ${from}`} /> : <EmptyState title="No differences" />;
+          }}
+        </Loaded>
+      </Card>
+    </div>
+  );
+}
