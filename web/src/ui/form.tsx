@@ -69,6 +69,12 @@ export function ConfirmName({ name }: { name: string }) {
 /** Returns the text of a form field, or an empty string. */
 export const formText = (form: FormData, name: string) => String(form.get(name) ?? "");
 
+/** Returns the trimmed text of a form field, or `undefined` if it is blank. */
+export const optionalText = (form: FormData, name: string) => formText(form, name).trim() || undefined;
+
+/** Input patterns for a resource name and for a duration such as `1h30m`. */
+export const PATTERNS = { name: "[a-z]([a-z0-9\\-]{0,61}[a-z0-9])?", duration: "([0-9]+(ms|s|m|h|d))+" };
+
 export function Disclosure({ summary, children, ...rest }: ComponentProps<"details"> & { summary: ReactNode }) {
   return (
     <details {...rest}>
