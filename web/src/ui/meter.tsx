@@ -4,6 +4,8 @@ const FILLS = { good: "bg-good-fill", busy: "bg-busy-fill", warn: "bg-warn-fill"
 const WARNING = 0.75;
 const CRITICAL = 0.9;
 
+export const meterTone = (fraction: number) => (fraction > CRITICAL ? "bad" : fraction > WARNING ? "warn" : "accent");
+
 interface MeterProps {
   /** A fraction between 0 and 1. */
   value: number;
@@ -19,7 +21,7 @@ interface MeterProps {
 
 const width = (fraction: number) => ({ width: `${Math.max(fraction > 0 ? 2 : 0, Math.min(1, fraction) * 100)}%` });
 
-export function Meter({ value, label, name, reserved, tone = value > CRITICAL ? "bad" : value > WARNING ? "warn" : "accent" }: MeterProps) {
+export function Meter({ value, label, name, reserved, tone = meterTone(value) }: MeterProps) {
   return (
     <div className="min-w-0" title={label}>
       {name && (
