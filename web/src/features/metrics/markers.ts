@@ -3,6 +3,7 @@ import type { Deployment, Event, Key, Page } from "../../api/types";
 import { all, is, starts } from "../../lib/filter";
 import type { Marker } from "../../ui/chart/types";
 import { useGet } from "../../ui/query";
+import { scopeFilter } from "../events/events";
 import { toSeconds } from "./timeline";
 
 const OUT_OF_MEMORY = "OPT-2302";
@@ -12,7 +13,7 @@ const MAX_MARKERS = 50;
 export function useMarkers({ project, environment, workload }: Partial<Key> = {}): Marker[] {
   const prefix = workload ? `${project}/${environment}/${workload}-` : undefined;
   const deployments = useGet<Page<Deployment>>("/v1/deployments", { project, environment, workload, page_size: MAX_MARKERS, fields: "project,environment,workload,release,created_at" }).data;
-  const filter = all(is("kind", "copy_exited"), is("reason.code", OUT_OF_MEMORY), prefix && starts("subject", prefix));
+  const filter = all(is("kind", "copy_exited"), is("reason.code", OUT_OF_MEMORY), prefix ? starts("subject", prefix) : scopeFilter({ project, environment }));
   const kills = useGet<Page<Event>>("/v1/events", { filter, order_by: "index desc", page_size: MAX_MARKERS, fields: "at,subject" }).data;
 
   return useMemo(() => {

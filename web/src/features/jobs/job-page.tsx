@@ -1,0 +1,102 @@
+import { useNavigate, useParams } from "@tanstack/react-router";
+import { address, workloadPath } from "../../api/client";
+import type { Job, JobRun, Workload } from "../../api/types";
+import { short, took } from "../../lib/format";
+import { type Action, ActionButton } from "../../ui/action";
+import { StatusBadge } from "../../ui/badge";
+import { Banner, ErrorBanner } from "../../ui/banner";
+import { Card, Stat, StatGrid } from "../../ui/card";
+import { Message } from "../../ui/code";
+import type { Column } from "../../ui/columns";
+import { EmptyState } from "../../ui/empty-state";
+import { PageHeader } from "../../ui/page-header";
+import { useGet } from "../../ui/query";
+import { Time, useNow } from "../../ui/time";
+import { List } from "../../ui/virtual-list";
+import { capitalize } from "../events/events";
+import { deleteAction, editAction, stopAction } from "../workloads/actions";
+import { workloadHealth } from "../workloads/health";
+import { workloadLink } from "../workloads/links";
+import { cancelRunAction, runNowAction } from "./actions";
+import { JobStatus } from "./job-status";
+
+const TRIGGERS = { schedule: "Schedule", deploy: "Deployment", request: "Manual" };
+
+function Duration({ run: { started_at: start, created_at: created, ended_at: end } }: { run: JobRun }) {
+  const now = useNow(end ? 3_600_000 : 1000);
+  return start || end ? took((end ? Date.parse(end) : now) - Date.parse(start ?? created)) : "–";
+}
+
+const COLUMNS: Column<JobRun>[] = [
+  { header: "Run", width: "4.5rem", cell: ({ number }) => <span className="font-medium">#{number}</span> },
+  { header: "Status", width: "8.5rem", cell: ({ phase }) => <StatusBadge status={phase} label={phase === "waiting" ? "Queued" : undefined} /> },
+  { header: "Details", showFrom: "md", cell: ({ reason, exit }) => <span className="text-soft">{reason ? <Message>{capitalize(reason.message)}</Message> : exit != null && `Exit code ${exit}`}</span> },
+  { header: "Trigger", showFrom: "xl", width: "7rem", cell: ({ trigger }) => TRIGGERS[trigger] },
+  { header: "Attempts", showFrom: "xl", align: "right", width: "6rem", cell: ({ attempts }) => attempts },
+  { header: "Duration", showFrom: "md", align: "right", width: "7rem", cell: (run) => <Duration run={run} /> },
+  { header: "Started", showFrom: "md", align: "right", width: "7rem", cell: (run) => <span className="text-soft"><Time at={run.started_at ?? run.created_at} /></span> },
+];
+
+function JobSummary({ job: { schedule, next_at: next, last_run: run, active, waiting, skipped, last_skip: lastSkip } }: { job: Job }) {
+  return (
+    <>
+      <StatGrid>
+        <Stat label="Schedule" value={schedule ? <span className="font-mono text-lg">{schedule.cron}</span> : "On demand"} detail={schedule?.timezone} />
+        <Stat label="Next run" value={next && <Time at={next} />} detail={next ? short(next) : "Not scheduled"} />
+        <Stat label="Last run" value={run ? <Time at={run.ended_at ?? run.started_at ?? run.created_at} /> : "Never"} tone={run?.phase === "failed" ? "bad" : undefined} detail={run && `Run ${run.number}: ${run.phase}`} />
+        <Stat label="Active runs" value={active} detail={`${waiting} queued, ${skipped} skipped`} />
+      </StatGrid>
+      {lastSkip && (
+        <Banner title="Last skipped run">
+          <Message>{capitalize(lastSkip)}</Message>
+        </Banner>
+      )}
+    </>
+  );
+}
+
+export function JobPage() {
+  const key = useParams({ from: "/shell/jobs/$project/$environment/$workload" });
+  const navigate = useNavigate();
+  const path = workloadPath(key);
+  const job = useGet<Job>(`${path}/job`);
+  const workload = useGet<Workload>(path).data;
+  const health = workload && workloadHealth(workload);
+  const logs: Action = { label: "View logs", icon: "logs", link: workloadLink(key, { tab: "logs" }) };
+  const diagnose: Action = { label: "Diagnose", icon: "info", link: workloadLink(key, { tab: "diagnosis" }) };
+  const configuration: Action = { label: "View configuration", icon: "settings", link: workloadLink(key, { tab: "config" }) };
+  return (
+    <>
+      <PageHeader
+        title={key.workload}
+        breadcrumb={[{ label: "Jobs", link: { to: "/jobs" } }, { label: `${key.project}/${key.environment}` }]}
+        status={job.data && <JobStatus job={job.data} workload={workload} />}
+        primary={job.data && runNowAction(job.data)}
+        actions={workload ? [logs, diagnose, configuration, editAction(key), stopAction(workload), deleteAction(key, () => void navigate({ to: "/jobs" }))] : []}
+        cli={`optimus runs ${address(key)}`}
+      />
+      {job.isError && !job.data ? (
+        <ErrorBanner error={job.error} onRetry={() => void job.refetch()} />
+      ) : (
+        <div className="space-y-4">
+          {health?.needsAttention && (
+            <Banner tone={health.tone} title={health.label} actions={<ActionButton action={diagnose} />}>
+              <Message>{health.message && capitalize(health.message)}</Message>
+            </Banner>
+          )}
+          {job.data && <JobSummary job={job.data} />}
+          <Card title="Runs" flush>
+            <List<JobRun>
+              label="Runs"
+              path={`${path}/runs`}
+              rowKey={({ id }) => id}
+              columns={COLUMNS}
+              rowMenu={{ name: ({ number }) => `run ${number}`, actions: (run) => [{ ...logs, link: workloadLink(key, { tab: "logs", replica: run.copies.at(-1) }) }, cancelRunAction(run)] }}
+              empty={<EmptyState icon="jobs" title="No runs yet">{job.data?.next_at ? `The first run is scheduled for ${short(job.data.next_at)}.` : "Select Run now to start the first run."}</EmptyState>}
+            />
+          </Card>
+        </div>
+      )}
+    </>
+  );
+}

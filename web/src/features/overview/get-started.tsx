@@ -1,0 +1,121 @@
+/** The setup checklist. It leads the overview of an empty cluster, and is a small card afterwards. */
+import { Link, type LinkOptions } from "@tanstack/react-router";
+import { useState } from "react";
+import type { Page, Status } from "../../api/types";
+import { Button, buttonClass } from "../../ui/button";
+import { Card } from "../../ui/card";
+import { CodeBlock } from "../../ui/code";
+import { Icon, Mark } from "../../ui/icons";
+import { useGet } from "../../ui/query";
+
+const DISMISSED_KEY = "first-steps";
+
+interface Step {
+  title: string;
+  text: string;
+  command: string;
+  linkLabel: string;
+  link: LinkOptions;
+  done: boolean;
+}
+
+function useSteps(status: Status) {
+  const backups = useGet<Page<unknown>>("/v1/backups", { page_size: 1 });
+  const users = useGet<Page<unknown>>("/v1/users", { page_size: 1 });
+  const steps: Step[] = [
+    { title: "Add a node", text: "Create a join token, and pass it to the agent on the host.", command: "optimus nodes join-token", linkLabel: "View nodes", link: { to: "/nodes" }, done: status.nodes_up + status.nodes_down > 0 },
+    { title: "Deploy an application", text: "Run these commands in the folder that contains your code.", command: "optimus init\noptimus deploy", linkLabel: "Deploy from the browser", link: { to: "/deploy" }, done: status.workloads > 0 },
+    { title: "Schedule backups", text: "Add a schedule to each workload that has a volume.", command: 'backup = "0 3 * * *"', linkLabel: "View backups", link: { to: "/backups" }, done: !!backups.data?.items.length },
+    { title: "Add your team", text: "Give each user an account and a role of their own.", command: "optimus access users add NAME", linkLabel: "Manage users", link: { to: "/access" }, done: !!users.data?.items.length },
+  ];
+  const done = steps.filter((step) => step.done).length;
+  return { steps, progress: `${done} of ${steps.length} steps done`, complete: done === steps.length, loading: backups.isPending || users.isPending };
+}
+
+function StepMarker({ number, done, current }: { number: number; done: boolean; current?: boolean }) {
+  const colours = done ? "bg-good-soft text-good" : current ? "bg-accent-fill text-on-accent" : "bg-idle-soft text-soft";
+  return (
+    <span className={`grid size-6 shrink-0 place-content-center rounded-full text-xs font-semibold ${colours}`}>
+      {done ? <Icon name="check" className="size-3.5" /> : number}
+      {done && <span className="sr-only">Done:</span>}
+    </span>
+  );
+}
+
+export function Welcome({ status }: { status: Status }) {
+  const { steps, progress } = useSteps(status);
+  const current = steps.find(({ done }) => !done);
+  return (
+    <Card flush>
+      <div className="flex items-center gap-4 bg-linear-to-r from-accent-soft to-card p-6">
+        <Mark className="size-11 shrink-0" />
+        <div>
+          <h2 className="text-xl font-semibold tracking-tight">Welcome to Optimus</h2>
+          <p className="text-soft">Your cluster has no workloads yet. {progress}.</p>
+        </div>
+      </div>
+      <ol className="grid grid-cols-1 gap-px border-t border-line bg-line md:grid-cols-2 xl:grid-cols-4">
+        {steps.map((step, index) => (
+          <li key={step.title} className="flex flex-col gap-3 bg-card p-5">
+            <h3 className="flex items-center gap-2.5 font-semibold">
+              <StepMarker number={index + 1} done={step.done} current={step === current} />
+              {step.title}
+            </h3>
+            <p className="text-sm text-soft">{step.text}</p>
+            <CodeBlock>{step.command}</CodeBlock>
+            <Link {...step.link} className={`mt-auto ${buttonClass(step === current ? "primary" : "secondary")}`}>
+              {step.linkLabel}
+            </Link>
+          </li>
+        ))}
+      </ol>
+    </Card>
+  );
+}
+
+function isDismissed() {
+  try {
+    return localStorage.getItem(DISMISSED_KEY) === "done";
+  } catch {
+    return false;
+  }
+}
+
+function Checklist({ status, onDismiss }: { status: Status; onDismiss: () => void }) {
+  const { steps, progress, complete, loading } = useSteps(status);
+  if (loading || complete) return null;
+  const dismiss = (
+    <Button variant="ghost" size="sm" onClick={onDismiss}>
+      Dismiss
+    </Button>
+  );
+  return (
+    <Card title="Setup checklist" description={progress} actions={dismiss}>
+      <ol className="space-y-2.5 text-sm">
+        {steps.map(({ title, text, link, done }, index) => (
+          <li key={title} className="flex gap-2.5">
+            <StepMarker number={index + 1} done={done} />
+            <div className="pt-0.5 text-soft">
+              {done ? title : <Link {...link} className="name-link">{title}</Link>}
+              {!done && <p>{text}</p>}
+            </div>
+          </li>
+        ))}
+      </ol>
+    </Card>
+  );
+}
+
+export function GetStartedCard({ status }: { status: Status }) {
+  const [dismissed, setDismissed] = useState(isDismissed);
+  const dismiss = () => {
+    try {
+      localStorage.setItem(DISMISSED_KEY, "done");
+    } catch {
+      // Without storage, the checklist returns on the next visit.
+    }
+    setDismissed(true);
+    document.querySelector("h1")?.focus({ preventScroll: true });
+  };
+  return dismissed ? null : <Checklist status={status} onDismiss={dismiss} />;
+}

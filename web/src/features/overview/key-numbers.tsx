@@ -1,0 +1,82 @@
+import { Link, type LinkOptions } from "@tanstack/react-router";
+import type { Backups, Cluster, Deployment, Page, Status } from "../../api/types";
+import type { Scope } from "../../app/scope";
+import { together } from "../../lib/causes";
+import { ago, count } from "../../lib/format";
+import { backupState } from "../../lib/phases";
+import { Stat, StatGrid } from "../../ui/card";
+import { isRefused, useGet } from "../../ui/query";
+import { useNow } from "../../ui/time";
+import type { Totals } from "./totals";
+
+const MINUTE_MS = 60_000;
+const DAY_MS = 24 * 60 * MINUTE_MS;
+const PAGE_SIZE = 1000;
+const LOADING = "Loading…";
+
+/** A number, or a part of a total, that links to its list. */
+function Value({ label, value, total, more, link }: { label: string; value: number; total?: number; more?: unknown; link: LinkOptions }) {
+  const [part, whole] = [value.toLocaleString("en"), total?.toLocaleString("en")];
+  const suffix = more ? "+" : "";
+  return (
+    <Link {...link} aria-label={`${label}: ${part}${whole ? ` of ${whole}` : ""}${suffix}`} className="inline-block min-w-6 underline-offset-4 hover:underline">
+      {part}
+      <span className="text-lg font-normal text-soft">
+        {whole && ` of ${whole}`}
+        {suffix}
+      </span>
+    </Link>
+  );
+}
+
+function ReplicasStat({ totals }: { totals?: Totals }) {
+  const label = "Replicas ready";
+  if (!totals) return <Stat label={label} value={undefined} detail={LOADING} />;
+  const { ready, desired, workloads, partial } = totals;
+  const link: LinkOptions = { to: "/services", search: ready < desired ? { state: "attention" } : {} };
+  return <Stat label={label} tone={ready < desired ? "warn" : undefined} value={<Value label={label} value={ready} total={desired} link={link} />} detail={`In ${partial ? "the first " : ""}${count(workloads, "workload", "workloads")}`} />;
+}
+
+function NodesStat({ status }: { status?: Status }) {
+  const label = "Nodes up";
+  const voters = useGet<Cluster>("/v1/cluster").data?.servers.filter(({ role }) => role === "leader" || role === "voter");
+  if (!status) return <Stat label={label} value={undefined} detail={LOADING} />;
+  const { nodes_up: up, nodes_down: down } = status;
+  const quorum = voters && `Quorum: ${voters.filter(({ alive }) => alive).length} of ${count(voters.length, "server", "servers")} up`;
+  return <Stat label={label} tone={down > 0 ? "bad" : undefined} value={<Value label={label} value={up} total={up + down} link={{ to: "/nodes", search: down > 0 ? { state: "down" } : {} }} />} detail={quorum} />;
+}
+
+function DeploymentsStat({ scope }: { scope: Scope }) {
+  const label = "Deployments in 24 h";
+  const since = new Date(useNow(10 * MINUTE_MS) - DAY_MS).toISOString();
+  const { data, error } = useGet<Page<Deployment>>("/v1/deployments", { ...scope, page_size: PAGE_SIZE, fields: "phase,ended_at", filter: `created_at > "${since}"` });
+  if (!data) return <Stat label={label} value={undefined} detail={error ? "Unavailable" : LOADING} />;
+  const failed = data.items.filter(({ phase }) => phase === "failed" || phase === "rolled_back").length;
+  const active = data.items.filter(({ ended_at }) => !ended_at).length;
+  const detail = [active > 0 && `${active} in progress`, failed > 0 ? `${failed} failed` : "0 failed"].filter(Boolean).join(", ");
+  return <Stat label={label} value={<Value label={label} value={data.items.length} more={data.next_page_token} link={{ to: "/deployments" }} />} detail={detail} />;
+}
+
+function BackupsStat({ scope }: { scope: Scope }) {
+  const label = "Backups healthy";
+  const now = useNow(MINUTE_MS);
+  const { data, error } = useGet<Page<Backups>>("/v1/backups", { ...scope, page_size: PAGE_SIZE, fields: "key,newest.at,next_at,last_run.task,last_run.phase,last_run.ended_at,concern,policy.schedule" });
+  if (isRefused(error)) return <Stat label={label} value={undefined} detail="Requires permission" />;
+  if (!data?.items.length) return <Stat label={label} value={undefined} detail={data ? "No backups configured" : error ? "Unavailable" : LOADING} />;
+  const unhealthy = data.items.map((backups) => backupState(backups, now)).filter(({ as }) => as === "bad" || as === "warn");
+  const states = together(unhealthy, ({ phase }) => phase).map(([phase, members]) => `${members.length} ${phase === "no backup" ? "without a backup" : phase}`);
+  const latest = data.items.flatMap(({ newest }) => newest?.at ?? []).sort().at(-1);
+  const value = <Value label={label} value={data.items.length - unhealthy.length} total={data.items.length} more={data.next_page_token} link={{ to: "/backups" }} />;
+  return <Stat label={label} tone={unhealthy.length > 0 ? "warn" : undefined} value={value} detail={[latest && `Latest ${ago(latest, Date.now())}`, ...states].filter(Boolean).join(", ")} />;
+}
+
+export function KeyNumbers({ scope, status, totals }: { scope: Scope; status?: Status; totals?: Totals }) {
+  return (
+    <StatGrid>
+      <ReplicasStat totals={totals} />
+      <NodesStat status={status} />
+      <DeploymentsStat scope={scope} />
+      <BackupsStat scope={scope} />
+    </StatGrid>
+  );
+}

@@ -1,0 +1,39 @@
+import type { Node, Page } from "../../api/types";
+import { bytes, cores, outOf, share } from "../../lib/format";
+import { StatusBadge } from "../../ui/badge";
+import { Card } from "../../ui/card";
+import type { Column } from "../../ui/columns";
+import { Table } from "../../ui/data-table";
+import { EmptyState } from "../../ui/empty-state";
+import { Meter } from "../../ui/meter";
+import { Loaded, useGet } from "../../ui/query";
+import { NodeLink } from "../workloads/links";
+import { ViewAll } from "./view-all";
+
+const MAX_NODES = 6;
+const QUERY = { page_size: MAX_NODES, order_by: "phase,cpu_reserved desc,name", fields: "id,name,pool,phase,cordoned,drain,cpu,cpu_reserved,memory,memory_reserved,copies" };
+
+function nodeStatus({ phase, drain, cordoned }: Node): string {
+  if (phase === "down") return "down";
+  if (drain) return drain.done_at ? "drained" : "draining";
+  return cordoned ? "cordoned" : "up";
+}
+
+const COLUMNS: Column<Node>[] = [
+  { header: "Name", cell: ({ name }) => <NodeLink name={name} /> },
+  { header: "Status", cell: (node) => <StatusBadge status={nodeStatus(node)} /> },
+  { header: "Pool", showFrom: "md", cell: ({ pool }) => <span className="text-soft">{pool}</span> },
+  { header: "CPU reserved", showFrom: "md", width: "10rem", cell: ({ cpu, cpu_reserved }) => <Meter value={share(cpu_reserved, cpu)} label={`${outOf(cpu_reserved, cpu, cores)} reserved`} /> },
+  { header: "Memory reserved", showFrom: "md", width: "10rem", cell: ({ memory, memory_reserved }) => <Meter value={share(memory_reserved, memory)} label={`${outOf(memory_reserved, memory, bytes)} reserved`} /> },
+  { header: "Replicas", align: "right", cell: ({ copies }) => copies },
+];
+
+/** The nodes that are down, followed by those with the most CPU reserved. */
+export function NodesCard({ total }: { total: number }) {
+  const nodes = useGet<Page<Node>>("/v1/nodes", QUERY);
+  return (
+    <Card title="Nodes" actions={<ViewAll link={{ to: "/nodes" }}>All nodes</ViewAll>} footer={total > MAX_NODES && `Showing ${MAX_NODES} of ${total.toLocaleString("en")} nodes: down first, then by reserved CPU.`} flush>
+      <Loaded of={nodes}>{({ items }) => <Table label="Nodes" rows={items} rowKey={({ id }) => id} columns={COLUMNS} empty={<EmptyState title="No nodes yet" />} />}</Loaded>
+    </Card>
+  );
+}

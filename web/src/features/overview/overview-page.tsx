@@ -1,0 +1,44 @@
+import { lazy, Suspense } from "react";
+import type { Status } from "../../api/types";
+import { useScope } from "../../app/scope";
+import { count } from "../../lib/format";
+import { ErrorBanner } from "../../ui/banner";
+import { PageHeader } from "../../ui/page-header";
+import { useGet } from "../../ui/query";
+import { Skeleton } from "../../ui/skeleton";
+import { HealthBanner } from "./health-banner";
+import { KeyNumbers } from "./key-numbers";
+import { scopeName, type Totals, useTotals } from "./totals";
+
+// Only the health banner and the key numbers are part of the first load.
+const Panels = lazy(() => import("./panels").then((module) => ({ default: module.Panels })));
+const Welcome = lazy(() => import("./get-started").then((module) => ({ default: module.Welcome })));
+
+function describe({ ready, desired, workloads }: Totals, scope: string): string {
+  if (workloads === 0) return `There are no workloads in ${scope}.`;
+  return `${ready.toLocaleString("en")} of ${count(desired, "replica is", "replicas are")} ready in ${count(workloads, "workload", "workloads")}.`;
+}
+
+export function OverviewPage() {
+  const scope = useScope();
+  const status = useGet<Status>("/v1/status");
+  const totals = useTotals(scope, status.data);
+  const empty = status.data?.workloads === 0;
+  const healthyText = totals && !empty ? describe(totals, scopeName(scope)) : undefined;
+  const placeholder = <Skeleton className="h-96" />;
+  return (
+    <>
+      <PageHeader title="Overview" primary={{ label: "Deploy", icon: "plus", link: { to: "/deploy" } }} cli="optimus status" />
+      {status.isError && !status.data ? (
+        <ErrorBanner error={status.error} onRetry={() => void status.refetch()} />
+      ) : (
+        <div className="space-y-4">
+          <HealthBanner scope={scope} healthyText={healthyText} />
+          <Suspense fallback={placeholder}>{status.data && empty && <Welcome status={status.data} />}</Suspense>
+          {!empty && <KeyNumbers scope={scope} status={status.data} totals={totals} />}
+          <Suspense fallback={placeholder}>{status.data ? <Panels scope={scope} status={status.data} /> : placeholder}</Suspense>
+        </div>
+      )}
+    </>
+  );
+}
