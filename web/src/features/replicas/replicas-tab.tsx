@@ -1,0 +1,21 @@
+import { useSearch } from "@tanstack/react-router";
+import type { Workload } from "../../api/types";
+import { ActionButton } from "../../ui/action";
+import { Card } from "../../ui/card";
+import { scaleAction } from "../workloads/actions";
+import { PlacementMap } from "./placement-map";
+import { ReplicaDetail } from "./replica-detail";
+import { ReplicaTable } from "./replica-table";
+
+export function ReplicasTab({ workload }: { workload: Workload }) {
+  const { replica } = useSearch({ strict: false });
+  if (replica) return <ReplicaDetail workload={workload} reference={replica} />;
+  return (
+    <>
+      <Card title="Replicas" description={`${workload.copies_ready} of ${workload.copies_wanted} ready`} actions={<ActionButton action={{ ...scaleAction(workload), label: "Scale replicas", submitLabel: "Scale" }} />} flush>
+        <ReplicaTable workload={workload} />
+      </Card>
+      <PlacementMap workload={workload} />
+    </>
+  );
+}

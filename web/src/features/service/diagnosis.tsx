@@ -1,0 +1,96 @@
+import { workloadPath } from "../../api/client";
+import type { Allocation, Explanation, Reason, Workload } from "../../api/types";
+import { Banner } from "../../ui/banner";
+import { Card } from "../../ui/card";
+import { Message } from "../../ui/code";
+import { Table } from "../../ui/data-table";
+import { Disclosure } from "../../ui/form";
+import { Loaded } from "../../ui/query";
+import { Time } from "../../ui/time";
+import { replicaPath } from "../replicas/actions";
+import { workloadHealth } from "../workloads/health";
+import { SubjectLink } from "../workloads/links";
+import { splitEvidence } from "./evidence";
+import { FailedChecks, hasProblem, mainReason, ProblemBanner, useExplanation } from "./problem";
+
+export function DiagnosisTab({ workload }: { workload: Workload }) {
+  return (
+    <Loaded of={useExplanation(workloadPath(workload))}>
+      {(explanation) => {
+        // The explanation's own snapshot is used, because its reason matches the evidence word for word.
+        const { workload: snapshot, placement } = explanation;
+        const problem = hasProblem(snapshot);
+        return (
+          <>
+            {problem ? <ProblemBanner workload={snapshot} hasTable={!!placement} /> : <Summary explanation={explanation} tone={workloadHealth(snapshot).tone} />}
+            {placement && <FailedChecks placement={placement} />}
+            <Evidence explanation={explanation} shown={problem ? mainReason(snapshot) : undefined} />
+          </>
+        );
+      }}
+    </Loaded>
+  );
+}
+
+export function ReplicaDiagnosis({ replica }: { replica: Allocation }) {
+  return (
+    <Loaded of={useExplanation(replicaPath(replica))}>
+      {(explanation) => (
+        <>
+          <Summary explanation={explanation} tone={explanation.hint ? "warn" : replica.ready ? "good" : "busy"} />
+          <Evidence explanation={explanation} />
+        </>
+      )}
+    </Loaded>
+  );
+}
+
+function Summary({ explanation: { summary, hint }, tone }: { explanation: Explanation; tone: Parameters<typeof Banner>[0]["tone"] }) {
+  return (
+    <Banner tone={tone} title={<Message>{summary}</Message>}>
+      {hint && <Message>{hint}</Message>}
+    </Banner>
+  );
+}
+
+function Lines({ lines }: { lines: string[] }) {
+  return (
+    <ul className="list-disc space-y-1.5 pl-4 text-sm marker:text-edge">
+      {lines.map((line) => (
+        <li key={line} className="break-words">
+          <Message>{line}</Message>
+        </li>
+      ))}
+    </ul>
+  );
+}
+
+function Evidence({ explanation: { evidence, events, placement }, shown }: { explanation: Explanation; shown?: Reason }) {
+  const { facts, ratings } = splitEvidence(evidence, shown, !!placement);
+  return (
+    <>
+      <Card title="Evidence">
+        <Lines lines={facts} />
+        {ratings.length > 0 && (
+          <Disclosure summary="Capacity for another replica" className="mt-3">
+            <Lines lines={ratings} />
+          </Disclosure>
+        )}
+      </Card>
+      {events.length > 0 && (
+        <Card title="Recent events" flush>
+          <Table
+            label="Recent events"
+            rows={events.map((event, position) => ({ ...event, position })).reverse()}
+            rowKey={({ position }) => String(position)}
+            columns={[
+              { header: "Time", cell: ({ at }) => <Time at={at} />, width: "7rem" },
+              { header: "Subject", cell: (event) => <SubjectLink event={event} />, showFrom: "md", width: "16rem" },
+              { header: "Event", cell: ({ message }) => <span className="wrap-anywhere"><Message>{message}</Message></span> },
+            ]}
+          />
+        </Card>
+      )}
+    </>
+  );
+}

@@ -1,0 +1,82 @@
+import { Link } from "@tanstack/react-router";
+import type { ReactNode } from "react";
+import { workloadPath } from "../../api/client";
+import type { Workload } from "../../api/types";
+import { bytes, cores } from "../../lib/format";
+import { isOver } from "../../lib/phases";
+import { buttonClass } from "../../ui/button";
+import { Card, Stat, StatGrid } from "../../ui/card";
+import { Time } from "../../ui/time";
+import { RolloutCard } from "../deployments/rollout-card";
+import { ActivityFeed } from "../events/activity-feed";
+import { WorkloadTotals } from "../metrics/workload-totals";
+import { RoleTag } from "../replicas/badges";
+import { activeRollout } from "../replicas/replicas";
+import { EnvironmentTopology } from "../topology/environment-topology";
+import { workloadHealth } from "../workloads/health";
+import { type WorkloadTab, workloadLink } from "../workloads/links";
+import { FailedChecks, hasProblem, ProblemBanner, useExplanation } from "./problem";
+
+const MAX_CHECKS = 4;
+const MAX_EVENTS = 6;
+
+export function OverviewTab({ workload }: { workload: Workload }) {
+  const { project, environment, deployment } = workload;
+  const unschedulable = workloadHealth(workload).state === "unschedulable";
+  const explanation = useExplanation(unschedulable ? workloadPath(workload) : undefined);
+  const placement = explanation.data?.placement;
+  const tabLink = (tab: WorkloadTab, label: ReactNode, variant?: "ghost") => (
+    <Link {...workloadLink(workload, { tab })} className={buttonClass(variant, variant && "sm")}>
+      {label}
+    </Link>
+  );
+  return (
+    <>
+      {hasProblem(workload) && <ProblemBanner workload={workload} hasTable={!!placement || explanation.isLoading} action={tabLink("diagnosis", "View diagnosis")} />}
+      <Stats workload={workload} />
+      {placement && <FailedChecks placement={placement} limit={MAX_CHECKS} />}
+      {/* A blocked deployment would repeat the scheduler's refusals. */}
+      {deployment && !isOver(deployment.phase) && !unschedulable && <RolloutCard deployment={deployment} />}
+      <Card title="Resource usage" description="All replicas, last 30 minutes" actions={tabLink("metrics", "View metrics", "ghost")}>
+        <WorkloadTotals workload={workload} />
+      </Card>
+      <EnvironmentTopology project={project} environment={environment} highlight={workload.workload} />
+      <Card title="Recent activity" actions={tabLink("events", "View all events", "ghost")} flush>
+        <ActivityFeed workload={workload} limit={MAX_EVENTS} />
+      </Card>
+    </>
+  );
+}
+
+function Stats({ workload }: { workload: Workload }) {
+  const { copies_ready: ready, copies_wanted: desired, copies_running: running, restarts, spec } = workload;
+  const rollout = activeRollout(workload.deployment);
+  const releases = rollout?.from_release == null ? [workload.release] : [rollout.from_release, rollout.release];
+  return (
+    <StatGrid>
+      <Stat label="Ready replicas" value={`${ready}/${desired}`} tone={ready < desired && workloadHealth(workload).tone === "bad" ? "bad" : undefined} detail={`${running} running`} />
+      <Stat
+        label="Release"
+        value={
+          <span className="flex flex-wrap gap-x-4">
+            {releases.map((release) => (
+              <span key={release} className="flex items-center gap-1.5">
+                {release}
+                <span className="flex tracking-normal">
+                  <RoleTag release={release} deployment={rollout} />
+                </span>
+              </span>
+            ))}
+          </span>
+        }
+        detail={
+          <>
+            Updated <Time at={workload.updated_at} />
+          </>
+        }
+      />
+      <Stat label="Restarts" value={restarts} tone={restarts > 0 ? "warn" : undefined} detail="Of the current replicas" />
+      <Stat label="Limits per replica" value={bytes(spec.resources.memory_limit)} detail={`${cores(spec.resources.cpu)}, ${bytes(spec.resources.memory_request)} reserved`} />
+    </StatGrid>
+  );
+}

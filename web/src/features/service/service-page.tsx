@@ -1,0 +1,161 @@
+import { Link, useNavigate, useParams, useSearch } from "@tanstack/react-router";
+import { type ComponentType, lazy, Suspense, useState } from "react";
+import { address, workloadPath } from "../../api/client";
+import { useMay } from "../../api/me";
+import type { Allocation, Key, Page, Workload } from "../../api/types";
+import { all, any, is } from "../../lib/filter";
+import type { ActionList } from "../../ui/action";
+import { Tag } from "../../ui/badge";
+import { buttonClass } from "../../ui/button";
+import { Card } from "../../ui/card";
+import { EmptyState } from "../../ui/empty-state";
+import { type Crumb, PageHeader } from "../../ui/page-header";
+import { isMissing, Loaded, useGet } from "../../ui/query";
+import { Skeleton } from "../../ui/skeleton";
+import { selectedOption, Tabs } from "../../ui/tabs";
+import { rollbackAction } from "../deployments/rollback-action";
+import { ActivityFeed } from "../events/activity-feed";
+import { runNowAction } from "../jobs/actions";
+import { terminalAction } from "../replicas/actions";
+import { deleteAction, editAction, restartAction, scaleAction, stopAction } from "../workloads/actions";
+import { HealthBadge } from "../workloads/health-badge";
+import { EnvironmentTag, type WorkloadTab, workloadLink } from "../workloads/links";
+import { Endpoints } from "./endpoints";
+import { EnvironmentSelect } from "./environments";
+import { OverviewTab } from "./overview-tab";
+
+const ROUTE = "/shell/services/$project/$environment/$workload";
+
+const TABS = [
+  { value: "overview", label: "Overview" },
+  { value: "replicas", label: "Replicas" },
+  { value: "logs", label: "Logs" },
+  { value: "metrics", label: "Metrics" },
+  { value: "deployments", label: "Deployments" },
+  { value: "config", label: "Config" },
+  { value: "backups", label: "Backups" },
+  { value: "events", label: "Events" },
+  { value: "access", label: "Access" },
+  { value: "diagnosis", label: "Diagnosis" },
+] as const;
+
+const PANELS: Record<WorkloadTab, ComponentType<{ workload: Workload }>> = {
+  overview: OverviewTab,
+  replicas: lazy(async () => ({ default: (await import("../replicas/replicas-tab")).ReplicasTab })),
+  logs: lazy(async () => ({ default: (await import("../logs/log-viewer")).LogViewer })),
+  metrics: lazy(async () => ({ default: (await import("./metrics-tab")).MetricsTab })),
+  deployments: lazy(async () => ({ default: (await import("../deployments/workload-deployments")).WorkloadDeployments })),
+  config: lazy(async () => ({ default: (await import("./config-tab")).ConfigTab })),
+  backups: lazy(async () => ({ default: (await import("../backups/workload-backups")).WorkloadBackups })),
+  events: EventsTab,
+  access: lazy(async () => ({ default: (await import("../access/workload-access")).WorkloadAccess })),
+  diagnosis: lazy(async () => ({ default: (await import("./diagnosis")).DiagnosisTab })),
+};
+const OrphanedBackups = lazy(async () => ({ default: (await import("../backups/workload-backups")).OrphanedBackups }));
+
+const breadcrumb = ({ project, environment }: Key): Crumb[] => [
+  { label: "Services", link: { to: "/services" } },
+  { label: `${project}/${environment}`, link: { to: "/services", search: { project, environment } } },
+];
+
+export function ServicePage() {
+  const key = useParams({ from: ROUTE });
+  return <Service key={address(key)} workloadKey={key} />;
+}
+
+function Service({ workloadKey: key }: { workloadKey: Key }) {
+  const navigate = useNavigate();
+  const search = useSearch({ from: ROUTE });
+  const tab = selectedOption<WorkloadTab>(TABS, search.tab);
+  const query = useGet<Workload>(workloadPath(key));
+  // A refetch clears the error for a moment, so the last outcome is remembered.
+  const [missing, setMissing] = useState(false);
+  if (!missing && isMissing(query.error)) setMissing(true);
+  if (missing && query.isSuccess) setMissing(false);
+  const workload = missing ? undefined : query.data;
+  const { primary, actions } = useActions(workload, search.replica);
+  const Panel = PANELS[tab];
+  return (
+    <>
+      <PageHeader
+        title={key.workload}
+        breadcrumb={breadcrumb(key)}
+        status={
+          <>
+            {workload && <HealthBadge workload={workload} linked />}
+            <EnvironmentTag name={key.environment} />
+            {workload && workload.spec.kind !== "service" && <Tag>{workload.spec.kind}</Tag>}
+          </>
+        }
+        description={!!workload?.endpoints.length && <Endpoints urls={workload.endpoints} />}
+        primary={primary}
+        actions={actions}
+        cli={`optimus ${missing ? "backup ls" : "explain"} ${address(key)}`}
+      >
+        <EnvironmentSelect workload={key} tab={tab} />
+      </PageHeader>
+      {missing ? (
+        <Suspense fallback={<Skeleton />}>
+          <OrphanedBackups workload={key} fallback={<NotFound name={key.workload} />} />
+        </Suspense>
+      ) : (
+        <Loaded of={query}>
+          {(loaded) => (
+            <Tabs<WorkloadTab> label="Service" options={TABS} value={tab} onChange={(next) => void navigate({ ...workloadLink(key, { tab: next }), resetScroll: false })}>
+              <Suspense key={tab} fallback={<Skeleton className="h-64" />}>
+                <Panel workload={loaded} />
+              </Suspense>
+            </Tabs>
+          )}
+        </Loaded>
+      )}
+    </>
+  );
+}
+
+/** The terminal opens in the selected replica, or else in any running one. */
+function useActions(workload?: Workload, replica?: string) {
+  const navigate = useNavigate();
+  const mayExec = useMay(["exec", workload]);
+  const filter = all(is("phase", "running"), any(is("id", replica), is("name", replica)));
+  const running = useGet<Page<Allocation>>(workload && `${workloadPath(workload)}/allocations`, { filter, page_size: 1, fields: "id,project,environment,workload,phase" }).data?.items[0];
+  if (!workload) return {};
+  const { project, environment, workload: name } = workload;
+  const isJob = workload.spec.kind === "job";
+  const [edit, restart] = [editAction(workload), restartAction(workload)];
+  const primary = workload.phase === "stopped" ? (isJob ? edit : restart) : isJob ? runNowAction(workload) : edit;
+  const actions: ActionList = [
+    edit,
+    isJob && { label: "View runs", icon: "jobs", link: { to: "/jobs/$project/$environment/$workload", params: { project, environment, workload: name } } },
+    scaleAction(workload),
+    restart,
+    rollbackAction(workload),
+    running && terminalAction(running, mayExec, workload),
+    stopAction(workload),
+    deleteAction(workload, () => void navigate({ to: "/services" })),
+  ];
+  return { primary, actions: actions.filter((action) => action !== primary) };
+}
+
+function EventsTab({ workload }: { workload: Workload }) {
+  return (
+    <Card title="Events" flush>
+      <ActivityFeed workload={workload} />
+    </Card>
+  );
+}
+
+function NotFound({ name }: { name: string }) {
+  const link = (
+    <Link to="/services" className={buttonClass()}>
+      View all services
+    </Link>
+  );
+  return (
+    <Card>
+      <EmptyState icon="services" title="Service not found" action={link}>
+        {name} was deleted, was never deployed, or is not visible to you.
+      </EmptyState>
+    </Card>
+  );
+}
