@@ -41,7 +41,6 @@ const shell = createRoute({
 const getParentRoute = () => shell;
 const list = only("project", "environment", "find", "order");
 
-const nodePages = () => import("./pages/nodes");
 
 const pages = [
   createRoute({ getParentRoute, path: "/", validateSearch: only("range"), component: OverviewPage }),
@@ -57,19 +56,19 @@ const pages = [
     validateSearch: only("tab", "replica", "view", "from", "to", "range", "since", "find", "only", "line", "at"),
     component: lazyRouteComponent(() => import("./features/service/service-page"), "ServicePage"),
   }),
-  createRoute({ getParentRoute, path: "/deploy", validateSearch: only("project", "environment", "workload", "sample"), component: lazyRouteComponent(() => import("./features/deploy/deploy-page"), "DeployPage") }),
+  createRoute({ getParentRoute, path: "/deploy", validateSearch: only("project", "environment", "workload", "begin"), component: lazyRouteComponent(() => import("./features/deploy/deploy-page"), "DeployPage") }),
   createRoute({ getParentRoute, path: "/deployments", validateSearch: only("tab", "project", "environment", "workload", "state", "find"), component: lazyRouteComponent(() => import("./features/deployments/deployments-page"), "DeploymentsPage") }),
   createRoute({ getParentRoute, path: "/deployments/$id", validateSearch: only("with"), component: lazyRouteComponent(() => import("./features/deployments/deployment-page"), "DeploymentPage") }),
   createRoute({ getParentRoute, path: "/builds/$id", component: lazyRouteComponent(() => import("./features/builds/build-page"), "BuildPage") }),
   createRoute({ getParentRoute, path: "/jobs", validateSearch: list, component: lazyRouteComponent(() => import("./features/jobs/jobs-page"), "JobsPage") }),
   createRoute({ getParentRoute, path: "/jobs/$project/$environment/$workload", component: lazyRouteComponent(() => import("./features/jobs/job-page"), "JobPage") }),
-  createRoute({ getParentRoute, path: "/nodes", validateSearch: only("view", "state", "find", "order", "zoom"), component: lazyRouteComponent(nodePages, "NodesPage") }),
-  createRoute({ getParentRoute, path: "/nodes/$node", validateSearch: only("range"), component: lazyRouteComponent(nodePages, "NodePage") }),
+  createRoute({ getParentRoute, path: "/nodes", validateSearch: only("view", "state", "find", "order", "zoom"), component: lazyRouteComponent(() => import("./features/nodes/nodes-page"), "NodesPage") }),
+  createRoute({ getParentRoute, path: "/nodes/$node", validateSearch: only("range"), component: lazyRouteComponent(() => import("./features/nodes/node-page"), "NodePage") }),
   createRoute({
     getParentRoute,
     path: "/resources",
-    validateSearch: only("tab", "of", "by", "project", "environment"),
-    component: lazyRouteComponent(() => import("./pages/resources"), "ResourcesPage"),
+    validateSearch: only("tab", "of", "by", "range"),
+    component: lazyRouteComponent(() => import("./features/resources/resources-page"), "ResourcesPage"),
   }),
   createRoute({
     getParentRoute,
@@ -88,11 +87,11 @@ const pages = [
   createRoute({
     getParentRoute,
     path: "/access",
-    validateSearch: only("tab", "user", "permission", "project", "environment"),
-    component: lazyRouteComponent(() => import("./pages/access"), "AccessPage"),
+    validateSearch: only("tab", "user", "permission", "in"),
+    component: lazyRouteComponent(() => import("./features/access/access-page"), "AccessPage"),
   }),
-  createRoute({ getParentRoute, path: "/audit", validateSearch: only("user", "row", "find"), component: lazyRouteComponent(() => import("./pages/audit"), "AuditPage") }),
-  createRoute({ getParentRoute, path: "/settings", validateSearch: only("tab"), component: lazyRouteComponent(() => import("./pages/settings"), "SettingsPage") }),
+  createRoute({ getParentRoute, path: "/audit", validateSearch: only("user", "row", "find"), component: lazyRouteComponent(() => import("./features/audit/audit-page"), "AuditPage") }),
+  createRoute({ getParentRoute, path: "/settings", validateSearch: only("tab"), component: lazyRouteComponent(() => import("./features/settings/settings-page"), "SettingsPage") }),
   createRoute({ getParentRoute, path: "$", component: NotFoundPage }),
 ] as const;
 

@@ -71,11 +71,11 @@ function NewDeployment() {
   const setSearch = useSetSearch();
   const [source, setSource] = useState<Source>();
   const { project = source?.folder?.project || "hello", environment = "dev" } = search;
-  const sample = SAMPLES.find(({ value }) => value === search.sample) ?? SAMPLES[0];
+  const sample = SAMPLES.find(({ value }) => value === search.begin) ?? SAMPLES[0];
   const known = useGet<Page<Environment>>("/v1/envs", { page_size: 200, fields: "project,name" }).data?.items ?? [];
   const selectSample = (value: string) => {
     setSource(undefined);
-    setSearch({ sample: value }, true);
+    setSearch({ begin: value }, true);
   };
   return (
     <div className="space-y-4">

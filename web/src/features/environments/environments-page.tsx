@@ -67,16 +67,17 @@ function Topology({ environments, preferred }: { environments: Environment[]; pr
   const [selected, setSelected] = useState<string>();
   const shown = environments.find((item) => (selected ? fullName(item) === selected : item.name === preferred)) ?? environments.toSorted((a, b) => b.workload_count - a.workload_count)[0];
   if (!shown) return null;
-  const picker = (
-    <Select aria-label="Environment of the topology" value={fullName(shown)} onChange={(event) => setSelected(event.target.value)}>
-      {environments.map((item) => (
-        <option key={fullName(item)}>{fullName(item)}</option>
-      ))}
-    </Select>
-  );
   return (
-    <Card flush title="Topology" actions={picker}>
+    <div className="space-y-3 pt-2">
+      <div className="flex flex-wrap items-center gap-2 text-sm text-soft">
+        Show topology of
+        <Select aria-label="Show topology of" className="text-text" value={fullName(shown)} onChange={(event) => setSelected(event.target.value)}>
+          {environments.map((item) => (
+            <option key={fullName(item)}>{fullName(item)}</option>
+          ))}
+        </Select>
+      </div>
       <EnvironmentTopology project={shown.project} environment={shown.name} />
-    </Card>
+    </div>
   );
 }
