@@ -40,10 +40,11 @@ export async function problemOf(response: Response): Promise<Problem> {
   }
 }
 
-async function ask<T>(method: string, path: string, body?: unknown, signal?: AbortSignal, once: string = crypto.randomUUID(), file?: string): Promise<T> {
+async function ask<T>(method: string, path: string, body?: unknown, signal?: AbortSignal, once: string = crypto.randomUUID(), file?: string, ifMatch?: string): Promise<T> {
   const headers: Record<string, string> = { accept: "application/json" };
   if (body !== undefined) headers["content-type"] = "application/json";
   if (method !== "GET") headers["idempotency-key"] = once;
+  if (ifMatch) headers["if-match"] = ifMatch;
   const response = await fetch(path, { method, headers, body: body === undefined ? undefined : JSON.stringify(body), signal });
   if (!response.ok) {
     if (response.status === 401 && path !== "/v1/sessions") onLoggedOut();
@@ -74,7 +75,7 @@ export const post = <T>(path: string, body?: unknown, signal?: AbortSignal) => a
 
 /** A change, as data: it can be done, and shown as what does the same elsewhere. */
 export interface Call {
-  method?: "POST" | "PUT" | "DELETE";
+  method?: "POST" | "PUT" | "PATCH" | "DELETE";
   path: string;
   body?: unknown;
   /** What does the same on the command line. */
@@ -83,9 +84,11 @@ export interface Call {
   secret?: boolean;
   /** What comes back is no JSON, but to be saved under this name. */
   file?: string;
+  /** The ETag that the object must still have. */
+  ifMatch?: string;
 }
 
-export const send = <T>({ method = "POST", path, body, file }: Call) => ask<T>(method, path, body, undefined, undefined, file);
+export const send = <T>({ method = "POST", path, body, file, ifMatch }: Call) => ask<T>(method, path, body, undefined, undefined, file, ifMatch);
 
 /** A change that finds no server is tried again for so long. */
 const PATIENCE_MS = 120_000;
@@ -97,12 +100,12 @@ const passes = (error: unknown) => (error instanceof ApiError ? error.problem.st
  * Sends a change until a server takes it. All tries have one key, so that it has one effect, also if an answer was lost.
  * `waits` hears that there is nobody to take it at the moment.
  */
-export async function sendSurely<T>({ method = "POST", path, body, file }: Call, stopped: AbortSignal, waits: () => void): Promise<T> {
+export async function sendSurely<T>({ method = "POST", path, body, file, ifMatch }: Call, stopped: AbortSignal, waits: () => void): Promise<T> {
   const once = crypto.randomUUID();
   const end = Date.now() + PATIENCE_MS;
   for (let failures = 1; ; failures++) {
     try {
-      return await ask<T>(method, path, body, stopped, once, file);
+      return await ask<T>(method, path, body, stopped, once, file, ifMatch);
     } catch (error) {
       if (stopped.aborted || !passes(error) || Date.now() > end) throw error;
       waits();
@@ -126,8 +129,9 @@ export function optimus(...words: (Word | [flag: string, value: Word])[]): strin
 }
 
 /** With what `optimus help environment` names. */
-export function curl({ method = "POST", path, body }: Call, origin: string): string {
+export function curl({ method = "POST", path, body, ifMatch }: Call, origin: string): string {
   const parts = [`curl --cacert "$OPTIMUS_CA_FILE" -H "Authorization: Bearer $OPTIMUS_TOKEN" -X ${method} ${quoted(origin + path)}`];
+  if (ifMatch) parts.push(`-H ${quoted(`If-Match: ${ifMatch}`)}`);
   if (body !== undefined) parts.push(`-H 'Content-Type: application/json' -d ${quoted(JSON.stringify(body))}`);
   return parts.join(" ");
 }

@@ -119,7 +119,8 @@ function ActionRun({ run }: { run: Run }) {
         ref={form}
         id={formId}
         className="space-y-4"
-        onChange={() => commands && setCommands(requestsOf(action, values()))}
+        // Hidden inputs that depend on the changed field are updated only by the next render.
+        onChange={() => commands && setTimeout(() => setCommands(requestsOf(action, values())))}
         onSubmit={(event) => {
           event.preventDefault();
           if (!isPending) mutate(values());
