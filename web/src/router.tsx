@@ -83,7 +83,7 @@ const pages = [
     validateSearch: only("project", "from", "to"),
     component: lazyRouteComponent(() => import("./features/environments/environments-page"), "EnvironmentsPage"),
   }),
-  createRoute({ getParentRoute, path: "/backups", validateSearch: list, component: lazyRouteComponent(() => import("./pages/backups"), "BackupsPage") }),
+  createRoute({ getParentRoute, path: "/backups", validateSearch: list, component: lazyRouteComponent(() => import("./features/backups/backups-page"), "BackupsPage") }),
   createRoute({
     getParentRoute,
     path: "/access",

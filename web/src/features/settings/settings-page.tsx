@@ -1,0 +1,35 @@
+import { useSearch } from "@tanstack/react-router";
+import { useSetSearch } from "../../app/scope";
+import { PageHeader } from "../../ui/page-header";
+import { selectedOption, Tabs } from "../../ui/tabs";
+import { joinAction } from "../nodes/join-tokens";
+import { ApiRequests } from "./api-requests";
+import { ClusterSettings } from "./cluster";
+import { KeySettings } from "./keys";
+import { Rebalancing } from "./rebalancing";
+import { Webhooks, webhookAction } from "./webhooks";
+
+const TABS = [
+  { value: "cluster", label: "Cluster" },
+  { value: "keys", label: "Certificates and keys" },
+  { value: "webhooks", label: "Webhooks" },
+  { value: "rebalancing", label: "Rebalancing" },
+  { value: "requests", label: "API requests" },
+] as const;
+
+export function SettingsPage() {
+  const tab = selectedOption(TABS, useSearch({ from: "/shell/settings" }).tab);
+  const setSearch = useSetSearch();
+  return (
+    <>
+      <PageHeader title="Settings" primary={tab === "cluster" ? joinAction("server") : tab === "webhooks" && webhookAction()} cli={tab === "webhooks" ? "optimus webhooks" : "optimus cluster"} />
+      <Tabs label="Settings" options={TABS} value={tab} onChange={(next) => setSearch({ tab: next })}>
+        {tab === "cluster" && <ClusterSettings />}
+        {tab === "keys" && <KeySettings />}
+        {tab === "webhooks" && <Webhooks />}
+        {tab === "rebalancing" && <Rebalancing />}
+        {tab === "requests" && <ApiRequests />}
+      </Tabs>
+    </>
+  );
+}
