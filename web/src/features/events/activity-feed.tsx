@@ -44,11 +44,6 @@ function GroupEvents({ group }: { group: EventGroup }) {
 function GroupRow({ group, showOwner }: { group: EventGroup; showOwner: boolean }) {
   const [expanded, setExpanded] = useState(false);
   const { text, tone, detail } = summarize(group);
-  const message = (
-    <p className={`min-w-0 flex-1 break-words ${expanded ? "" : "line-clamp-2"}`} title={humane(text)}>
-      <Message>{text}</Message>
-    </p>
-  );
   const toggle = group.events.length > 1 && (
     <button type="button" aria-expanded={expanded} onClick={() => setExpanded(!expanded)} className="-my-0.5 flex min-h-6 shrink-0 items-center gap-0.5 rounded text-xs text-soft hover:text-text">
       {group.events.length} events
@@ -62,7 +57,7 @@ function GroupRow({ group, showOwner }: { group: EventGroup; showOwner: boolean 
   );
   return (
     <li className="flex gap-3 px-4 py-2.5 text-sm">
-      <span className={`grid size-7 shrink-0 place-content-center rounded-full ${showOwner ? "mt-1" : "-my-1"} ${COLOURS[tone]}`}>
+      <span className={`grid size-7 shrink-0 place-content-center rounded-full ${showOwner ? "mt-1" : "-mt-0.5"} ${COLOURS[tone]}`}>
         <Icon name={tone === "bad" ? "error" : ICONS[group.category]} className="size-3.5" />
       </span>
       <div className="min-w-0 flex-1">
@@ -74,15 +69,21 @@ function GroupRow({ group, showOwner }: { group: EventGroup; showOwner: boolean 
             {time}
           </div>
         )}
-        <div className={`flex items-start gap-x-3 ${showOwner ? "" : "flex-wrap *:first:basis-48"}`}>
-          {message}
-          {toggle}
-          {!showOwner && time}
-        </div>
-        {detail && (
-          <p className={`text-xs break-words text-soft ${expanded ? "" : "line-clamp-1"}`} title={humane(detail)}>
-            <Message>{capitalize(detail)}</Message>
+        <div className="flex items-start gap-x-3">
+          <p className={`min-w-0 flex-1 break-words ${expanded ? "" : "line-clamp-2"}`} title={humane(text)}>
+            <Message>{text}</Message>
           </p>
+          {showOwner ? !detail && toggle : time}
+        </div>
+        {(detail || (!showOwner && toggle)) && (
+          <div className="flex items-start gap-x-3">
+            {detail && (
+              <p className={`min-w-0 text-xs leading-5 break-words text-soft ${showOwner ? "flex-1" : ""} ${expanded ? "" : "line-clamp-1"}`} title={humane(detail)}>
+                <Message>{capitalize(detail)}</Message>
+              </p>
+            )}
+            {toggle}
+          </div>
         )}
         {expanded && <GroupEvents group={group} />}
       </div>

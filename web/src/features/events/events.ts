@@ -38,6 +38,9 @@ export const eventTone = ({ kind, message }: FeedEvent): Tone => TONE_RULES.find
 
 export const capitalize = (text: string) => text.charAt(0).toUpperCase() + text.slice(1);
 
+/** Removes the time of a crash loop's next restart, which is misleading once the deployment has ended. */
+export const pastCause = (message?: string) => message?.replace(/, next start at [^;\s]+/, "");
+
 const TRIGGERS: Record<string, string> = { deploy: "Deploying", restart: "Restarting with", scale: "Scaling", retry: "Retrying", rollback: "Rolling back with" };
 
 /** Returns an event's message as a sentence. */

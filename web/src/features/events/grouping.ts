@@ -1,7 +1,7 @@
 /** Groups related events, so that a deployment, a crash loop or the runs of a job take one row of the activity feed. */
 import { count } from "../../lib/format";
 import type { Tone } from "../../lib/phases";
-import { eventId, eventText, eventTone, type FeedEvent, isReplicaEvent, ownerOf } from "./events";
+import { eventId, eventText, eventTone, type FeedEvent, isReplicaEvent, ownerOf, pastCause } from "./events";
 
 export type Category = "deployment" | "change" | "runs" | "replicas" | "backup" | "node" | "other";
 
@@ -101,8 +101,8 @@ function summarizeRuns(events: FeedEvent[]): string | undefined {
   const skipped = events.filter(({ kind }) => kind === "run_skipped").length;
   if (ended.length + skipped < 2) return ended[0]?.reason?.message;
   const totals = ["succeeded", "failed", "cancelled"].map((outcome) => [ended.filter(({ message }) => message.endsWith(outcome)).length, outcome] as const);
-  const parts = [...totals, [skipped, "skipped"] as const].filter(([n]) => n > 0).map((part) => part.join(" "));
-  return `${count(ended.length + skipped, "run", "runs")}: ${parts.join(", ")}`;
+  const parts = [...totals, [skipped, "skipped"] as const].filter(([n]) => n > 0);
+  return parts.length === 1 ? parts[0]?.join(" runs ") : `${ended.length + skipped} runs: ${parts.map((part) => part.join(" ")).join(", ")}`;
 }
 
 /** Describes a group by its most significant event. */
@@ -112,7 +112,7 @@ export function summarize({ category, events, latest }: EventGroup): Summary {
   const text = isReplicaEvent(headline) ? `${headline.subject.split("/").at(-1)}: ${headline.message}` : eventText(headline);
   const tone = eventTone(headline);
   if (category === "runs") return { text, tone, detail: summarizeRuns(events) };
-  if (category === "deployment" && (tone === "bad" || tone === "warn")) return { text, tone, detail: events.findLast((event) => event.reason && !isReplicaEvent(event))?.reason?.message };
+  if (category === "deployment" && (tone === "bad" || tone === "warn")) return { text, tone, detail: pastCause(events.findLast((event) => event.reason && !isReplicaEvent(event))?.reason?.message) };
   // A later success must not hide earlier failures.
   const noteworthy = failures.some((failure) => failure !== headline);
   return { text, tone, detail: noteworthy ? count(failures.length, "failure", "failures") : undefined };

@@ -91,17 +91,18 @@ function Checklist({ status, onDismiss }: { status: Status; onDismiss: () => voi
   );
   return (
     <Card title="Setup checklist" description={progress} actions={dismiss}>
-      <ol className="space-y-2.5 text-sm">
-        {steps.map(({ title, text, link, done }, index) => (
-          <li key={title} className="flex gap-2.5">
-            <StepMarker number={index + 1} done={done} />
-            <div className="pt-0.5 text-soft">
-              {done ? title : <Link {...link} className="name-link">{title}</Link>}
-              {!done && <p>{text}</p>}
-            </div>
-          </li>
-        ))}
-      </ol>
+      <ul className="space-y-3 text-sm">
+        {steps
+          .filter(({ done }) => !done)
+          .map(({ title, text, link }) => (
+            <li key={title}>
+              <Link {...link} className="link font-medium">
+                {title}
+              </Link>
+              <p className="text-soft">{text}</p>
+            </li>
+          ))}
+      </ul>
     </Card>
   );
 }

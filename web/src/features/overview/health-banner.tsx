@@ -108,7 +108,7 @@ function ProblemRow({ problem, showTrend }: { problem: ProblemGroup; showTrend: 
         {subjects.length > 1 ? (
           <span className="font-medium">{title}</span>
         ) : (
-          <Link {...subject.link} className="name-link truncate leading-6">
+          <Link {...subject.link} className="name-link truncate leading-6 lg:min-w-40">
             {subject.name}
           </Link>
         )}
@@ -118,7 +118,7 @@ function ProblemRow({ problem, showTrend }: { problem: ProblemGroup; showTrend: 
         {showTrend && memoryOf && <MemoryTrend source={memoryOf} />}
         <Subjects problem={problem} />
       </div>
-      <span className="flex justify-end md:min-w-28">
+      <span className="grid md:min-w-32">
         <ActionButton action={action} size="sm" />
       </span>
     </li>

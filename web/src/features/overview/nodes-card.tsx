@@ -1,30 +1,22 @@
 import type { Node, Page } from "../../api/types";
-import { bytes, cores, outOf, share } from "../../lib/format";
-import { StatusBadge } from "../../ui/badge";
 import { Card } from "../../ui/card";
 import type { Column } from "../../ui/columns";
 import { Table } from "../../ui/data-table";
 import { EmptyState } from "../../ui/empty-state";
-import { Meter } from "../../ui/meter";
 import { Loaded, useGet } from "../../ui/query";
+import { NodeStatusBadge, ReservationMeter } from "../nodes/status";
 import { NodeLink } from "../workloads/links";
 import { ViewAll } from "./view-all";
 
 const MAX_NODES = 6;
 const QUERY = { page_size: MAX_NODES, order_by: "phase,cpu_reserved desc,name", fields: "id,name,pool,phase,cordoned,drain,cpu,cpu_reserved,memory,memory_reserved,copies" };
 
-function nodeStatus({ phase, drain, cordoned }: Node): string {
-  if (phase === "down") return "down";
-  if (drain) return drain.done_at ? "drained" : "draining";
-  return cordoned ? "cordoned" : "up";
-}
-
 const COLUMNS: Column<Node>[] = [
   { header: "Name", cell: ({ name }) => <NodeLink name={name} /> },
-  { header: "Status", cell: (node) => <StatusBadge status={nodeStatus(node)} /> },
+  { header: "Status", cell: (node) => <NodeStatusBadge node={node} /> },
   { header: "Pool", showFrom: "md", cell: ({ pool }) => <span className="text-soft">{pool}</span> },
-  { header: "CPU reserved", showFrom: "md", width: "10rem", cell: ({ cpu, cpu_reserved }) => <Meter value={share(cpu_reserved, cpu)} label={`${outOf(cpu_reserved, cpu, cores)} reserved`} /> },
-  { header: "Memory reserved", showFrom: "md", width: "10rem", cell: ({ memory, memory_reserved }) => <Meter value={share(memory_reserved, memory)} label={`${outOf(memory_reserved, memory, bytes)} reserved`} /> },
+  { header: "CPU reserved", showFrom: "md", width: "10rem", cell: (node) => <ReservationMeter capacity={node} resource="cpu" /> },
+  { header: "Memory reserved", showFrom: "md", width: "10rem", cell: (node) => <ReservationMeter capacity={node} resource="memory" /> },
   { header: "Replicas", align: "right", cell: ({ copies }) => copies },
 ];
 

@@ -16,6 +16,7 @@ const Welcome = lazy(() => import("./get-started").then((module) => ({ default: 
 
 function describe({ ready, desired, workloads }: Totals, scope: string): string {
   if (workloads === 0) return `There are no workloads in ${scope}.`;
+  if (desired === 0) return `${count(workloads, "workload is", "workloads are")} idle or stopped.`;
   return `${ready.toLocaleString("en")} of ${count(desired, "replica is", "replicas are")} ready in ${count(workloads, "workload", "workloads")}.`;
 }
 

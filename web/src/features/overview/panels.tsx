@@ -11,13 +11,13 @@ import { UsageCard } from "./usage-card";
 import { ViewAll } from "./view-all";
 
 const MAX_DEPLOYMENTS = 3;
-const ACTIVITY_ROWS = 12;
+const ACTIVITY_ROWS = 10;
 
 function ActiveDeployments({ scope }: { scope: Scope }) {
   const deployments = useGet<Page<Deployment>>("/v1/deployments", { ...scope, page_size: MAX_DEPLOYMENTS, filter: "NOT ended_at:*" });
   const { items = [], next_page_token: more } = deployments.data ?? {};
   const title = "Deployments in progress";
-  const viewAll = <ViewAll link={{ to: "/deployments", search: more ? { state: "active" } : {} }}>{more ? "All in progress" : "All deployments"}</ViewAll>;
+  const viewAll = <ViewAll link={{ to: "/deployments", search: more ? { state: "running" } : {} }}>{more ? "All in progress" : "All deployments"}</ViewAll>;
   if (items.length === 0) {
     return (
       <Card title={title} actions={viewAll} flush>

@@ -28,8 +28,8 @@ function Comparison({ deployment }: { deployment: Deployment }) {
   const { traffic, from_release: previous, release, id } = deployment;
   if (!traffic) return null;
   const sides = [
-    { name: previous ? `Release ${previous} (stable)` : "Stable", counts: traffic.old, colour: "bg-chart-1" },
-    { name: `Release ${release} (${deployment.strategy === "canary" ? "canary" : "new"})`, counts: traffic.new, colour: "bg-chart-3" },
+    { name: previous ? `Release ${previous} (stable)` : "Stable", counts: traffic.old, colour: "bg-chart-2" },
+    { name: `Release ${release} (${deployment.strategy === "canary" ? "canary" : "new"})`, counts: traffic.new, colour: "bg-chart-1" },
   ];
   return (
     <li className="@container space-y-3 p-4">

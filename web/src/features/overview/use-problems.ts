@@ -6,7 +6,7 @@ import { all, any, is } from "../../lib/filter";
 import { LATE_MS } from "../../lib/phases";
 import { isRefused, useGet } from "../../ui/query";
 import { useNow } from "../../ui/time";
-import { HEALTH_FIELDS, NEEDS_ATTENTION_FILTER } from "../workloads/health";
+import { HEALTH_FIELDS, NEEDS_ATTENTION_FILTER, workloadHealth } from "../workloads/health";
 import { backupProblem, controlPlaneProblem, nodeConditionProblem, nodeDownProblem } from "./cluster-problems";
 import { groupProblems, type Problem } from "./problem";
 import { memoryProblem, restartProblem, runProblem, waitingProblem, workloadProblem } from "./workload-problems";
@@ -24,7 +24,7 @@ const USAGE_REFRESH_MS = 15_000;
 const WORKLOAD_FIELDS = `${HEALTH_FIELDS},reason.title,reason.hint,deployment.release,deployment.reason.title,deployment.reason.hint`;
 const items = <T>({ data }: { data?: Page<T> }) => data?.items ?? [];
 
-/** Returns the problems of the cluster and of the workloads in `scope`, worst first. */
+/** Returns the problems in `scope`, worst first. Nodes that are down always count, and other warnings of the cluster only without a scope. */
 export function useProblems(scope: Scope) {
   const now = useNow(MINUTE_MS);
   const ago = (ms: number) => `"${new Date(now - ms).toISOString()}"`;
@@ -47,17 +47,20 @@ export function useProblems(scope: Scope) {
   const usage = useGet<UsageList>("/v1/usage", { ...scope, of: "allocations", by: "tight", limit: 5 }, USAGE_REFRESH_MS);
 
   const down = items(nodes).filter(({ phase }) => phase === "down");
-  const workloads = [...items(failing), ...items(rolledBack)];
+  // A job whose latest run failed is degraded, but the run describes the problem better.
+  const failedJobs = new Set(items(jobs).map(address));
+  const workloads = [...items(failing), ...items(rolledBack)].filter((workload) => !(failedJobs.has(address(workload)) && workloadHealth(workload).state === "degraded"));
   const lostWith = (node: Node) => workloads.filter(({ reason }) => lostNode(reason) === node.name);
   const explained = new Set(down.flatMap(lostWith).map(address));
   const byWorkload = [...workloads.map(workloadProblem), ...items(jobs).map(runProblem), ...items(restarting).map(restartProblem)];
+  const warnings = [...(cluster.data?.warnings ?? []).map(controlPlaneProblem), ...items(nodes).filter(({ phase }) => phase !== "down").map(nodeConditionProblem)];
   const problems = [
     // Only the first problem of each workload is kept.
     ...byWorkload.filter((problem) => problem && !explained.has(problem.id) && byWorkload.find((other) => other?.id === problem.id) === problem),
-    ...items(nodes).map((node) => (node.phase === "down" ? nodeDownProblem(node, lostWith(node)) : nodeConditionProblem(node))),
+    ...down.map((node) => nodeDownProblem(node, lostWith(node))),
     ...items(backups).map(backupProblem),
     ...items(waiting).map(waitingProblem),
-    ...(cluster.data?.warnings ?? []).map(controlPlaneProblem),
+    ...(scope.project || scope.environment ? [] : warnings),
     ...(usage.data?.items ?? []).map(memoryProblem),
   ].filter((problem): problem is Problem => !!problem);
 

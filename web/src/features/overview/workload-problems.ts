@@ -5,6 +5,7 @@ import type { Allocation, Deployment, Job, Key, Reason, UsageRow, Workload } fro
 import { causeOf } from "../../lib/causes";
 import { bytes, count, outOf, share } from "../../lib/format";
 import { TIGHT } from "../../lib/phases";
+import { pastCause } from "../events/events";
 import { type HealthState, workloadHealth } from "../workloads/health";
 import { type WorkloadTab, workloadLink } from "../workloads/links";
 import { type Problem, SEVERITY, type Subject } from "./problem";
@@ -57,6 +58,7 @@ export function workloadProblem(workload: Workload): Problem | undefined {
   const { deployment } = workload;
   const reason = [workload.reason, deployment?.reason].find((candidate) => candidate?.message === message);
   const refusals = summarizeRefusals(reason?.detail);
+  const cause = refusals ?? message?.replace(/^crash loop: /, "");
   const diagnose = state === "crash_looping" ? { label: "View logs", link: workloadLink(workload, { tab: "logs" }) } : { label: "Diagnose", link: workloadLink(workload, { tab: "diagnosis" }) };
   return {
     id: address(workload),
@@ -65,7 +67,7 @@ export function workloadProblem(workload: Workload): Problem | undefined {
     label,
     predicate: description.one,
     subject: workloadSubject(workload),
-    message: failing ? (refusals ?? message ?? `${workload.copies_ready} of ${workload.copies_wanted} replicas are ready`) : [`Release ${deployment?.release} failed`, refusals ?? message].filter(Boolean).join(": "),
+    message: failing ? (cause ?? `${workload.copies_ready} of ${workload.copies_wanted} replicas are ready`) : [`Release ${deployment?.release} failed`, pastCause(cause)].filter(Boolean).join(": "),
     hint: refusals ? "Lower the resource requests, relax the placement rules or add a node." : (description.hint ?? reason?.hint),
     action: failing || !deployment ? diagnose : { label: "View deployment", link: deploymentLink(deployment.id) },
     shared: { cause: `${state} ${causeOf(reason, address(workload))}`, title: `workloads ${description.many}`, message: reason?.title, action: VIEW_WORKLOADS },
@@ -97,7 +99,7 @@ export function runProblem({ project, environment, workload, last_run: run }: Jo
   return {
     id: name,
     severity: SEVERITY.failedRun,
-    tone: "warn",
+    tone: "bad",
     label: "Run failed",
     predicate: "failed its latest run",
     subject: { name, link },
@@ -120,7 +122,7 @@ export function waitingProblem(deployment: Deployment): Problem {
     subject: { name: address(deployment), link },
     message: [`Release ${deployment.release}`, deployment.reason?.message].filter(Boolean).join(": "),
     action: { label: "Review deployment", link },
-    shared: { cause: label, title: `deployments are ${state}`, action: { label: "View deployments", link: { to: "/deployments", search: { state: "active" } } } },
+    shared: { cause: label, title: `deployments are ${state}`, action: { label: "View deployments", link: { to: "/deployments", search: { state: "running" } } } },
   };
 }
 

@@ -1,0 +1,77 @@
+// The overview's health banner and activity feed, and the pages of jobs and events.
+import assert from "node:assert/strict";
+import { mkdirSync, writeFileSync } from "node:fs";
+import { join } from "node:path";
+import { noViolations, until } from "../harness.mjs";
+
+const ON_DEMAND = 'runs = { on = "request" }\ncpu = 0.02\nmemory = "16M"';
+
+function deploy(world, project, sections, ...flags) {
+  const dir = join(world.dir, project);
+  mkdirSync(dir, { recursive: true });
+  writeFileSync(join(dir, "optimus.toml"), `project = "${project}"\n${sections}\n`);
+  const { status, stderr } = world.cli("deploy", ...flags, dir);
+  assert.equal(status, 0, stderr);
+}
+
+const remove = (world, address) => world.cli("rm", "--yes", address);
+
+export async function healthBannerLeadsWithWorstProblem(world, page) {
+  const health = page.getByRole("region", { name: "Health" });
+  try {
+    deploy(world, "health", `[job.broken]\nrun = "exit 3"\n${ON_DEMAND}`);
+    await page.goto(`${world.origin}/?project=health`);
+    await health.getByRole("heading", { name: "No problems detected" }).waitFor();
+
+    world.cli("run", "health/dev/broken");
+    await health.getByRole("heading", { name: "health/dev/broken failed its latest run" }).waitFor();
+
+    // The worse problem takes the lead at once, long before its deployment's deadline.
+    deploy(world, "health", '[service.huge]\nrun = "sleep 600"\ncpu = 0.02\nmemory = "900G"', "--no-wait");
+    await health.getByRole("heading", { name: "health/dev/huge is unschedulable" }).waitFor();
+    await health.getByText(/^0 of \d+ nodes? fits?: .*insufficient memory/).waitFor();
+    await health.getByRole("listitem").filter({ hasText: "Run failed" }).getByRole("link", { name: "health/dev/broken" }).waitFor();
+    await page.getByRole("link", { name: "Replicas ready: 0 of 1" }).waitFor();
+    await noViolations(page, "the overview with problems");
+    await health.getByRole("link", { name: "Diagnose" }).click();
+    await page.waitForURL(/\/services\/health\/dev\/huge\?.*tab=diagnosis/);
+
+    await page.goto(`${world.origin}/?project=health&environment=staging`);
+    await health.getByText("There are no workloads in health/staging.").waitFor();
+  } finally {
+    remove(world, "health/dev/huge");
+    remove(world, "health/dev/broken");
+  }
+}
+
+export async function activityGroupsJobRuns(world, page) {
+  try {
+    deploy(world, "feed", `[job.greet]\nrun = "true"\n${ON_DEMAND}`);
+    await page.goto(`${world.origin}/jobs?project=feed`);
+    await page.getByRole("link", { name: "greet" }).click();
+    for (const number of [1, 2]) {
+      await page.getByRole("button", { name: "Run now" }).click();
+      await page.getByRole("dialog").getByText("This will start a run of greet.").waitFor();
+      await page.getByRole("dialog").getByRole("button", { name: "Run now" }).click();
+      await page.getByRole("row").filter({ hasText: `#${number}` }).getByText("Succeeded").waitFor();
+    }
+
+    await page.getByRole("link", { name: "Overview" }).click();
+    const rows = page.getByRole("list", { name: "Activity" }).locator(":scope > li");
+    const runs = rows.filter({ hasText: "2 runs succeeded" });
+    await runs.waitFor();
+    assert.equal(await rows.filter({ hasText: /Run \d/ }).count(), 1, "all runs share one row");
+    assert.equal(await rows.filter({ hasText: "Release 1 is deployed" }).count(), 1, "the deployment has one row");
+    await runs.getByRole("button", { name: /^\d+ events$/ }).click();
+    await runs.getByText("Run 1 succeeded").waitFor();
+    await noViolations(page, "an expanded activity row");
+
+    await page.getByRole("link", { name: "All events" }).click();
+    await page.getByRole("group", { name: "Type" }).getByRole("button", { name: "Jobs" }).click();
+    await page.getByRole("searchbox", { name: "Search events" }).fill("succeeded");
+    await page.waitForURL(/find=succeeded/);
+    await until("the two finished runs", async () => (await page.locator("tr[data-index]").count()) === 2);
+  } finally {
+    remove(world, "feed/dev/greet");
+  }
+}
