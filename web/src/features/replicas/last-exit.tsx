@@ -31,8 +31,8 @@ export function LastExit({ replica }: { replica: Allocation }) {
     <Card title={exit ? "Last exit" : "Last log lines"} actions={<ActionButton size="sm" action={{ label: "View logs", needs: ["logs", replica], link: replicaLink(replica, "logs") }} />}>
       {exit && (
         <p className="mb-3">
-          <span className="font-semibold">{exitText(exit)}</span>{" "}
-          <span className="text-soft">
+          <span className="font-semibold">{exitText(exit)}</span>
+          <span className="block text-sm text-soft">
             <Time at={exit.at} />, after running for {took(milliseconds(exit.ran_for))}
           </span>
         </p>

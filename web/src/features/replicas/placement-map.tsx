@@ -1,7 +1,6 @@
 import { Link } from "@tanstack/react-router";
 import { workloadPath } from "../../api/client";
 import type { Allocation, Page, Workload } from "../../api/types";
-import { count } from "../../lib/format";
 import { Card } from "../../ui/card";
 import { useGet } from "../../ui/query";
 import { NodeLink } from "../workloads/links";
@@ -14,16 +13,16 @@ const MAX_REPLICAS = 500;
 const MAX_LABELLED = 60;
 const FIELDS = "id,project,environment,workload,name,index,release,node_name,phase,ready,desired_run";
 
-/** Shows how a workload's replicas are spread over the nodes. */
+/** Shows how a workload's replicas are spread over the nodes, if there are several. */
 export function PlacementMap({ workload }: { workload: Workload }) {
   const page = useGet<Page<Allocation>>(`${workloadPath(workload)}/allocations`, { page_size: MAX_REPLICAS, fields: FIELDS }).data;
-  if (!page?.items.length) return null;
-  const replicas = page.items;
+  const replicas = page?.items ?? [];
   const nodes = [...new Set(replicas.map(({ node_name }) => node_name ?? ""))].sort();
+  if (nodes.length < 2) return null;
   const states = replicas.map(replicaState);
   const summary = [...new Set(states)].sort().map((state) => `${states.filter((other) => other === state).length} ${state}`);
   return (
-    <Card title="Placement" description={`${summary.join(", ")} on ${count(nodes.length, "node", "nodes")}`} footer={page.next_page_token && `Showing the first ${replicas.length} replicas.`}>
+    <Card title="Placement" description={`${summary.join(", ")} on ${nodes.length} nodes`} footer={page?.next_page_token && `Showing the first ${replicas.length} replicas.`}>
       <ul className="grid grid-cols-[repeat(auto-fill,minmax(14rem,1fr))] gap-3">
         {nodes.map((node) => (
           <li key={node} className="min-w-0 rounded-md border border-line bg-subtle/50 p-3">

@@ -1,5 +1,5 @@
 import { Link, useLocation, useNavigate, useSearch } from "@tanstack/react-router";
-import { lazy, Suspense } from "react";
+import { lazy, Suspense, useEffect, useRef } from "react";
 import { workloadPath } from "../../api/client";
 import { useMay } from "../../api/me";
 import type { Allocation, Page, Workload } from "../../api/types";
@@ -20,12 +20,14 @@ import { RangePicker } from "../metrics/range-picker";
 import { ReplicaMetrics } from "../metrics/workload-metrics";
 import { ReplicaDiagnosis } from "../service/diagnosis";
 import { Endpoint } from "../service/endpoints";
+import { Sentence } from "../service/problem";
 import { ReplicaTerminal } from "../terminal/terminal";
 import { NodeLink, workloadLink } from "../workloads/links";
 import { type ReplicaView, replicaLink, signalAction, terminalAction } from "./actions";
 import { ReplicaStatus, RoleTag } from "./badges";
 import { HealthChecks } from "./health-checks";
 import { LastExit } from "./last-exit";
+import { activeRollout } from "./replicas";
 
 const LogViewer = lazy(async () => ({ default: (await import("../logs/log-viewer")).LogViewer }));
 
@@ -79,6 +81,11 @@ function MissingReplica({ workload, reference }: { workload: Workload; reference
 function Replica({ workload, replica }: ReplicaProps) {
   const navigate = useNavigate();
   const view = selectedOption<ReplicaView>(VIEWS, useSearch({ strict: false }).view);
+  const heading = useRef<HTMLHeadingElement>(null);
+  // The link that led here is gone, and took the focus with it.
+  useEffect(() => {
+    if (document.activeElement === document.body) heading.current?.focus({ preventScroll: true });
+  }, []);
   const showLogs = (since: Date) => void navigate({ to: ".", search: (current) => ({ ...current, view: "logs", since: since.toISOString() }) });
   return (
     <>
@@ -87,7 +94,9 @@ function Replica({ workload, replica }: ReplicaProps) {
           <Link {...workloadLink(workload, { tab: "replicas" })} aria-label="All replicas" title="All replicas" className={buttonClass("ghost", "sm")}>
             <Icon name="left" />
           </Link>
-          <h2 className="min-w-0 text-lg font-semibold break-words">{replica.name}</h2>
+          <h2 ref={heading} tabIndex={-1} className="min-w-0 text-lg font-semibold break-words outline-none">
+            {replica.name}
+          </h2>
           <ReplicaStatus replica={replica} />
           <RoleTag release={replica.release} deployment={workload.deployment} />
         </div>
@@ -100,7 +109,7 @@ function Replica({ workload, replica }: ReplicaProps) {
             <ReplicaMetrics workload={workload} replica={replica.id} name={replica.name} onShowLogs={showLogs} />
           </Card>
         )}
-        {view === "logs" && <LogViewer workload={workload} replica={replica.id} />}
+        {view === "logs" && <LogViewer workload={workload} replica={activeRollout(workload.deployment) ? replica.id : replica.name} />}
         {view === "terminal" && <Terminal workload={workload} replica={replica} />}
         {view === "diagnosis" && <ReplicaDiagnosis replica={replica} />}
       </Suspense>
@@ -113,7 +122,7 @@ function Details({ replica }: { replica: Allocation }) {
   return (
     <>
       {!replica.ready && reason && (
-        <Banner tone={replica.last_exit ? "bad" : "busy"} title={<span className="block first-letter:uppercase"><Message>{reason.message}</Message></span>}>
+        <Banner tone={replica.last_exit ? "bad" : "busy"} title={<Sentence>{reason.message}</Sentence>}>
           <Message>{reason.hint}</Message>
         </Banner>
       )}

@@ -32,7 +32,7 @@ function usePendingRows(workload?: Workload): Allocation[] {
 function statusDetail({ node, ready, reason, last_exit }: Allocation): string {
   if (!node) return "Unschedulable";
   if (!ready && reason) return humane(reason.message);
-  return last_exit ? `Last exit: ${exitText(last_exit)}` : "";
+  return last_exit ? `Last run: ${exitText(last_exit)}` : "";
 }
 
 /** Lists the replicas of a workload, or those on a node. Place it in a flush card. */
@@ -78,6 +78,7 @@ export function ReplicaTable({ workload, node }: { workload?: Workload; node?: s
       label="Replicas"
       path={workload ? `${workloadPath(workload)}/allocations` : "/v1/allocations"}
       query={{ node }}
+      order={workload ? undefined : "project,environment,workload,index"}
       leadingRows={pending}
       rowKey={({ id }) => id}
       columns={columns}

@@ -37,9 +37,11 @@ export function OverviewTab({ workload }: { workload: Workload }) {
       {placement && <FailedChecks placement={placement} limit={MAX_CHECKS} />}
       {/* A blocked deployment would repeat the scheduler's refusals. */}
       {deployment && !isOver(deployment.phase) && !unschedulable && <RolloutCard deployment={deployment} />}
-      <Card title="Resource usage" description="All replicas, last 30 minutes" actions={tabLink("metrics", "View metrics", "ghost")}>
-        <WorkloadTotals workload={workload} />
-      </Card>
+      {(!unschedulable || workload.copies_running > 0) && (
+        <Card title="Resource usage" description="All replicas, last 30 minutes" actions={tabLink("metrics", "View metrics", "ghost")}>
+          <WorkloadTotals workload={workload} />
+        </Card>
+      )}
       <EnvironmentTopology project={project} environment={environment} highlight={workload.workload} />
       <Card title="Recent activity" actions={tabLink("events", "View all events", "ghost")} flush>
         <ActivityFeed workload={workload} limit={MAX_EVENTS} />
@@ -76,7 +78,7 @@ function Stats({ workload }: { workload: Workload }) {
         }
       />
       <Stat label="Restarts" value={restarts} tone={restarts > 0 ? "warn" : undefined} detail="Of the current replicas" />
-      <Stat label="Limits per replica" value={bytes(spec.resources.memory_limit)} detail={`${cores(spec.resources.cpu)}, ${bytes(spec.resources.memory_request)} reserved`} />
+      <Stat label="Replica limits" value={bytes(spec.resources.memory_limit)} detail={`of memory, and ${cores(spec.resources.cpu)}`} />
     </StatGrid>
   );
 }

@@ -44,7 +44,7 @@ export function ProblemBanner({ workload, hasTable, action }: { workload: Worklo
   const { state, label, tone, needsAttention } = workloadHealth(workload);
   const reason = mainReason(workload);
   const deployment = tone === "warn" ? workload.deployment : undefined;
-  const title = deployment ? `${label}: release ${deployment.release}` : needsAttention ? `${label}: ${workload.copies_ready} of ${count(workload.copies_wanted, "replica", "replicas")} ready` : <Sentence>{reason?.title ?? label}</Sentence>;
+  const title = deployment ? `${label}: release ${deployment.release}` : needsAttention ? `${label}: ${workload.copies_ready}/${workload.copies_wanted} replicas ready` : <Sentence>{reason?.title ?? label}</Sentence>;
   const deploymentLink = deployment && (
     <Link to="/deployments/$id" params={{ id: deployment.id }} className={buttonClass()}>
       View deployment

@@ -50,7 +50,7 @@ export function NodeCard({ node, highlighted, complete }: NodeCardProps) {
     return (
       <a href={first} target="_blank" rel="noreferrer" style={style} className={`${FRAME} border-line-strong hover:bg-subtle`}>
         <Summary icon="globe" title={first.replace(/^\w+:\/\//, "")}>
-          {others.length > 0 ? `+${others.length} more` : "Endpoint"}
+          {others.length > 0 ? `and ${others.length} more` : "Endpoint"}
           <span className="sr-only">, entry point of {node.name}</span>
           <Icon name="external" className="ml-auto size-3" />
         </Summary>
