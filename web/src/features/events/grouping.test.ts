@@ -63,6 +63,11 @@ test("crashes after a deployment are one row that a restart does not hide", () =
   expect(rows([...crash(0), ...crash(7200)])).toHaveLength(2);
 });
 
+test("deleting a workload is one row", () => {
+  const entries: Entry[] = [[0, "workload_stopped", "web", "being removed on request"], [1, "copy_stopped", "web-0", "stopped"], [2, "workload_removed", "web", "removed"]];
+  expect(rows(entries)).toEqual([{ events: 3, text: "Removed", tone: "idle" }]);
+});
+
 test("all runs of a job are one row with their totals", () => {
   expect(rows([...run(1, "succeeded"), ...run(2, "failed"), ...run(3, "succeeded")])).toEqual([{ events: 9, text: "Run 3 succeeded", tone: "good", detail: "3 runs: 2 succeeded, 1 failed" }]);
 });

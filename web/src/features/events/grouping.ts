@@ -62,6 +62,7 @@ function findCause(event: FeedEvent, groups: EventGroup[]) {
 function findGroup(event: FeedEvent, category: Category, groups: EventGroup[]) {
   if (category === "deployment") return findDeployment(event, groups);
   if (category === "runs") return groups.find((group) => group.category === "runs");
+  if (event.kind === "workload_removed") return groups.findLast(({ events }) => events[0]?.message.startsWith("being removed") && !events.some(({ kind }) => kind === event.kind));
   if (category === "change" || category === "other") return undefined;
   const cause = category === "replicas" ? findCause(event, groups) : undefined;
   const last = groups.findLast((group) => group.category !== "other" && (category === "backup") === (group.category === "backup"));
