@@ -99,7 +99,7 @@ function Members({ workload, roles }: AccessProps) {
               columns={[
                 { header: "Role", cell: ({ role }) => <span className="font-medium">{role.name}</span> },
                 { header: "Members", cell: ({ members }) => <MemberList members={members} disabled={disabled} /> },
-                { header: "Permissions", cell: ({ role }) => <RolePermissions role={role} /> },
+                { header: "Permissions", showFrom: "md", cell: ({ role }) => <RolePermissions role={role} /> },
               ]}
             />
           )}
@@ -116,7 +116,7 @@ function MemberList({ members, disabled }: { members: Binding[]; disabled: Reado
     <ul className="min-w-32 space-y-1 wrap-anywhere">
       {members.slice(0, MAX_MEMBERS_PER_ROLE).map((binding) => (
         <li key={binding.id}>
-          {binding.user ?? binding.group} {!binding.user && <Tag>group</Tag>} <span className="text-soft">{scopeText(binding)}</span> {binding.user && disabled.has(binding.user) && <Tag tone="warn">disabled</Tag>}
+          {binding.user ?? binding.group} {!binding.user && <Tag>group</Tag>} <span className="text-soft">in {binding.project ? scopeText(binding) : "all projects"}</span> {binding.user && disabled.has(binding.user) && <Tag tone="warn">disabled</Tag>}
         </li>
       ))}
       {members.length > MAX_MEMBERS_PER_ROLE && <li className="text-soft">and {(members.length - MAX_MEMBERS_PER_ROLE).toLocaleString("en")} more</li>}

@@ -7,6 +7,7 @@ test("unauthenticated callers are shown as anonymous", () => {
 
 test("a result keeps its whole reason", () => {
   expect(parseResult("refused: invalid name: too long")).toEqual({ label: "Rejected", tone: "warn", reason: "invalid name: too long" });
+  expect(["answered 201", "answered 404"].map((result) => parseResult(result).label)).toEqual(["Succeeded", "Rejected"]);
   expect(parseResult("something new").reason).toBe("something new");
 });
 

@@ -14,6 +14,9 @@ const OUTCOMES: Record<string, { label: string; tone: Tone }> = {
 
 /** Splits a result such as `denied: REASON` into its outcome and reason. */
 export function parseResult(result: AuditRecord["result"]): { label: string; tone: Tone; reason: string } {
+  // A request that does not change the cluster's state records only its HTTP status.
+  const status = /^answered (\d+)$/.exec(result)?.[1];
+  if (status) return Number(status) < 400 ? parseResult("done") : parseResult(`refused: HTTP ${status}`);
   const [outcome = "", ...reason] = result.split(": ");
   const known = OUTCOMES[outcome];
   return known ? { ...known, reason: reason.join(": ") } : { label: "Other", tone: "idle", reason: result };
@@ -22,5 +25,5 @@ export function parseResult(result: AuditRecord["result"]): { label: string; ton
 /** Shortens an API path to the name of its object, such as `shop/prod/web`. */
 export function targetName(object: string): string {
   if (!object.startsWith("/v1/")) return object;
-  return object.replace(/^\/v1\/(?:projects\/([^/]+)\/envs\/([^/]+)(?:\/workloads(?=\/))?)?/, (_, project, environment) => (project ? `${project}/${environment}` : "")).replace(/:[a-z-]+$/, "");
+  return object.replace(/^\/v1\/(?:projects\/([^/]+)\/envs\/([^/]+)(?:\/workloads(?=\/))?)?/, (_, project, environment) => (project ? `${project}/${environment}` : "")).replace(/^deploy: |:[a-z-]+$/, "");
 }

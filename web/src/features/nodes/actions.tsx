@@ -1,6 +1,7 @@
 import { nodePath, optimus } from "../../api/client";
 import type { Needs } from "../../api/me";
 import type { DrainPreview, Node } from "../../api/types";
+import { count } from "../../lib/format";
 import { statusLabel } from "../../lib/phases";
 import type { Action } from "../../ui/action";
 import { Tag } from "../../ui/badge";
@@ -33,23 +34,33 @@ function DrainOutcome({ replica: { to, fate, reason } }: { replica: DrainPreview
 
 function DrainPlan({ name }: { name: string }) {
   return (
-    <div className="overflow-clip rounded-lg border border-line *:max-h-72">
-      <Loaded of={useGet<DrainPreview>(`${nodePath(name)}:preview-drain`)}>
-        {({ copies }) => (
-          <Table
-            label="Drain preview"
-            rows={copies.map((replica, index) => ({ ...replica, index }))}
-            // A canary has the same name as a stable replica.
-            rowKey={(replica) => String(replica.index)}
-            empty={<EmptyState title="No replicas on this node" />}
-            columns={[
-              { header: "Replica", cell: (replica) => <span className="font-medium md:whitespace-nowrap">{replica.copy}</span> },
-              { header: "Outcome", cell: (replica) => <DrainOutcome replica={replica} /> },
-            ]}
-          />
-        )}
-      </Loaded>
-    </div>
+    <Loaded of={useGet<DrainPreview>(`${nodePath(name)}:preview-drain`)}>
+      {({ copies: replicas }) => {
+        const blocked = replicas.filter((replica) => replica.fate === "waits").length;
+        return (
+          <>
+            {blocked > 0 && (
+              <Banner tone="warn" title={`${count(blocked, "replica", "replicas")} cannot be moved`}>
+                Replicas that cannot be moved will be stopped at the deadline.
+              </Banner>
+            )}
+            <div className="overflow-clip rounded-lg border border-line *:max-h-72">
+              <Table
+                label="Drain preview"
+                rows={replicas.map((replica, index) => ({ ...replica, index }))}
+                // A canary has the same name as a stable replica.
+                rowKey={(replica) => String(replica.index)}
+                empty={<EmptyState title="No replicas on this node" />}
+                columns={[
+                  { header: "Replica", cell: (replica) => <span className="font-medium md:whitespace-nowrap">{replica.copy}</span> },
+                  { header: "Outcome", cell: (replica) => <DrainOutcome replica={replica} /> },
+                ]}
+              />
+            </div>
+          </>
+        );
+      }}
+    </Loaded>
   );
 }
 

@@ -11,11 +11,11 @@ import { ReplicaCell, replicaState } from "../workloads/replica-count";
 import { NodeStatusBadge, ReservationMeter } from "./status";
 
 /** Replicas that are not ready come first, so the limit never hides a failure behind healthy ones. */
-const REPLICA_QUERY = { page_size: 30, order_by: "ready,name", fields: "id,project,environment,workload,name,desired_run,ready,phase" };
+const REPLICA_QUERY = { page_size: 30, order_by: "ready,name", fields: "id,project,environment,workload,name,desired_run,ready,phase,release,restarts" };
 
 export function NodeCards({ nodes }: { nodes: Node[] }) {
   return (
-    <ul className="grid grid-cols-[repeat(auto-fill,minmax(min(19rem,100%),1fr))] gap-3">
+    <ul className="grid grid-cols-[repeat(auto-fit,minmax(min(19rem,100%),1fr))] gap-3">
       {nodes.map((node) => (
         <NodeCard key={node.id} node={node} />
       ))}
@@ -45,7 +45,7 @@ function NodeCard({ node }: { node: Node }) {
         <ReservationMeter named capacity={node} resource="cpu" />
         <ReservationMeter named capacity={node} resource="memory" />
       </div>
-      <div ref={body} className="min-h-16 space-y-2 p-3" style={{ height: offscreenHeight }}>
+      <div ref={body} className="flex min-h-16 flex-wrap content-start gap-x-6 gap-y-2 p-3" style={{ height: offscreenHeight }}>
         {offscreenHeight === undefined && <Replicas node={node} />}
       </div>
     </li>
@@ -61,6 +61,8 @@ function Replicas({ node }: { node: Node }) {
     const workload = unhealthy.get(address(replica));
     const health = workload && workloadHealth(workload);
     const state = replicaState(replica);
+    // During a deployment, a canary has the same name as a stable replica.
+    const ambiguous = replicas.data?.items.some((other) => other.name === replica.name && address(other) === address(replica) && other.release !== replica.release);
     return (
       <Link
         key={replica.id}
@@ -70,7 +72,9 @@ function Replicas({ node }: { node: Node }) {
       >
         <ReplicaCell state={state} />
         <span className="truncate font-medium">{replica.name}</span>
+        {ambiguous && <span className="whitespace-nowrap">release {replica.release}</span>}
         {health && <span className="whitespace-nowrap">{health.label}</span>}
+        {!health && replica.restarts > 0 && <span className="whitespace-nowrap text-warn">{count(replica.restarts, "restart", "restarts")}</span>}
       </Link>
     );
   };
@@ -80,13 +84,13 @@ function Replicas({ node }: { node: Node }) {
         <>
           {items.length === 0 && <p className="text-sm text-soft">No replicas</p>}
           {[...new Set(items.map(scopeText))].sort().map((scope) => (
-            <div key={scope}>
+            <div key={scope} className="min-w-0">
               <p className="mb-1 truncate text-xs text-soft">{scope}</p>
               <div className="flex flex-wrap gap-1">{items.filter((replica) => scopeText(replica) === scope).map(chip)}</div>
             </div>
           ))}
           {next_page_token && (
-            <Link to="/nodes/$node" params={{ node: node.name }} className="link inline-block min-h-6 text-xs">
+            <Link to="/nodes/$node" params={{ node: node.name }} className="link min-h-6 self-end text-xs">
               View all replicas
             </Link>
           )}

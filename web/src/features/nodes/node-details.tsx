@@ -28,7 +28,7 @@ export function NodeDetails({ node }: { node: Node }) {
           ["Agent version", node.version],
           ["System", `${node.kernel}, ${node.arch}, cgroup ${node.cgroup}`],
           ["Drivers", node.drivers.join(", ")],
-          ["Host reservation", reserve && `${cores(reserve.cpu)}, ${bytes(reserve.memory)}`],
+          ["Host reservation", reserve && reserve.cpu + reserve.memory > 0 && `${cores(reserve.cpu)}, ${bytes(reserve.memory)}`],
           ["Devices", node.devices?.map(({ kind, holder }) => (holder ? `${kind} (used by ${holder})` : kind)).join(", ")],
           ["Volumes", node.volumes?.join(", ")],
           ["Clock skew", skew ? `${skew} ms` : undefined],

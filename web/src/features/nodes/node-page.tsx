@@ -75,7 +75,7 @@ function Stats({ node }: { node: Node }) {
     <StatGrid>
       <Stat label="Replicas" value={node.copies} detail={node.cordoned || node.phase === "down" ? "Not accepting new replicas" : "Accepting new replicas"} />
       <ReservationStats capacity={node} />
-      <Stat label="Disk used" value={bytes(Math.max(0, disk - free))} detail={`${outOf(free, disk, bytes)} free`}>
+      <Stat label="Disk" value={`${bytes(free)} free`} detail={`of ${bytes(disk)}`}>
         <Meter value={share(disk - free, disk)} label={`${outOf(free, disk, bytes)} free`} />
       </Stat>
     </StatGrid>

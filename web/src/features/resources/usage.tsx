@@ -16,8 +16,9 @@ import { SegmentedControl, selectedOption } from "../../ui/tabs";
 import { FleetCharts } from "../metrics/fleet-charts";
 import { FLEET_RANGES } from "../metrics/range";
 import { RangePicker } from "../metrics/range-picker";
+import { replicaLink } from "../replicas/actions";
 import { HealthBadge } from "../workloads/health-badge";
-import { NameCell, NodeLink, ReplicaLink, ScopeLabel, scopeText, workloadLink } from "../workloads/links";
+import { NameCell, NodeLink, ScopeLabel, scopeText, workloadLink } from "../workloads/links";
 import { useUnhealthyWorkloads, type WorkloadsByAddress } from "./unhealthy-workloads";
 
 const REFRESH_MS = 3_000;
@@ -69,7 +70,7 @@ function usageColumns(resource: "cpu" | "memory", ceiling: string): Column<Usage
   const meter = (row: UsageRow) => <Meter value={share(row[resource] ?? 0, row[`${resource}_limit`])} label={outOf(row[resource] ?? 0, row[`${resource}_limit`], format)} />;
   return [
     { header: name, align: "right", width: "6.5rem", cell: (row) => (row[resource] == null ? "–" : format(row[resource])) },
-    { header: `${name} ${ceiling}`, showFrom: "md", width: "9rem", cell: meter },
+    { header: `${name} / ${ceiling}`, showFrom: "md", width: "9rem", cell: meter },
   ];
 }
 
@@ -80,7 +81,10 @@ function replicaColumns(unhealthy: WorkloadsByAddress): Column<UsageRow>[] {
     return (
       <NameCell scope={allocation}>
         <span className="flex flex-wrap items-center gap-x-2">
-          <ReplicaLink replica={allocation} tab="metrics" /> {workload && <HealthBadge workload={workload} linked />}
+          <Link {...replicaLink(allocation, "metrics")} className="name-link whitespace-nowrap">
+            {allocation.name}
+          </Link>
+          {workload && <HealthBadge workload={workload} linked />}
         </span>
       </NameCell>
     );
