@@ -69,6 +69,15 @@ const diagnosticsField = StateField.define<DecorationSet>({
   provide: (field) => EditorView.decorations.from(field),
 });
 
+/** When typing replaces highlighted text, Chromium preserves its colour with an inline style, which the content security policy reports. */
+const replaceSelectionDirectly = EditorView.domEventHandlers({
+  beforeinput({ inputType, data }, view) {
+    if (inputType !== "insertText" || data === null || view.state.selection.main.empty) return false;
+    view.dispatch(view.state.replaceSelection(data), { userEvent: "input.type", scrollIntoView: true });
+    return true;
+  },
+});
+
 export interface EditorHandle {
   /** Focuses the editor and selects the text of an error. */
   reveal: (diagnostic: Diagnostic) => void;
@@ -100,12 +109,14 @@ export default function CodeEditor({ label, initialText, onChange, diagnostics, 
         lineNumbers(),
         highlightActiveLineGutter(),
         history(),
+        EditorView.lineWrapping,
         // Tab is not bound, so it moves the focus out of the editor.
         keymap.of([...defaultKeymap, ...historyKeymap]),
         StreamLanguage.define(toml),
         syntaxHighlighting(HIGHLIGHTING),
         THEME,
         diagnosticsField,
+        replaceSelectionDirectly,
         EditorView.contentAttributes.of({ "aria-label": label, tabindex: "0" }),
         EditorView.updateListener.of((update) => update.docChanged && reportChange(update.state.doc.toString())),
       ],

@@ -20,7 +20,8 @@ class Hello(http.server.BaseHTTPRequestHandler):
         self.end_headers()
         self.wfile.write(b"hello\\n")
 
-http.server.ThreadingHTTPServer(("", int(os.environ["PORT"])), Hello).serve_forever()
+port = int(os.environ["PORT"])
+http.server.ThreadingHTTPServer(("", port), Hello).serve_forever()
 ''']
 `,
   },

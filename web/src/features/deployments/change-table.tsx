@@ -18,16 +18,20 @@ export interface FieldChange {
 
 function Value({ field, value, className }: { field: string; value?: string | null; className: string }) {
   if (value == null) return <span className="whitespace-nowrap text-soft">Not set</span>;
-  return <code className={`rounded box-decoration-clone px-1 py-0.5 text-xs wrap-anywhere ${className}`}>{formatValue(field, value)}</code>;
+  return (
+    <div className="min-w-20">
+      <code className={`rounded box-decoration-clone px-1 py-0.5 text-xs wrap-anywhere ${className}`}>{formatValue(field, value)}</code>
+    </div>
+  );
 }
 
-/** Shows changed fields with their old and new values. `from` and `to` are the column headers. */
-export function ChangeTable({ label, rows, from, to }: { label: string; rows: FieldChange[]; from: string; to: string }) {
+/** Shows changed fields with their old and new values. `from` and `to` are the column headers. `neutral` omits the removed and added colours. */
+export function ChangeTable({ label, rows, from, to, neutral }: { label: string; rows: FieldChange[]; from: string; to: string; neutral?: boolean }) {
   const columns: Column<FieldChange>[] = [
     // Specs still store the replica count under its original name.
     { header: "Field", cell: ({ field }) => <code className="text-xs">{field === "copies" ? "replicas" : field}</code> },
-    { header: from, cell: (row) => <Value field={row.field} value={row.from} className="bg-bad-soft text-bad" /> },
-    { header: to, cell: (row) => <Value field={row.field} value={row.to} className="bg-good-soft text-good" /> },
+    { header: from, width: "35%", cell: (row) => <Value field={row.field} value={row.from} className={neutral ? "bg-subtle" : "bg-bad-soft text-bad"} /> },
+    { header: to, width: "35%", cell: (row) => <Value field={row.field} value={row.to} className={neutral ? "bg-subtle" : "bg-good-soft text-good"} /> },
   ];
   if (rows.some((row) => row.workload)) columns.unshift({ header: "Workload", cell: (row) => <span className="font-medium">{row.workload}</span> });
   return <Table label={label} rows={rows} rowKey={(row) => `${row.workload} ${row.field}`} columns={columns} />;

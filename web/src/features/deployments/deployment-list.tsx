@@ -28,7 +28,7 @@ const WORKLOAD_COLUMNS: Column<Deployment>[] = [
     cell: (row) => (
       <NameCell scope={row}>
         <Link {...deploymentLink(row.id)} className="name-link">
-          {row.workload} <span className="ml-1 font-normal text-soft">{releases(row)}</span>
+          {row.workload} <span className="ml-1 font-normal text-soft"><span className="max-xl:sr-only">release</span> {releases(row)}</span>
         </Link>
       </NameCell>
     ),
@@ -43,7 +43,7 @@ const RELEASE_COLUMNS: Column<Deployment>[] = [
 
 const COLUMNS: Column<Deployment>[] = [
   { header: "Status", width: "10.5rem", cell: (row) => <DeploymentBadge deployment={row} /> },
-  { header: "Details", showFrom: "md", width: "26%", cell: (row) => <span title={details(row)} className="text-soft">{details(row)}</span> },
+  { header: "Details", showFrom: "md", width: "22%", cell: (row) => <span title={details(row)} className="text-soft">{details(row)}</span> },
   { header: "Triggered by", showFrom: "xl", width: "7.5rem", cell: (row) => person(row.asked_by) },
   { header: "Duration", showFrom: "xl", align: "right", width: "6.5rem", cell: duration },
   { header: "Started", showFrom: "md", align: "right", width: "6.5rem", cell: (row) => <Time at={row.created_at} /> },

@@ -19,7 +19,7 @@ import { WorkloadLink, workloadLink } from "../workloads/links";
 import { primaryAndMenu } from "./actions";
 import { ReleaseChanges } from "./change-table";
 import { Comparison } from "./comparison";
-import { DeploymentBadge, deploymentStatus, duration, isRollingOut } from "./deployment";
+import { DeploymentBadge, deploymentStatus, duration, isRollingOut, useDeployment } from "./deployment";
 import { FailedReplicas, ReplicasCard } from "./replicas";
 import { rollbackAction } from "./rollback-action";
 import { CanaryStepper, StageStepper } from "./stepper";
@@ -27,7 +27,7 @@ import { WeightChart } from "./weight-chart";
 
 export function DeploymentPage() {
   const { id } = useParams({ from: "/shell/deployments/$id" });
-  const query = useGet<Deployment>(`/v1/deployments/${encodeURIComponent(id)}`);
+  const query = useDeployment(id);
   const deployment = query.data;
   const workload = useGet<Workload>(deployment && workloadPath(deployment)).data;
   const title = deployment ? `${deployment.workload}, release ${deployment.release}` : "Deployment";

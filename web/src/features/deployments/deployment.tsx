@@ -1,9 +1,21 @@
 /** Small helpers shared by every view of a deployment. */
 import type { LinkOptions } from "@tanstack/react-router";
+import { useState } from "react";
 import type { Deployment } from "../../api/types";
 import { took } from "../../lib/format";
 import { isOver, statusLabel } from "../../lib/phases";
 import { StatusBadge } from "../../ui/badge";
+import { useGet } from "../../ui/query";
+
+const POLL_MS = 2000;
+
+/** Loads a deployment, and polls it until it ends: phase changes and router metrics emit no events. */
+export function useDeployment(id: string) {
+  const [running, setRunning] = useState(false);
+  const query = useGet<Deployment>(`/v1/deployments/${encodeURIComponent(id)}`, {}, running ? POLL_MS : undefined);
+  if (running !== (query.isSuccess && !isOver(query.data.phase))) setRunning(!running);
+  return query;
+}
 
 export const deploymentLink = (id: string): LinkOptions => ({ to: "/deployments/$id", params: { id } });
 

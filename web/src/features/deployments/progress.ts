@@ -53,6 +53,7 @@ export function stages(deployment: ProgressInput, now: number): Stage[] {
     const entries = history.filter((entry) => entry.phase === name);
     const durationMs = entries.length > 0 ? entries.reduce((sum, entry) => sum + entry.durationMs, 0) : undefined;
     if (index === position) return { phase: name, state: lastState(phase), durationMs };
+    if (name === "baking" && canarySteps(deployment, now).some(({ state }) => state === "shortened")) return { phase: name, state: "shortened", durationMs };
     // The history omits a start phase that completed within one scheduler pass.
     return { phase: name, state: history.length > 0 && !visited(name) && TRAFFIC_PHASES.includes(name) ? "skipped" : "passed", durationMs };
   });

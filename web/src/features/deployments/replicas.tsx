@@ -4,9 +4,8 @@ import { Link } from "@tanstack/react-router";
 import { getLines, workloadPath } from "../../api/client";
 import { useMay } from "../../api/me";
 import type { Allocation, Deployment, LogRecord, Page } from "../../api/types";
-import { bytes, count } from "../../lib/format";
-import { isOver, statusLabel } from "../../lib/phases";
-import { StatusBadge, Tag } from "../../ui/badge";
+import { count } from "../../lib/format";
+import { isOver } from "../../lib/phases";
 import { buttonClass } from "../../ui/button";
 import { Card } from "../../ui/card";
 import { Message } from "../../ui/code";
@@ -15,8 +14,9 @@ import { EmptyState } from "../../ui/empty-state";
 import { Loaded, useGet } from "../../ui/query";
 import { Skeleton } from "../../ui/skeleton";
 import { AnsiText } from "../logs/ansi-text";
+import { ReplicaStatus, RoleTag } from "../replicas/badges";
+import { exitText } from "../replicas/replicas";
 import { NodeLink, workloadLink } from "../workloads/links";
-import { sideNames } from "./deployment";
 
 const MAX_ROWS = 100;
 const MAX_FAILURES = 3;
@@ -35,15 +35,8 @@ function ReplicaName({ replica }: { replica: Allocation }) {
   );
 }
 
-function ReplicaStatus({ replica: { phase, ready, current } }: { replica: Allocation }) {
-  const status = phase === "running" ? (ready ? "ready" : "not ready") : phase;
-  return current ? <StatusBadge status={status} /> : <StatusBadge status="unknown" title={`The node is unreachable. Last status: ${statusLabel(status)}`} />;
-}
-
 export function ReplicasCard({ deployment }: { deployment: Deployment }) {
   const { release, from_release, phase } = deployment;
-  const [oldName, newName] = sideNames(deployment);
-  const role = (replica: Allocation) => !isOver(phase) && from_release && (replica.release === release ? <Tag tone="accent">{newName}</Tag> : <Tag>{oldName}</Tag>);
   return (
     <Card flush title="Replicas" description={isOver(phase) && "Current state of the replicas of these releases."}>
       <Loaded of={useReplicas(deployment)}>
@@ -55,7 +48,7 @@ export function ReplicasCard({ deployment }: { deployment: Deployment }) {
             empty={<EmptyState title="No replicas" />}
             columns={[
               { header: "Replica", cell: (row) => <ReplicaName replica={row} /> },
-              { header: "Release", cell: (row) => <span className="flex items-center gap-2">{row.release} {role(row)}</span> },
+              { header: "Release", cell: (row) => <span className="flex items-center gap-2">{row.release} <RoleTag release={row.release} deployment={deployment} /></span> },
               { header: "Status", cell: (row) => <ReplicaStatus replica={row} /> },
               { header: "Node", showFrom: "md", cell: (row) => row.node_name && <NodeLink name={row.node_name} /> },
               { header: "Reason", showFrom: "md", cell: (row) => !row.ready && <span className="text-soft"><Message>{row.reason?.message}</Message></span> },
@@ -65,12 +58,6 @@ export function ReplicasCard({ deployment }: { deployment: Deployment }) {
       </Loaded>
     </Card>
   );
-}
-
-function describeExit({ last_exit: exit }: Allocation) {
-  if (!exit) return undefined;
-  if (exit.oom) return `Out of memory at its limit of ${bytes(exit.oom.limit)}`;
-  return exit.signal ? `Killed by signal ${exit.signal}` : `Exited with status ${exit.code ?? 0}`;
 }
 
 export function FailedReplicas({ deployment }: { deployment: Deployment }) {
@@ -92,7 +79,7 @@ export function FailedReplicas({ deployment }: { deployment: Deployment }) {
           <li key={replica.id} className="space-y-2 px-4 py-3">
             <p className="flex flex-wrap items-baseline gap-x-3">
               <ReplicaName replica={replica} />
-              <span className="text-bad">{describeExit(replica) ?? <Message>{replica.reason?.message}</Message>}</span>
+              <span className="text-bad">{replica.last_exit ? exitText(replica.last_exit) : <Message>{replica.reason?.message}</Message>}</span>
               <span className="text-sm text-soft">{[replica.node_name && `Node ${replica.node_name}`, replica.restarts > 0 && count(replica.restarts, "restart", "restarts")].filter(Boolean).join(" · ")}</span>
               <Link {...workloadLink(replica, { tab: "logs", replica: replica.id })} className="link ml-auto text-sm">
                 View all logs

@@ -6,11 +6,12 @@ import { buttonClass } from "../../ui/button";
 import { Card } from "../../ui/card";
 import { Message } from "../../ui/code";
 import { deploymentActions } from "./actions";
-import { DeploymentBadge, deploymentLink, isRollingOut } from "./deployment";
+import { DeploymentBadge, deploymentLink, isRollingOut, useDeployment } from "./deployment";
 import { CanaryStepper, StageStepper } from "./stepper";
 
 /** A compact view of a running deployment. */
-export function RolloutCard({ deployment }: { deployment: Deployment }) {
+export function RolloutCard({ deployment: initial }: { deployment: Deployment }) {
+  const deployment = useDeployment(initial.id).data ?? initial;
   const { id, project, environment, workload, release, strategy = "rolling", phase, ready, wanted, weight, traffic, reason, steps = [] } = deployment;
   const facts = [
     `${project}/${environment}`,

@@ -24,7 +24,7 @@ export function WeightChart({ deployment }: { deployment: Deployment }) {
   points.push(phase === "done" ? { from: end, weight: 100 } : { ...points.at(-1), from: end });
 
   const series = [{ name: "Weight", color: "--chart-1", values: points.map(({ weight }) => (weight === undefined ? null : weight / 100)) }];
-  if (points.some(({ counted }) => counted !== undefined)) series.push({ name: "Measured", color: "--chart-3", values: points.map(({ counted }) => counted ?? null) });
+  if (points.some(({ counted }) => counted !== undefined)) series.push({ name: "Measured", color: "--chart-5", values: points.map(({ counted }) => counted ?? null) });
   return (
     <Card>
       <TimeChart title={`Traffic to release ${release}`} unit={UNITS.ratio} stepped times={points.map(({ from }) => from / 1000)} series={series} />

@@ -32,15 +32,15 @@ export function Matrix({ project, environments }: { project: string; environment
     <Card flush title={project} actions={environments.length > 1 && <CompareForm project={project} environments={environments} />} footer={truncated && "Only the first 100 workloads of each environment are shown."}>
       {/* biome-ignore lint/a11y/noNoninteractiveTabindex: A scrollable region must be reachable by keyboard. */}
       <section className="relative overflow-x-auto -outline-offset-2" tabIndex={0} aria-label={`Environments of ${project}`}>
-        <table className="w-full table-fixed text-left text-sm" style={{ minWidth: `${8 + 18 * environments.length}rem` }}>
+        <table className="w-full table-fixed text-left text-sm" style={{ minWidth: `${6.5 + 8.5 * environments.length}rem` }}>
           <caption className="sr-only">Releases of {project} by environment</caption>
           <thead className="bg-subtle">
             <tr className="align-baseline">
-              <th scope="col" className="w-32 px-4 py-2 text-xs font-medium text-soft xl:w-48">
+              <th scope="col" className="w-26 px-4 py-2 text-xs font-medium text-soft xl:w-48">
                 Workload
               </th>
               {environments.map((environment) => (
-                <th key={environment.name} scope="col" className="border-l border-line px-4 py-1.5 font-normal">
+                <th key={environment.name} scope="col" className="border-l border-line px-3 md:px-4 py-1.5 font-normal">
                   <EnvironmentHeader environment={environment} />
                 </th>
               ))}
@@ -53,7 +53,7 @@ export function Matrix({ project, environments }: { project: string; environment
                   {workload}
                 </th>
                 {environments.map(({ name, workloads: deployed }) => (
-                  <td key={name} className="border-l border-line px-4 py-2">
+                  <td key={name} className="border-l border-line px-3 md:px-4 py-2">
                     <Cell address={{ project, environment: name, workload }} summary={deployed.find((item) => item.name === workload)} workload={details.get(`${name}/${workload}`)} />
                   </td>
                 ))}
@@ -78,7 +78,7 @@ function Cell({ address, summary, workload }: { address: Key; summary?: Environm
       <div className="flex flex-wrap items-center gap-x-3 gap-y-1">
         <WorkloadLink workload={address}>Release {previous ? `${previous} → ${release}` : release}</WorkloadLink>
         {copies_wanted > 0 && !stopped && <span className="text-soft">{`${copies_ready}/${copies_wanted} ready`}</span>}
-        <span className="ml-auto">{workload ? <HealthBadge linked workload={workload} /> : stopped && <StatusBadge status="stopped" />}</span>
+        <span className="lg:ml-auto">{workload ? <HealthBadge linked workload={workload} /> : stopped && <StatusBadge status="stopped" />}</span>
       </div>
       {promoted_from && <p className="text-xs text-soft">{`Promoted from ${promoted_from.environment}, release ${promoted_from.release}`}</p>}
       {held && (

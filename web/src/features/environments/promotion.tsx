@@ -16,11 +16,10 @@ import { Loaded, useGet } from "../../ui/query";
 import { ChangeTable, type FieldChange } from "../deployments/change-table";
 import { environmentPath } from "./actions";
 
-/** The diff goes from source to target. A promotion changes the target, so its value is the old one here. */
 function changeRows({ workloads }: EnvironmentDiff): FieldChange[] {
   return workloads.flatMap(({ name, changes, from, to }): FieldChange[] => {
-    if (changes.length > 0) return changes.map((change) => ({ workload: name, field: change.field, from: change.to, to: change.from }));
-    return from && to ? [] : [{ workload: name, field: "(workload)", from: to ? "deployed" : undefined, to: from ? "deployed" : undefined }];
+    if (changes.length > 0) return changes.map((change) => ({ ...change, workload: name }));
+    return from && to ? [] : [{ workload: name, field: "(workload)", from: from ? "Deployed" : "Not deployed", to: to ? "Deployed" : "Not deployed" }];
   });
 }
 
@@ -77,7 +76,7 @@ export function Promotion({ project, from, to }: { project: string; from: string
         <Loaded of={diff} lines={6}>
           {(loaded) => {
             const rows = changeRows(loaded);
-            return rows.length > 0 ? <ChangeTable label="Differences" rows={rows} from={`In ${to}`} to={`In ${from}`} /> : <EmptyState title="No differences" />;
+            return rows.length > 0 ? <ChangeTable label="Differences" rows={rows} from={`In ${from}`} to={`In ${to}`} neutral /> : <EmptyState title="No differences" />;
           }}
         </Loaded>
       </Card>
