@@ -32,6 +32,8 @@ export function DriftWarning({ workload }: { workload: Workload }) {
           {policy ? " with these lines." : "."}
         </p>
         {policy && <CodeBlock label="project file lines">{policyToToml(policy)}</CodeBlock>}
+        {/* A deploy that changes nothing creates no release, so the server does not record the updated file. */}
+        <p className="text-sm">If you have already updated the file, this notice will disappear when a deploy of it creates a new release.</p>
       </div>
     </Banner>
   );

@@ -123,7 +123,7 @@ function RestoreForm({ workload, points, orphaned, initial }: RestoreSource & { 
       )}
       {inPlace && (
         <>
-          <Banner tone="bad" title={orphaned ? "This will replace the current data with the backup." : `This will stop ${workload.workload}, replace its data with the backup, and start it again.`}>
+          <Banner tone="warn" title={orphaned ? "This will replace the current data with the backup." : `This will stop ${workload.workload}, replace its data with the backup, and start it again.`}>
             The current data will be kept until the next restore.
           </Banner>
           <ConfirmName name={workload.workload} />

@@ -2,7 +2,7 @@ import { useSearch } from "@tanstack/react-router";
 import { workloadPath } from "../../api/client";
 import type { RecoveryPoint } from "../../api/types";
 import { useSetSearch } from "../../app/scope";
-import { absolute, bytes, count, percent, short } from "../../lib/format";
+import { absolute, bytes, count, percent } from "../../lib/format";
 import { ActionButton } from "../../ui/action";
 import { Tag } from "../../ui/badge";
 import { Card } from "../../ui/card";
@@ -20,7 +20,7 @@ const COLUMNS: Column<RecoveryPoint>[] = [
     cell: ({ at, missed }) => (
       <>
         <time dateTime={at} title={absolute(at)} className="font-medium">
-          {short(at)}
+          {new Date(at).toLocaleString("en-GB", { day: "numeric", month: "short", hour: "2-digit", minute: "2-digit", second: "2-digit" })}
         </time>{" "}
         {!!missed && <Tag tone="warn">{count(missed, "file", "files")} skipped</Tag>}
       </>
@@ -52,7 +52,7 @@ export function RestorePoints({ source, total }: { source: RestoreSource; total:
     header: "Restore",
     hideHeader: true,
     align: "right",
-    width: "6.5rem",
+    width: "5.5rem",
     cell: (point) => <ActionButton size="sm" action={{ ...restoreAction(source, { backup: point.id }), icon: undefined }} />,
   };
   return (

@@ -1,3 +1,4 @@
+import { useState } from "react";
 import { workloadPath } from "../../api/client";
 import type { BackupProgress, BackupRun } from "../../api/types";
 import { bytes, count, share, took } from "../../lib/format";
@@ -22,13 +23,15 @@ const PHASES: Record<BackupRun["phase"], [string, Tone]> = {
 /** Shows the progress and the result of a backup operation. */
 export function RunBanner({ run: initial }: { run: BackupRun }) {
   const path = `${workloadPath(initial.key)}/backup-runs/${initial.number}`;
-  const polled = useGet<BackupRun>(initial.ended_at ? undefined : path, {}, POLL_MS).data;
-  const run = polled ?? initial;
+  const [result, setResult] = useState(initial.ended_at ? initial : undefined);
+  const polled = useGet<BackupRun>(result ? undefined : path, {}, POLL_MS).data;
+  if (!result && polled?.ended_at) setResult(polled);
+  const run = result ?? polled ?? initial;
   const progress = useGet<BackupProgress>(run.phase === "working" ? `${path}/progress` : undefined, {}, POLL_MS).data;
   const now = useNow();
   const [phase, tone] = PHASES[run.phase];
   const amount = progress && progress.bytes > 0 && `${count(progress.files, "file", "files")}, ${bytes(progress.bytes)}${progress.total_bytes ? ` of ${bytes(progress.total_bytes)}` : ""}`;
-  // The elapsed time is outside the live region's text, which would otherwise be announced every second.
+  // Without `aria-live="off"`, screen readers would announce the elapsed time every second.
   const elapsed = (
     <span aria-live="off" className="text-sm text-soft">
       {took((run.ended_at ? Date.parse(run.ended_at) : now) - Date.parse(run.created_at))}

@@ -30,7 +30,7 @@ function Consequences({ workload, policy }: { workload: Workload; policy: Policy
   ].filter(Boolean);
   return (
     <Banner tone={warnings.length > 0 ? "warn" : "idle"}>
-      Saving will deploy a new release. {warnings.join(" ") || "Replicas will not restart."} The next deploy of the project file will overwrite these settings, unless you copy them into it.
+      Saving will deploy a new release. {warnings.join(" ") || "Replicas will not restart."} {spec.update.release && "The release command will run again."} The next deploy of the project file will overwrite these settings, unless you copy them into it.
     </Banner>
   );
 }

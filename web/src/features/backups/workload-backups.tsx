@@ -32,7 +32,6 @@ function BackupsView({ backups, workload }: { backups: Backups; workload?: Workl
   // The result of an operation that was started here stays visible. Other operations are shown while running, or if they failed.
   const [started, setStarted] = useState<BackupRun>();
   const onStarted = ({ run }: BackupAnswer) => setStarted(run);
-  if (started && !started.ended_at && lastRun?.number === started.number && lastRun.ended_at) setStarted(lastRun);
   const showsLastRun = lastRun && lastRun.number !== started?.number && (!lastRun.ended_at || lastRun.phase === "failed");
   const title = (
     <span className="flex items-center gap-2.5">
@@ -49,6 +48,7 @@ function BackupsView({ backups, workload }: { backups: Backups; workload?: Workl
   return (
     <>
       {concern && <Banner tone="warn" title={<Message>{concern}</Message>} />}
+      {newest && <RecoveryKeyWarning />}
       {showsLastRun && <RunBanner key={lastRun.number} run={lastRun} />}
       {started && <RunBanner key={started.number} run={started} />}
       <BackupStats backups={backups} />
@@ -67,7 +67,6 @@ function BackupsView({ backups, workload }: { backups: Backups; workload?: Workl
             <>
               <RestorePoints source={{ workload: key, points: items, orphaned: !workload, onStarted }} total={items.length < MAX_POINTS ? items.length : (total_size_estimate ?? items.length)} />
               <StorageCharts points={items} />
-              <RecoveryKeyWarning />
             </>
           )
         }

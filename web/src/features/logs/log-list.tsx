@@ -46,6 +46,8 @@ export function LogList({ rows, options, replicas, startAtEnd, selected, onLink,
     lastSeen.current = rows.at(rows.count - 1)?.sequence;
   });
   const unseen = following || lastSeen.current === undefined ? 0 : rows.count - rowsBefore(rows, lastSeen.current + 1);
+  // Scrolling to a selected or expanded line at the end must not resume following.
+  const isReading = !!selected || expanded.size > 0;
   const follow = () => {
     pinnedAt.current = 0;
     setFollowing(true);
@@ -66,6 +68,7 @@ export function LogList({ rows, options, replicas, startAtEnd, selected, onLink,
   }, []);
   const jumpToLatest = () => {
     follow();
+    setExpanded(new Set());
     viewport.current?.focus({ preventScroll: true });
   };
 
@@ -73,7 +76,7 @@ export function LogList({ rows, options, replicas, startAtEnd, selected, onLink,
   return (
     <div className="relative">
       {/* biome-ignore lint/a11y/noNoninteractiveTabindex: A scrollable region must be reachable by keyboard. */}
-      <div ref={viewport} tabIndex={0} role="log" aria-live="off" aria-label="Logs" onScroll={(event) => !following && !selected && isAtEnd(event.currentTarget) && follow()} className="h-[max(24rem,calc(100dvh-23rem))] overflow-auto -outline-offset-2 [overflow-anchor:none]">
+      <div ref={viewport} tabIndex={0} role="log" aria-live="off" aria-label="Logs" onScroll={(event) => !following && !isReading && isAtEnd(event.currentTarget) && follow()} className="h-[max(24rem,calc(100dvh-23.5rem))] overflow-auto -outline-offset-2 [overflow-anchor:none]">
         {rows.count === 0 && empty}
         <div className="font-mono text-xs leading-5" style={{ height: virtualizer.getTotalSize() }}>
           <div className={options.wrap ? undefined : "w-max min-w-full"} style={{ transform: `translateY(${items[0]?.start ?? 0}px)` }}>

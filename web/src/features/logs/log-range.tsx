@@ -4,8 +4,8 @@ import { Select } from "../../ui/form";
 import { RANGES } from "../metrics/range";
 
 const PRESETS = [
-  { value: "200", label: "Last 200 lines", query: { tail: 200 } },
-  { value: "2000", label: "Last 2,000 lines", query: { tail: 2000 } },
+  { value: "200", label: "Last 200 per replica", query: { tail: 200 } },
+  { value: "2000", label: "Last 2,000 per replica", query: { tail: 2000 } },
   { value: "15m", label: "Last 15 minutes", query: { since: "15m" } },
   { value: "1h", label: "Last hour", query: { since: "1h" } },
   { value: "1d", label: "Last day", query: { since: "1d" } },

@@ -33,6 +33,10 @@ export const LogRow = memo(function LogRow({ line, replicaIndex, selected, expan
     event.preventDefault();
     onLink(line);
   };
+  const toggle = ({ currentTarget }: MouseEvent) => {
+    onToggle(line);
+    requestAnimationFrame(() => currentTarget.parentElement?.scrollIntoView({ block: "nearest" }));
+  };
   return (
     <div aria-current={selected || undefined} className={`flex items-start gap-x-2.5 px-4 ${wrap ? "max-md:flex-wrap" : ""} ${selected ? "bg-accent-soft shadow-[inset_3px_0_var(--accent-fill)]" : "hover:bg-subtle"}`}>
       <a href={linkPrefix + lineId(line)} onClick={link} title={`Copy link to this line (${line.at})`} className="shrink-0 py-0.5 text-soft -outline-offset-2 hover:text-accent hover:underline">
@@ -44,7 +48,7 @@ export const LogRow = memo(function LogRow({ line, replicaIndex, selected, expan
       </span>
       <div className={`flex min-w-0 flex-1 items-start ${wrap ? "max-md:basis-full" : ""}`}>
         {isJsonObject(line.text) ? (
-          <button type="button" aria-label="Expand JSON" aria-expanded={expanded} onClick={() => onToggle(line)} className="grid size-6 shrink-0 place-content-center rounded text-soft -outline-offset-2 hover:bg-idle-soft hover:text-text">
+          <button type="button" aria-label="Expand JSON" aria-expanded={expanded} onClick={toggle} className="grid size-6 shrink-0 place-content-center rounded text-soft -outline-offset-2 hover:bg-idle-soft hover:text-text">
             <Icon name={expanded ? "down" : "right"} className="size-3.5" />
           </button>
         ) : (
