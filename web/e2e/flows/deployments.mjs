@@ -97,5 +97,6 @@ export async function environmentRules(world, page) {
     await noViolations(page, "the environments");
   } finally {
     for (const environment of ["staging", "live"]) world.cli("rm", `${project}/${environment}/app`, "--yes");
+    world.cli("env", "rm", `${project}/live`, "--yes");
   }
 }

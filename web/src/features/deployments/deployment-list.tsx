@@ -18,8 +18,8 @@ const releases = ({ from_release, release }: Deployment) => (from_release && fro
 /** The API reports the workload's present replica counts on every deployment, so they are shown only during a rollout. */
 function details(deployment: Deployment) {
   const { ready, wanted, reason, trigger, strategy } = deployment;
-  const parts = [isRollingOut(deployment) && `${ready}/${wanted} ready`, reason && humane(reason.message)].filter(Boolean);
-  return parts.join(" · ") || `${statusLabel(trigger)}, ${strategy}`;
+  const parts = [isRollingOut(deployment) && `${ready}/${wanted} ready`, reason && humane(reason.message), `${statusLabel(trigger)}, ${strategy}`];
+  return parts.filter(Boolean).join(" · ");
 }
 
 const WORKLOAD_COLUMNS: Column<Deployment>[] = [
@@ -38,7 +38,6 @@ const WORKLOAD_COLUMNS: Column<Deployment>[] = [
 
 const RELEASE_COLUMNS: Column<Deployment>[] = [
   { header: "Deployment", cell: (row) => <Link {...deploymentLink(row.id)} className="name-link">Release {releases(row)}</Link> },
-  { header: "Trigger", showFrom: "xl", width: "9rem", cell: (row) => `${statusLabel(row.trigger)}, ${row.strategy}` },
 ];
 
 const COLUMNS: Column<Deployment>[] = [
