@@ -5,8 +5,8 @@ import { createRoot } from "react-dom/client";
 import "./bench.css";
 import { TimeChart } from "../../src/ui/chart/time-chart";
 import { UNITS } from "../../src/ui/chart/units";
-import { List } from "../../src/ui/list";
-import { Badge } from "../../src/ui/parts";
+import { StatusBadge } from "../../src/ui/badge";
+import { List } from "../../src/ui/virtual-list";
 
 const [CHARTS, POINTS] = [20, 600];
 const [ROWS, CHANGED, COLUMNS] = [10_000, 200, 8];
@@ -67,14 +67,14 @@ function Rows() {
   }, []);
   return (
     <List<Row>
-      of="Rows"
+      label="Rows"
       path="/rows"
-      id={(row) => String(row.id)}
+      rowKey={(row) => String(row.id)}
       empty="none"
       columns={[
-        { name: "Name", cell: (row) => <a href={`#${row.id}`}>row {row.id}</a> },
-        { name: "State", cell: (row) => <Badge phase={row.phase} /> },
-        ...Array.from({ length: COLUMNS - 2 }, (_, n) => ({ name: `Value ${n}`, cell: (row: Row) => row.values[n], right: true })),
+        { header: "Name", cell: (row) => <a href={`#${row.id}`}>row {row.id}</a> },
+        { header: "State", cell: (row) => <StatusBadge status={row.phase} /> },
+        ...Array.from({ length: COLUMNS - 2 }, (_, n) => ({ header: `Value ${n}`, cell: (row: Row) => row.values[n], align: "right" as const })),
       ]}
     />
   );

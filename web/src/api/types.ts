@@ -27,7 +27,6 @@ export type Release = Schemas["Release"];
 export type SpecChange = Schemas["SpecChange"];
 export type ReadFile = Schemas["ReadFileAnswer"];
 export type DeployAnswer = Schemas["DeployAnswer"];
-export type Fleet = Schemas["FleetSummary"];
 export type Analytics = Schemas["Analytics"];
 export type Plan = Schemas["PlanAnswer"];
 export type UsageList = Schemas["UsageList"];

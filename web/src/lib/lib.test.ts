@@ -10,7 +10,7 @@ import { all, among, has, is } from "./filter";
 import { goOn, joined } from "./history";
 import { Lines, Reading } from "./lines";
 import { Matches } from "./matches";
-import { backupState, isOver, stations, tone } from "./phases";
+import { backupState, isOver, tone } from "./phases";
 import { shares } from "./shares";
 import { wordsOf } from "./words";
 
@@ -131,43 +131,8 @@ describe("phases", () => {
     expect([state({ newest, policy, next_at: "2026-01-02T03:30:00Z" }), state({ newest, policy, next_at: "2026-01-02T03:55:00Z" })]).toEqual(["overdue", "protected"]);
     expect([state({ newest, last_run: { task: "drill", phase: "working" } }), state({ newest, policy, last_run: { task: "backup", phase: "failed", ended_at: newest.at } })]).toEqual(["testing restore", "failed"]);
   });
-  test("the rail knows what is past", () => {
-    expect(stations("health").map((s) => s.state)).toEqual(["past", "past", "past", "now", "ahead", "ahead", "ahead", "ahead"]);
-    expect(stations("done").every((s) => s.state === "past")).toBe(true);
+  test("a rollback is over only once it has finished", () => {
     expect(isOver("rolled_back") && !isOver("rolling_back")).toBe(true);
-  });
-  test("a source is built before the rest of the way", () => {
-    expect(stations("building").map((s) => `${s.name} ${s.state}`).slice(0, 2)).toEqual(["building now", "preparing ahead"]);
-    const way = [
-      { at: "2026-01-01T00:00:00Z", phase: "building" },
-      { at: "2026-01-01T00:00:40Z", phase: "placing" },
-    ];
-    expect(stations("placing", way).slice(0, 3).map((s) => [s.name, s.state, s.took])).toEqual([
-      ["building", "past", 40_000],
-      ["preparing", "skipped", undefined],
-      ["placing", "now", undefined],
-    ]);
-  });
-  test("what is held has not failed", () => {
-    expect(stations("held", [{ at: "2026-01-01T00:00:00Z", phase: "building" }], Date.parse("2026-01-01T00:01:00Z")).slice(0, 2).map((s) => s.state)).toEqual(["past", "ahead"]);
-    expect(stations("held").every((s) => s.state === "ahead")).toBe(true);
-  });
-  test("the rail knows how long it was where, and where it failed", () => {
-    const at = (s: number) => new Date(s * 1000).toISOString();
-    const way = [
-      { at: at(0), phase: "preparing" },
-      { at: at(2), phase: "placing" },
-      { at: at(3), phase: "health" },
-      { at: at(9), phase: "rolling_back" },
-    ];
-    const rail = stations("rolled_back", way, 12_000);
-    expect(rail.slice(0, 5).map((s) => [s.name, s.state, s.took])).toEqual([
-      ["preparing", "past", 2000],
-      ["placing", "past", 1000],
-      ["starting", "skipped", undefined],
-      ["health", "failed", 6000],
-      ["shifting", "ahead", undefined],
-    ]);
   });
 });
 

@@ -3,8 +3,6 @@ import type { Backups } from "../api/types";
 
 /** The way of a deployment, in order. */
 export const RAIL = ["preparing", "placing", "starting", "health", "shifting", "baking", "promoting", "done"] as const;
-/** Of one whose source has to be built first. */
-const BUILT_RAIL = ["building", ...RAIL] as const;
 
 export type Tone = "good" | "busy" | "warn" | "bad" | "idle";
 
@@ -70,39 +68,3 @@ export function backupState({ last_run: run, next_at, newest, concern, policy }:
 export const TIGHT = 0.9;
 
 export const isOver = (phase: string) => ["done", "succeeded", "failed", "rolled_back", "superseded", "cancelled"].includes(phase);
-
-export interface Passed {
-  at: string;
-  phase: string;
-  weight?: number | null;
-  counted_permille?: number | null;
-}
-
-export interface Station {
-  name: string;
-  state: "past" | "now" | "ahead" | "failed" | "skipped";
-  /** How long it was there, all visits together; so far, where it is. */
-  took?: number;
-}
-
-/** Where each station of the rail stands, and how long the deployment was there. */
-export function stations(phase: string, way: Passed[] = [], end?: number): Station[] {
-  const took = new Map<string, number>();
-  way.forEach((passed, i) => {
-    const next = way[i + 1];
-    const until = next ? +new Date(next.at) : end;
-    if (until !== undefined) took.set(passed.phase, (took.get(passed.phase) ?? 0) + until - +new Date(passed.at));
-  });
-  const rail: readonly string[] = phase === "building" || way.some((passed) => passed.phase === "building") ? BUILT_RAIL : RAIL;
-  const last = way.filter((passed) => rail.includes(passed.phase)).at(-1)?.phase;
-  const at = rail.includes(phase) ? rail.indexOf(phase) : last ? rail.indexOf(last) : -1;
-  return rail.map((name, i) => {
-    const known = { name, took: name === "done" ? undefined : took.get(name) };
-    if (phase === "done") return { ...known, state: way.length > 0 && name !== "done" && !took.has(name) ? "skipped" : "past" };
-    if (i < at) return { ...known, state: way.length > 0 && !took.has(name) ? "skipped" : "past" };
-    if (i > at) return { ...known, state: "ahead" };
-    if (rail.includes(phase)) return { ...known, state: "now" };
-    // Held: what comes next waits for somebody.
-    return { ...known, state: phase === "held" ? "past" : "failed" };
-  });
-}

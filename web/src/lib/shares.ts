@@ -1,5 +1,11 @@
 /** How the traffic went over to a release: each share it was given, and what routers counted meanwhile. */
-import type { Passed } from "./phases";
+
+interface Passed {
+  at: string;
+  phase: string;
+  weight?: number | null;
+  counted_permille?: number | null;
+}
 
 export interface Share {
   from: number;

@@ -1,5 +1,5 @@
 import { expect, test } from "vitest";
-import { type HealthInput, workloadHealth, worstFirst } from "./health";
+import { type HealthInput, workloadHealth } from "./health";
 
 const workload = (overrides: Partial<HealthInput> = {}): HealthInput => ({ phase: "ready", copies_ready: 3, copies_wanted: 3, spec: { kind: "service" }, ...overrides });
 const noFit = { code: "OPT-2002", message: "0 of 3 nodes fit" };
@@ -40,5 +40,5 @@ test("an outage sorts above a partial failure, and both above a rollback", () =>
     workload(),
     workload({ phase: "stopped", copies_ready: 0, copies_wanted: 0 }),
   ];
-  expect(expected.toReversed().sort(worstFirst)).toEqual(expected);
+  expect(expected.toReversed().sort((a, b) => workloadHealth(b).severity - workloadHealth(a).severity)).toEqual(expected);
 });

@@ -91,6 +91,3 @@ export function workloadHealth(workload: HealthInput): Health {
   const severity = ORDER.length - ORDER.indexOf(state) + (outage ? ORDER.length : 0);
   return { state, label, tone, severity, needsAttention: tone === "bad" || tone === "warn", message: reason?.message };
 }
-
-/** A comparator that sorts the least healthy workload first. */
-export const worstFirst = (a: HealthInput, b: HealthInput) => workloadHealth(b).severity - workloadHealth(a).severity;

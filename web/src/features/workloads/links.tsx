@@ -25,14 +25,6 @@ export function WorkloadLink({ workload, tab, inline, children }: NameProps & { 
   );
 }
 
-export function ReplicaLink({ replica, tab = "replicas", inline }: NameProps & { replica: Key & { name: string }; tab?: WorkloadTab }) {
-  return (
-    <Link {...workloadLink(replica, { tab, replica: replica.name })} className={`whitespace-nowrap ${linkClass(inline)}`}>
-      {replica.name}
-    </Link>
-  );
-}
-
 export function NodeLink({ name, inline }: NameProps & { name: string }) {
   return (
     <Link to="/nodes/$node" params={{ node: name }} className={linkClass(inline)}>
