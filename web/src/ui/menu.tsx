@@ -54,16 +54,18 @@ interface MenuItemProps {
   checked?: boolean;
   disabledReason?: string | false;
   onSelect: () => void;
+  "data-request"?: string;
   children: ReactNode;
 }
 
-export function MenuItem({ icon, danger, checked, disabledReason, onSelect, children }: MenuItemProps) {
+export function MenuItem({ icon, danger, checked, disabledReason, onSelect, children, ...rest }: MenuItemProps) {
   const close = useContext(CloseContext);
   const semantics = checked === undefined ? { role: "menuitem" } : { role: "menuitemradio", "aria-checked": checked };
   return (
     <button
       type="button"
       {...semantics}
+      {...rest}
       tabIndex={-1}
       aria-disabled={disabledReason ? true : undefined}
       onPointerMove={(event) => event.currentTarget.focus({ preventScroll: true })}

@@ -13,6 +13,9 @@ function useDisabledReason({ needs, needsAll = [], disabledReason }: Action) {
   return useDenied(...(needs ? [needs] : needsAll)) || disabledReason;
 }
 
+/** Marks the controls that send a request. The browser tests check the CLI command and the permission of each. */
+const requestLabel = (action: Action) => action.request && action.label;
+
 export function ActionButton<T>({ action, variant, size }: { action: Action<T>; variant?: ButtonVariant; size?: ButtonSize }) {
   const { start, keyOf } = useActionRunner([action]);
   const disabledReason = useDisabledReason(action);
@@ -27,7 +30,7 @@ export function ActionButton<T>({ action, variant, size }: { action: Action<T>; 
     );
   }
   return (
-    <Button variant={variant} size={size} icon={action.icon} disabledReason={disabledReason} loading={running} data-action={action.label} onClick={() => start(action)}>
+    <Button variant={variant} size={size} icon={action.icon} disabledReason={disabledReason} loading={running} data-action={action.label} data-request={requestLabel(action)} onClick={() => start(action)}>
       {action.label}
     </Button>
   );
@@ -40,7 +43,7 @@ interface ItemProps {
 
 function ActionItem({ action, start }: ItemProps) {
   return (
-    <MenuItem icon={action.icon} danger={action.danger} disabledReason={useDisabledReason(action)} onSelect={() => start(action)}>
+    <MenuItem icon={action.icon} danger={action.danger} disabledReason={useDisabledReason(action)} data-request={requestLabel(action)} onSelect={() => start(action)}>
       {action.label}
     </MenuItem>
   );
