@@ -1,6 +1,7 @@
 /** The routes and their URL parameters. Pages are loaded lazily, except for the overview and the login page. */
 import { createRootRoute, createRoute, createRouter, lazyRouteComponent, Outlet, redirect } from "@tanstack/react-router";
 import { NotFoundPage, PageError } from "./app/error-pages";
+import { upgradeSearch } from "./app/legacy-urls";
 import type { Scope } from "./app/scope";
 import { Shell } from "./app/shell";
 import { hasUrlCredential } from "./features/auth/credentials";
@@ -12,8 +13,10 @@ const text = (value: unknown) => (typeof value === "string" && value !== "" ? va
 /** Declares a route's URL parameters. A URL is untrusted input, so values other than text are dropped. */
 const only =
   <const K extends string>(...names: K[]) =>
-  (search: Record<string, unknown>) =>
-    Object.fromEntries(names.filter((name) => name in search).map((name) => [name, text(search[name])])) as { [name in K]?: string };
+  (raw: Record<string, unknown>) => {
+    const search = upgradeSearch(raw);
+    return Object.fromEntries(names.filter((name) => name in search).map((name) => [name, text(search[name])])) as { [name in K]?: string };
+  };
 
 const root = createRootRoute({ component: Outlet });
 const login = createRoute({ getParentRoute: () => root, path: "/login", component: LoginPage });
@@ -41,7 +44,6 @@ const shell = createRoute({
 const getParentRoute = () => shell;
 const list = only("project", "environment", "find", "order");
 
-
 const pages = [
   createRoute({ getParentRoute, path: "/", validateSearch: only("range"), component: OverviewPage }),
   createRoute({
@@ -53,7 +55,7 @@ const pages = [
   createRoute({
     getParentRoute,
     path: "/services/$project/$environment/$workload",
-    validateSearch: only("tab", "replica", "view", "from", "to", "range", "since", "find", "only", "line", "at"),
+    validateSearch: only("tab", "replica", "copy", "view", "from", "to", "range", "since", "find", "only", "line", "at"),
     component: lazyRouteComponent(() => import("./features/service/service-page"), "ServicePage"),
   }),
   createRoute({ getParentRoute, path: "/deploy", validateSearch: only("project", "environment", "workload", "begin"), component: lazyRouteComponent(() => import("./features/deploy/deploy-page"), "DeployPage") }),

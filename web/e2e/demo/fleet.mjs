@@ -49,6 +49,7 @@ export async function startDemoFleet(world) {
   const listNodes = () => JSON.parse(run(world, ["nodes", "--json"])).items;
   const realNode = (await until("the first node", () => listNodes()[0], undefined, POLL_MS)).name;
   await addMockNodes(world);
+  run(world, ["backup", "keys", "create", "--yes"]);
   for (const environment of ["staging", "prod"]) {
     run(world, ["secret", "set", "SESSION_KEY", "--project", "shop", "--env", environment], randomBytes(32).toString("hex"));
     run(world, ["volume", "create", `shop/${environment}/data`, "--node", realNode]);

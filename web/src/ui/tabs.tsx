@@ -28,10 +28,14 @@ export function Tabs<T extends string>({ label, options, value, onChange, childr
   const id = useId();
   const list = useRef<HTMLDivElement>(null);
   const index = options.findIndex((option) => option.value === value);
-  // On a narrow screen, the selected tab may be outside the visible area.
+  // On a narrow screen, the selected tab may be outside the visible area. It moves when the window is resized or the font loads.
   useEffect(() => {
-    const tab = list.current?.children[index];
-    if (list.current && tab instanceof HTMLElement) list.current.scrollLeft = tab.offsetLeft - (list.current.clientWidth - tab.offsetWidth) / 2;
+    const strip = list.current;
+    const tab = strip?.children[index];
+    if (!strip || !(tab instanceof HTMLElement)) return;
+    const observer = new ResizeObserver(() => strip.scrollTo({ left: tab.offsetLeft - (strip.clientWidth - tab.offsetWidth) / 2 }));
+    for (const element of [strip, ...strip.children]) observer.observe(element);
+    return () => observer.disconnect();
   }, [index]);
   const onKeyDown = (event: KeyboardEvent) => {
     const target = { ArrowRight: (index + 1) % options.length, ArrowLeft: index - 1, Home: 0, End: -1 }[event.key];

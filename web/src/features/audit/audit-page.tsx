@@ -13,13 +13,13 @@ import { SearchInput } from "../../ui/form";
 import { PageHeader } from "../../ui/page-header";
 import { Time } from "../../ui/time";
 import { List } from "../../ui/virtual-list";
-import { actorName, targetName } from "./record";
+import { actorName, targetName, toExport } from "./record";
 import { RecordDialog, Result } from "./record-dialog";
 
 const COLUMNS: Column<AuditRecord>[] = [
   { header: "Entry", showFrom: "xl", width: "5rem", cell: (record) => <span className="text-soft">{record.number}</span> },
   { header: "Time", showFrom: "md", width: "7rem", cell: (record) => <Time at={record.at} /> },
-  { header: "Actor", showFrom: "md", width: "10.5rem", cell: (record) => actorName(record.who) },
+  { header: "Actor", showFrom: "md", width: "10.5rem", cell: actorName },
   {
     header: "Action",
     cell: (record) => (
@@ -28,7 +28,7 @@ const COLUMNS: Column<AuditRecord>[] = [
           {statusLabel(record.verb)}
         </Link>
         <span className="block text-xs text-soft md:hidden">
-          {actorName(record.who)}, <Time at={record.at} />
+          {actorName(record)}, <Time at={record.at} />
         </span>
       </>
     ),
@@ -57,7 +57,7 @@ export function AuditPage() {
   return (
     <>
       <PageHeader title="Audit log" description={description} cli="optimus audit">
-        <ExportButton path="/v1/audit" query={query} file="audit.jsonl" />
+        <ExportButton path="/v1/audit" query={query} file="audit.jsonl" transform={toExport} />
       </PageHeader>
       <Toolbar>
         <SearchInput label="Search action, target or ID" value={find} onChange={(next) => setSearch({ find: next })} />

@@ -9,12 +9,12 @@ import { Table } from "../../ui/data-table";
 import { Dialog } from "../../ui/dialog";
 import { EmptyState } from "../../ui/empty-state";
 import { Loaded, useGet } from "../../ui/query";
-import { actorName, parseResult } from "./record";
+import { actorName, displayText, parseResult } from "./record";
 
 const MAX_CHANGES = 50;
 
 export function Result({ record, reasonClass = "" }: { record: AuditRecord; reasonClass?: string }) {
-  const { label, tone, reason } = parseResult(record.result);
+  const { label, tone, reason } = parseResult(displayText(record).result);
   return (
     <>
       <StatusBadge status={label} tone={tone} label={record.times > 1 ? `${label} ×${record.times}` : label} />{" "}
@@ -49,7 +49,8 @@ const code = (text?: string | null) => text && <Code>{text}</Code>;
 const value = (text: string | undefined, colour: string) => (text === undefined ? <span className="text-soft">Not set</span> : <code className={`text-xs wrap-anywhere ${colour}`}>{text}</code>);
 
 function Details({ record }: { record: AuditRecord }) {
-  const diff = changes(parseState(record.before), parseState(record.after));
+  const { before, after } = displayText(record);
+  const diff = changes(parseState(before), parseState(after));
   return (
     <>
       <DescriptionList
@@ -58,7 +59,7 @@ function Details({ record }: { record: AuditRecord }) {
           ["Target", code(record.object)],
           ["Result", <Result key="result" record={record} />],
           ["Time", absolute(record.at)],
-          ["Actor", actorName(record.who)],
+          ["Actor", actorName(record)],
           ["Credential", record.by],
           ["IP address", code(record.address)],
           ["Request ID", code(record.request_id)],

@@ -1,8 +1,12 @@
 import { expect, test } from "vitest";
-import { actorName, parseResult, targetName } from "./record";
+import type { AuditRecord } from "../../api/types";
+import { actorName, parseResult, targetName, toExport } from "./record";
 
-test("unauthenticated callers are shown as anonymous", () => {
-  expect(["nobody known", "somebody as ana", "user ana", "admin token"].map(actorName)).toEqual(["anonymous", "anonymous as ana", "ana", "admin token"]);
+test("display text is shown if present, and never exported", () => {
+  const stored = { who: "nobody known", result: "done" } as AuditRecord;
+  const record = { ...stored, display: { who: "user bo", result: "done" } };
+  expect([record, stored, { ...stored, who: "somebody as ana" }].map(actorName)).toEqual(["bo", "anonymous", "anonymous as ana"]);
+  expect(toExport(record)).toStrictEqual(stored);
 });
 
 test("a result keeps its whole reason", () => {

@@ -2,8 +2,13 @@ import type { AuditRecord } from "../../api/types";
 import { person } from "../../lib/format";
 import type { Tone } from "../../lib/phases";
 
-/** Returns the display name of a record's principal. The stored names are part of the hash chain, so the API cannot reword them. */
-export const actorName = (who: string) => (who === "nobody known" ? "anonymous" : (person(who) ?? who).replace(/^somebody as /, "anonymous as "));
+/** Returns a record's fields as worded for users. Older servers send only the exported text. */
+export const displayText = (record: AuditRecord) => record.display ?? record;
+
+export const actorName = ({ display, who }: AuditRecord) => person(display?.who ?? who.replace(/^nobody known$|^somebody(?= as )/, "anonymous"));
+
+/** The display text is not part of the hash chain, so exports omit it. */
+export const toExport = ({ display: _, ...record }: AuditRecord) => record;
 
 const OUTCOMES: Record<string, { label: string; tone: Tone }> = {
   done: { label: "Succeeded", tone: "good" },

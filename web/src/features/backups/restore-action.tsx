@@ -10,7 +10,7 @@ import { useGet } from "../../ui/query";
 import type { OnStarted } from "./actions";
 import { FilePicker } from "./file-picker";
 import { describeContents, type RestoreTarget, resolveTarget, shortId } from "./points";
-import { PreventSubmit } from "./prevent-submit";
+import { PreventSubmit } from "../../ui/prevent-submit";
 
 interface RestoreBody {
   at?: string;

@@ -10,7 +10,7 @@ import { CodeBlock } from "../../ui/code";
 import { Disclosure, Field, formText, Select } from "../../ui/form";
 import { Loaded, useGet } from "../../ui/query";
 import { applyDraft, type Draft, draftOf, type Policy, policyToToml, restartsReplicas } from "./policy";
-import { PreventSubmit } from "./prevent-submit";
+import { PreventSubmit } from "../../ui/prevent-submit";
 import { DestinationFields, RetentionFields, ScheduleFields } from "./schedule-fields";
 
 function patchRequest(workload: Workload, backup: Policy): ActionRequest {

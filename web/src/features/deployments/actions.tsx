@@ -1,10 +1,13 @@
 /** The actions that control a deployment. Each is hidden unless the server would accept it. */
 import { address, optimus, workloadPath } from "../../api/client";
-import type { Deployment, Workload } from "../../api/types";
+import type { Deployment, Page, Workload } from "../../api/types";
+import { any, is } from "../../lib/filter";
 import { took } from "../../lib/format";
 import type { Action } from "../../ui/action";
 import { Banner } from "../../ui/banner";
 import { formText } from "../../ui/form";
+import { PreventSubmit } from "../../ui/prevent-submit";
+import { useGet } from "../../ui/query";
 import { useNow } from "../../ui/time";
 import { isRollingOut, isWaitingToStart } from "./deployment";
 import { canarySteps } from "./progress";
@@ -49,7 +52,7 @@ export function deploymentActions(deployment: Deployment, workload?: Workload) {
       icon: "close",
       danger: true,
       hidden: !rollingOut && !isWaitingToStart(deployment),
-      dialog: confirm(from_release ? `This will cancel the deployment. All replicas and traffic will stay on, or return to, release ${from_release}.` : "This will cancel the deployment. There is no previous release, so existing replicas will not change."),
+      dialog: <AbortSummary deployment={deployment} />,
     },
   } satisfies Record<string, Action>;
 }
@@ -59,6 +62,29 @@ export function primaryAndMenu(deployment: Deployment, workload?: Workload): { p
   const { pause, abort, ...candidates } = deploymentActions(deployment, workload);
   const [primary, ...rest] = Object.values<Action>(candidates).filter((action) => !action.hidden);
   return { primary, menu: [...rest, pause, abort] };
+}
+
+/** The server aborts a waiting deployment first, so a running one cannot be aborted while another waits. */
+function AbortSummary({ deployment }: { deployment: Deployment }) {
+  const { id, project, environment, workload, from_release } = deployment;
+  const filter = any(is("phase", "held"), is("phase", "building"));
+  const waiting = useGet<Page<Deployment>>("/v1/deployments", { project, environment, workload, filter, fields: "id,release" }).data?.items.find((other) => other.id !== id);
+  if (waiting) {
+    return (
+      <>
+        <Banner tone="warn" title={`Release ${waiting.release} is waiting to start`}>
+          Abort that deployment first. You can then abort this one.
+        </Banner>
+        <PreventSubmit reason={`Abort release ${waiting.release} first.`} />
+      </>
+    );
+  }
+  return (
+    <>
+      <p>This will cancel the deployment. {from_release ? `All replicas and traffic will stay on, or return to, release ${from_release}.` : "There is no previous release, so existing replicas will not change."}</p>
+      <ReasonField />
+    </>
+  );
 }
 
 function PromoteSummary({ deployment }: { deployment: Deployment }) {

@@ -18,9 +18,12 @@ export interface FieldChange {
 
 function Value({ field, value, className }: { field: string; value?: string | null; className: string }) {
   if (value == null) return <span className="whitespace-nowrap text-soft">Not set</span>;
+  const text = formatValue(field, value);
+  // `wrap-anywhere` lets a column shrink to one character, so only values with a long word use it.
+  const wrap = /\S{17}/.test(text) ? "wrap-anywhere" : "";
   return (
     <div className="min-w-20">
-      <code className={`rounded box-decoration-clone px-1 py-0.5 text-xs wrap-anywhere ${className}`}>{formatValue(field, value)}</code>
+      <code className={`rounded box-decoration-clone px-1 py-0.5 text-xs ${wrap} ${className}`}>{text}</code>
     </div>
   );
 }

@@ -1,9 +1,7 @@
 /** The replicas that take part in a deployment, and the logs of those that failed. */
-import { useQuery } from "@tanstack/react-query";
 import { Link } from "@tanstack/react-router";
-import { getLines, workloadPath } from "../../api/client";
-import { useMay } from "../../api/me";
-import type { Allocation, Deployment, LogRecord, Page } from "../../api/types";
+import { workloadPath } from "../../api/client";
+import type { Allocation, Deployment, Page } from "../../api/types";
 import { count } from "../../lib/format";
 import { isOver } from "../../lib/phases";
 import { buttonClass } from "../../ui/button";
@@ -13,14 +11,13 @@ import { Table } from "../../ui/data-table";
 import { EmptyState } from "../../ui/empty-state";
 import { Loaded, useGet } from "../../ui/query";
 import { Skeleton } from "../../ui/skeleton";
-import { AnsiText } from "../logs/ansi-text";
 import { ReplicaStatus, RoleTag } from "../replicas/badges";
+import { LastLogLines } from "../replicas/last-log-lines";
 import { exitText } from "../replicas/replicas";
 import { NodeLink, workloadLink } from "../workloads/links";
 
 const MAX_ROWS = 100;
 const MAX_FAILURES = 3;
-const LOG_TAIL = 20;
 
 export function useReplicas(deployment: Deployment) {
   return useGet<Page<Allocation>>(`${workloadPath(deployment)}/allocations`, { all: isOver(deployment.phase) || undefined, page_size: 200 });
@@ -90,26 +87,5 @@ export function FailedReplicas({ deployment }: { deployment: Deployment }) {
         ))}
       </ul>
     </Card>
-  );
-}
-
-function LastLogLines({ replica }: { replica: Allocation }) {
-  const reported = replica.last_lines ?? [];
-  const allowed = useMay(["logs", replica]);
-  const path = `${workloadPath(replica)}/logs`;
-  // A replica that was stopped during a restart reports no lines, but its log has those of earlier runs.
-  const log = useQuery({
-    queryKey: [path, replica.id],
-    queryFn: ({ signal }) => getLines<LogRecord>(path, { copy: replica.id, tail: LOG_TAIL }, signal),
-    enabled: reported.length === 0 && !!replica.last_exit && allowed,
-    staleTime: Infinity,
-  });
-  const lines = reported.length > 0 ? reported : (log.data ?? []).filter((line) => line.stream !== "optimus").map((line) => line.text);
-  if (lines.length === 0) return <p className="text-sm text-soft">{!allowed ? 'Reading logs requires the "logs" permission.' : log.isFetching ? "Loading logs…" : log.isError ? "Could not load the logs." : "No log output."}</p>;
-  return (
-    // biome-ignore lint/a11y/noNoninteractiveTabindex: A scrollable region must be reachable by keyboard.
-    <section tabIndex={0} aria-label={`Last log lines of ${replica.name}`} className="max-h-64 overflow-auto rounded-md border border-line bg-subtle p-3 font-mono text-xs leading-5 whitespace-pre">
-      <AnsiText text={lines.join("\n")} />
-    </section>
   );
 }
