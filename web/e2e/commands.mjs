@@ -8,10 +8,9 @@ const READS = /\/(plan|project-files:read)$|:preview-restore$|[?&]dry_run=true/;
 /** As the API refuses: a question that was not asked before opens with it. */
 const REFUSED = { title: "refused", detail: "refused by the test", code: "OPT-0000", status: 422, request_id: "test", errors: [], retryable: false };
 const SAMPLES = { number: "1", url: "https://example.com", password: "https://example.com" };
-const LEADS = "Copy as a command: ";
 /** What everybody may do with what is theirs. */
 const OWN = /^\/v1\/(me|keys|sessions)\b/;
-const DENIED = "none of your roles allows it";
+const DENIED = /Requires the "[^"]+" permission/;
 /** So many turns after an answer a page has drawn what it says, however long they take. */
 const DRAWN_TURNS = 10;
 
@@ -23,6 +22,28 @@ function deedOf(line) {
   const [, method, url] = /-X (\w+) '([^']+)'/.exec(line) ?? [];
   const [, body] = / -d '(.*)'$/s.exec(line) ?? [];
   return url && { method, path: url.replace(/^https:\/\/[^/]+/, ""), body: body?.replaceAll("'\\''", "'") };
+}
+
+/**
+ * Runs in the page. Lists the controls that send a request, including those in menus, and the page's own CLI command.
+ * Opening every menu from the test would take several round trips for each row.
+ */
+async function scanActions() {
+  const [acts, commands] = [[], []];
+  const add = (control, menu) => acts.push({ act: control.dataset.request, menu, disabled: !!control.ariaDisabled, why: control.title || control.textContent });
+  for (const button of document.querySelectorAll("main [data-request]")) add(button);
+  // The promise never settles, so no toast covers the page.
+  navigator.clipboard.writeText = (text) => new Promise(() => commands.push(text));
+  // React renders the result of a click in a microtask.
+  const click = async (element) => element.click();
+  for (const button of document.querySelectorAll('main [aria-haspopup="menu"]')) {
+    if (!button.checkVisibility()) continue;
+    await click(button);
+    const items = [...document.querySelectorAll('[role="menuitem"]')];
+    for (const item of items) if (item.dataset.request) add(item, button.ariaLabel);
+    await click(items.find((item) => item.textContent === "Copy CLI command") ?? button);
+  }
+  return { acts, commands };
 }
 
 export class Commands {
@@ -38,22 +59,22 @@ export class Commands {
       return asked.method() === "GET" || READS.test(asked.url()) ? route.fallback() : route.fulfill({ status: 422, contentType: "application/problem+json", body: JSON.stringify(REFUSED) });
     };
     await page.route(/\/v1\//, refuse);
-    const note = (lines) => lines.flatMap((line) => line.split(" && ")).forEach((line) => line.startsWith("optimus ") && this.#lines.add(line));
-    const shown = page.locator(`[aria-label^="${LEADS}"]`);
-    note((await shown.evaluateAll((all) => all.map((one) => one.ariaLabel))).map((text) => text.slice(LEADS.length)));
-    note(await page.locator('main code[tabindex="0"]').allTextContents());
-    const able = ":not([aria-disabled])";
-    // What goes into a copy has no question.
-    const acts = await page.locator(`main [data-act]${able}`).evaluateAll((all) => all.map((one) => one.dataset.act).filter((name) => name !== "Terminal"));
-    for (const act of new Set(acts)) {
-      if (this.#deeds.has(keyOf(path, act))) continue;
-      await page.locator(`main [data-act=${JSON.stringify(act)}]${able}`).first().click();
+    const note = (lines) => lines.flatMap((line) => line.split(/ && |\n(?=optimus )/)).forEach((line) => line.startsWith("optimus ") && this.#lines.add(line));
+    const { acts, commands } = await page.evaluate(scanActions);
+    note(commands);
+    note(await page.locator("main pre").allTextContents());
+    for (const { act, menu, disabled } of acts) {
+      if (disabled || this.#deeds.has(keyOf(path, act))) continue;
+      if (menu) await page.locator(`main button[aria-label=${JSON.stringify(menu)}]`).first().click();
+      await page.locator(`${menu ? '[role="menu"]' : "main"} [data-request=${JSON.stringify(act)}]:not([aria-disabled])`).first().click();
       const dialog = page.getByRole("dialog");
-      await dialog.getByText("The same as a command").click();
+      await settled(page);
       for (const field of await dialog.locator(":is(input, textarea):required:not([readonly])").all()) {
         if ((await field.inputValue()) === "") await field.fill(SAMPLES[await field.getAttribute("type")] ?? "web");
       }
-      const lines = await dialog.locator("code").allTextContents();
+      await dialog.getByText("Copy as CLI or curl").click();
+      await dialog.getByRole("button", { name: "Copy CLI command" }).waitFor();
+      const lines = await dialog.locator("pre").allTextContents();
       note(lines);
       // What holds a secret is shown to nobody.
       this.#deeds.set(keyOf(path, act), deedOf(lines.find((line) => line.startsWith("curl ")) ?? ""));
@@ -94,7 +115,7 @@ export class Commands {
       await page.evaluate(async (turns) => {
         for (; turns > 0; turns--) await new Promise((next) => setTimeout(next));
       }, DRAWN_TURNS);
-      const look = () => page.locator("main [data-act]").evaluateAll((all) => all.map((one) => ({ act: one.dataset.act, why: one.ariaDisabled ? one.title : "" })));
+      const look = async () => (await page.evaluate(scanActions)).acts;
       // Other answers may still be on their way.
       let [acts, before] = [[], ""];
       await until("the buttons to stay as they are", async () => {
@@ -106,7 +127,7 @@ export class Commands {
       for (const { act, why } of acts) {
         const [key, deed] = [keyOf(path, act), this.#deeds.get(keyOf(path, act))];
         if (!deed || denied.has(key)) continue;
-        if (!why.includes(DENIED)) {
+        if (!DENIED.test(why)) {
           if (!OWN.test(deed.path)) offered.add(key);
           continue;
         }

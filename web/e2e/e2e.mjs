@@ -6,7 +6,9 @@ import { join } from "node:path";
 import { Commands } from "./commands.mjs";
 import { elsewhere } from "./elsewhere.mjs";
 import { failover } from "./failover.mjs";
-import { noViolations, open, PAGES, settled, start, stranger, tabTo, until } from "./harness.mjs";
+import { editorText, setEditorText } from "./flows/editor.mjs";
+import { flows } from "./flows/index.mjs";
+import { choose, expectToast, freePort, noViolations, open, PAGES, settled, start, stranger, tabTo, until } from "./harness.mjs";
 
 const [optimus] = process.argv.slice(2);
 const root = new URL("../../", import.meta.url).pathname;
@@ -41,56 +43,62 @@ try {
     await page.keyboard.press("Enter");
   };
   const watched = (end) => until(`the page to say: ${end}`, async () => (await page.title()).startsWith(end));
+  const replicasReady = (tab, n) => tab.getByRole("link", { name: `Replicas ready: ${n} of ${n}` }).waitFor();
+  const asks = page.getByRole("dialog");
   step("logs in by a link, which is good once");
   assert.equal(new URL(page.url()).hash, "", "the code stays in nobody's history");
   const cookie = (await context.cookies()).find((c) => c.name === "__Host-optimus");
   assert.ok(cookie?.httpOnly && cookie.secure && cookie.sameSite === "Strict");
 
-  step("says what comes first, takes the example's folder, and watches it come");
-  await page.getByRole("heading", { name: "First steps: 1 of 4 done" }).waitFor();
-  await page.getByRole("link", { name: "write a project file here" }).click();
-  await page.getByLabel("A folder of code").setInputFiles(join(root, "examples/python-web"));
-  await page.getByText("3 copies are started on 1 node").waitFor();
+  step("shows the first steps, and deploys the example from its folder");
+  await page.getByRole("heading", { name: "Welcome to Optimus" }).waitFor();
+  await page.getByText("1 of 4 steps done").waitFor();
+  await page.getByRole("link", { name: "Deploy from the browser" }).click();
+  await page.getByLabel("Upload folder").setInputFiles(join(root, "examples/python-web"));
+  await page.getByText("Starts 3 replicas on 1 node").waitFor();
   await deployByKeys();
   await page.getByRole("heading", { level: 1, name: "web, release 1" }).waitFor();
-  await page.getByRole("list", { name: "Stations" }).waitFor();
-  await watched("done: web");
+  await page.getByRole("list", { name: "Stages" }).waitFor();
+  await watched("Done: web");
 
   step("shows the example and follows a scale that was made elsewhere");
   await page.goto(world.origin);
-  await page.getByRole("heading", { level: 1, name: /All 3 replicas of 1 workload are ready/ }).waitFor();
-  await page.getByText("live", { exact: true }).waitFor();
+  await replicasReady(page, 3);
+  await page.getByText("Live", { exact: true }).waitFor();
   assert.equal(world.cli("scale", "web", "2").status, 0);
-  await page.getByRole("heading", { level: 1, name: /All 2 copies/ }).waitFor();
+  await replicasReady(page, 2);
 
   step("keeps one stream for all tabs, which another tab takes over");
   const other = await context.newPage();
   let sockets = 0;
   other.on("websocket", () => sockets++);
   await other.goto(world.origin);
-  await other.getByText("live", { exact: true }).waitFor();
+  await other.getByText("Live", { exact: true }).waitFor();
   assert.equal(world.cli("scale", "web", "1").status, 0);
-  await other.getByRole("heading", { level: 1, name: /1 workload, 1\/1 replicas ready/ }).waitFor();
+  await replicasReady(other, 1);
   assert.equal(sockets, 0, "a stream of its own");
   await page.reload();
   await until("the other tab to take over", () => sockets === 1);
   assert.equal(world.cli("scale", "web", "2").status, 0);
-  await page.getByRole("heading", { level: 1, name: /All 2 copies/ }).waitFor();
+  await replicasReady(page, 2);
   await other.close();
 
   step("scales by hand, with the keyboard alone");
   await page.keyboard.press("Control+k");
-  await page.getByRole("combobox").fill("web/dev");
+  await asks.getByRole("combobox").fill("web/dev");
   // Enter takes what is found by then.
   await page.getByRole("option", { selected: true }).getByText("python-web/dev/web", { exact: true }).waitFor();
   await page.keyboard.press("Enter");
   await page.getByRole("heading", { level: 1, name: "web" }).waitFor();
-  await tabTo(page, page.getByRole("button", { name: "Scale" }));
+  const graph = page.getByRole("list", { name: "Dependency graph" });
+  await graph.getByRole("link", { name: /^web Ready 2\/2/ }).waitFor();
+  await tabTo(page, page.getByRole("button", { name: "More actions" }));
   await page.keyboard.press("Enter");
-  await page.getByRole("spinbutton", { name: "Copies" }).fill("3");
+  await page.getByRole("menuitem", { name: "Scale" }).press("Enter");
+  await page.getByRole("spinbutton", { name: "Replicas" }).fill("3");
   await page.keyboard.press("Enter");
-  await page.getByText("There are: 3 ready").waitFor();
-  await noViolations(page, "the service");
+  await graph.getByRole("link", { name: /^web Ready 3\/3/ }).waitFor();
+  await asks.waitFor({ state: "detached" });
 
   step("goes by keys alone, and says which there are");
   await page.keyboard.press("g");
@@ -98,101 +106,94 @@ try {
   await page.getByRole("heading", { level: 1, name: "Services" }).waitFor();
   await page.getByRole("region", { name: "Services" }).focus();
   await page.keyboard.press("j");
+  await page.locator("tr[data-index] a:focus").waitFor();
   await page.keyboard.press("Enter");
   await page.getByRole("heading", { level: 1, name: "web" }).waitFor();
   await page.keyboard.press("?");
-  await page.getByRole("dialog", { name: "Keys" }).waitFor();
+  await page.getByRole("dialog", { name: "Keyboard shortcuts" }).waitFor();
   await noViolations(page, "the keys");
   await page.keyboard.press("Escape");
 
-  step("says why, in place");
-  await page.getByRole("region", { name: "Copies" }).getByRole("link", { name: "web-0" }).click();
-  await page.getByRole("button", { name: "Why is web-0 so?" }).click();
-  await page.getByRole("dialog").getByText("What happened").waitFor();
-  await noViolations(page, "why");
-  await page.getByRole("dialog").getByRole("button", { name: "Close" }).click();
+  step("shows the health checks and the diagnosis of a replica");
+  await page.getByRole("tab", { name: "Replicas" }).click();
+  await page.getByRole("region", { name: "Replicas" }).getByRole("link", { name: "web-0" }).click();
+  await page.getByRole("region", { name: "Health checks" }).getByText("HTTP 200").first().waitFor();
+  await page.getByRole("button", { name: "Diagnosis", exact: true }).click();
+  await page.getByText("web-0 is running and ready").waitFor();
+  await page.getByRole("region", { name: "Recent events" }).waitFor();
 
-  step("goes into a copy, and reads what all print, with the keyboard alone");
-  await tabTo(page, page.getByRole("button", { name: "Terminal" }));
+  step("opens a terminal and the logs, with the keyboard alone");
+  await tabTo(page, page.getByRole("button", { name: "Terminal", exact: true }));
   await page.keyboard.press("Enter");
-  await page.getByText("connected").waitFor();
+  await page.getByText("Connected", { exact: true }).waitFor();
   await page.getByRole("textbox", { name: "Terminal input" }).pressSequentially("echo in-$((6*7))\n");
   await until("the answer of the shell", async () => (await page.locator(".xterm").innerText()).includes("in-42"));
-  await page.getByRole("region", { name: "Health checks" }).getByText("HTTP 200").first().waitFor();
   await noViolations(page, "the terminal");
 
   await tabTo(page, page.getByRole("tab", { selected: true }));
   await page.keyboard.press("ArrowRight");
   await page.getByRole("log").getByText("web-0").first().waitFor();
-  await page.getByRole("combobox", { name: "Copy" }).selectOption("web-0");
-  await page.getByRole("log").getByText("web-0").first().waitFor();
-  assert.equal(await page.getByRole("log").getByText("web-1").count(), 0);
+  await page.getByRole("combobox", { name: "Replica" }).selectOption("web-0");
+  await page.waitForURL(/replica=web-0/);
+  await until("only the logs of web-0", async () => {
+    const text = await page.getByRole("log").innerText();
+    return text.includes("web-0") && !text.includes("web-1");
+  });
 
-  step("finds in them");
-  await page.getByRole("searchbox", { name: "Find in the lines" }).fill("/GET .healthz/");
+  step("searches the logs");
+  await page.getByRole("searchbox", { name: "Search text or /regex/" }).fill("/GET .healthz/");
   await page.getByRole("log").locator("mark").first().waitFor();
   // What was typed comes into the address a moment later, and would take the place of what is chosen by then.
   await page.waitForURL(/find=/);
-  await page.getByRole("button", { name: "found" }).click();
-  await page.waitForURL(/only=found/);
+  await page.getByRole("combobox", { name: "Filter" }).selectOption("matches");
+  await page.waitForURL(/only=matches/);
   await page.getByRole("log").locator("mark").first().waitFor();
-  await page.getByRole("button", { name: "What led to it" }).click();
-  await page.waitForURL(/since=\d{4}-/);
-  await page.getByRole("log").getByText("web-0").first().waitFor();
+  await page.getByRole("button", { name: "Show context" }).click();
+  await page.waitForURL(/line=\d+-/);
+  await page.getByRole("log").locator("[aria-current]").getByText("web-0").waitFor();
 
-  step("draws what they use, and says whether more would fit");
-  await page.getByRole("tab", { name: "Resources" }).click();
-  await page.getByRole("img", { name: /Memory in use: .*now/ }).waitFor();
-  await page.getByRole("textbox", { name: "CPU limit in cores, typed" }).fill("4000");
-  await page.getByText("does not fit").waitFor();
-  await page.getByRole("textbox", { name: "CPU limit in cores, typed" }).fill("0.25");
-  await page.getByText("fits", { exact: true }).waitFor();
+  step("charts resource usage, checks whether new limits fit, and reports the drift");
+  await page.getByRole("tab", { name: "Metrics" }).click();
+  await page.getByRole("img", { name: /^Memory.*latest/ }).first().waitFor();
+  const cpu = page.getByRole("textbox", { name: "CPU limit (cores)" });
+  await cpu.fill("4000");
+  await page.getByText("3 replicas will not fit").waitFor();
+  await cpu.fill("0.25");
+  await page.getByText("The change fits").waitFor();
   await noViolations(page, "the preview");
-  await page.getByRole("button", { name: "Set", exact: true }).click();
-  await page.getByRole("dialog").getByText("The same as a command").click();
-  await page.getByRole("dialog").getByText("optimus scale python-web/dev/web 3 --cpu 0.25").waitFor();
-  await page.getByRole("dialog").getByRole("button", { name: "Set what each copy gets" }).click();
-  await page.getByText("0.25 cores and 128 MiB for each copy").waitFor();
+  await page.getByRole("button", { name: "Apply changes" }).click();
+  await asks.getByText("Copy as CLI or curl").click();
+  await asks.getByText("optimus scale python-web/dev/web 3 --cpu 0.25").waitFor();
+  await asks.getByRole("button", { name: "Apply changes" }).click();
+  await asks.waitFor({ state: "detached" });
   await page.getByRole("tab", { name: "Config" }).click();
-  const drift = page.getByRole("list", { name: "No longer as the file says" });
-  await drift.getByText("resources.cpu").waitFor();
-  assert.match(await drift.innerText(), /0\.25 instead of 0\.5/);
-  await noViolations(page, "what is no longer as the file says");
+  await page.getByRole("list", { name: "Configuration drift" }).getByText("resources.cpu is 0.25 (file: 0.5)").waitFor();
 
   step("deploys a file that is written in the browser, with the keyboard alone, watches it, and changes it");
   await page.goto(`${world.origin}/deploy`);
-  await page.getByText("2 copies are started on 1 node").waitFor();
-  await noViolations(page, "the plan");
-  for (const sample of await page.getByLabel("Begin with").locator("option").allInnerTexts()) {
-    await page.getByLabel("Begin with").selectOption(sample);
-    await until(`${sample} to be read and planned`, async () => (await deploy.getAttribute("aria-disabled")) === null);
-  }
-  await page.getByLabel("Begin with").selectOption("a program");
-  await page.getByText("2 copies are started on 1 node").waitFor();
+  await page.getByText("Starts 2 replicas on 1 node").waitFor();
   await deployByKeys();
   await page.getByRole("heading", { level: 1, name: "hello, release 1" }).waitFor();
-  await watched("done: hello");
+  await watched("Done: hello");
   const hello = "/v1/projects/hello/envs/dev/workloads/hello";
   await until("it to be deployed", async () => (await ask("GET", hello)).body.phase === "ready");
   const [endpoint] = (await ask("GET", hello)).body.endpoints;
   assert.equal(await (await fetch(endpoint)).text(), "hello\n");
   await page.goto(`${world.origin}/services/hello/dev/hello`);
-  await page.getByRole("link", { name: "Change" }).click();
-  const file = page.getByRole("textbox", { name: "Project file" });
-  await file.fill((await file.inputValue()).replace("replicas = 2", "replcas = 1"));
-  await page.getByRole("alert").getByText("optimus.toml:3").waitFor();
-  await file.fill((await file.inputValue()).replace("replcas = 1", "replicas = 1"));
-  await page.getByRole("region", { name: "What changes of hello" }).getByText("copies").waitFor();
+  await page.getByRole("link", { name: "Edit configuration" }).click();
+  await setEditorText(page, (await editorText(page)).replace("replicas = 2", "replicas = 1"));
+  await page.getByRole("region", { name: "Changes to hello" }).getByText("replicas").waitFor();
 
-  step("breaks it, and watches it go back, with what the copy printed last");
-  const broken = (await file.inputValue()).replace("replicas = 1", 'replicas = 2\nupdate = { deadline = "20s" }').replace(/http\.server\.ThreadingHTTPServer.*/, 'print("no database")\nraise SystemExit(3)');
-  await file.fill(broken);
-  await page.getByRole("region", { name: "What changes of hello" }).getByText("update.deadline").waitFor();
+  step("deploys a broken release, and shows its rollback and last log lines");
+  const broken = (await editorText(page)).replace("replicas = 1", 'replicas = 2\nupdate = { deadline = "20s" }').replace(/http\.server\.ThreadingHTTPServer.*/, 'print("no database")\nraise SystemExit(3)');
+  await setEditorText(page, broken);
+  await page.getByRole("region", { name: "Changes to hello" }).getByText("update.deadline").waitFor();
   await deployByKeys();
   await page.getByRole("heading", { level: 1, name: "hello, release 2" }).waitFor();
-  await watched("rolled back: hello");
-  await page.getByText(/exited with status 3/).first().waitFor();
-  await page.getByLabel(/Last lines of hello-/).getByText("no database").first().waitFor();
+  await watched("Rolled back: hello");
+  await page.getByText(/exited with status 3/i).first().waitFor();
+  await page.getByLabel(/Last log lines of hello-/).getByText("no database").first().waitFor();
+  await page.getByRole("list", { name: "Stages" }).getByRole("listitem").filter({ hasText: "Start" }).getByText("Failed").waitFor();
 
   step("deploys a folder of code, as it is found to be and without its secrets");
   const folder = join(world.dir, "My Pages");
@@ -200,9 +201,9 @@ try {
   const serve = "import http.server, os\nhttp.server.ThreadingHTTPServer(('', int(os.environ['PORT'])), http.server.SimpleHTTPRequestHandler).serve_forever()\n";
   for (const [name, text] of [["main.py", serve], ["up.txt", "from a browser"], [".gitignore", ".env\n"], [".env", "SECRET=1"]]) writeFileSync(join(folder, name), text);
   await page.goto(`${world.origin}/deploy`);
-  await page.getByLabel("A folder of code").setInputFiles(folder);
-  await page.getByText(/Taken for Python/).waitFor();
-  await page.getByText("1 copy is started on 1 node").waitFor();
+  await page.getByLabel("Upload folder").setInputFiles(folder);
+  await page.getByText(/Detected Python/).waitFor();
+  await page.getByText("Starts 1 replica on 1 node").waitFor();
   await noViolations(page, "the plan of a folder");
   await page.getByRole("button", { name: "Deploy", exact: true }).click();
   await page.getByRole("dialog").getByRole("button", { name: "Deploy" }).click();
@@ -212,7 +213,7 @@ try {
   const [site] = (await ask("GET", pages)).body.endpoints;
   assert.equal(await (await fetch(`${site}/up.txt`)).text(), "from a browser");
   assert.equal((await fetch(`${site}/.env`)).status, 404);
-  await page.getByText("asked for by admin token").waitFor();
+  await page.getByRole("main").getByText("admin token", { exact: true }).waitFor();
 
   step("shows why a broken release went back");
   const bad = join(world.dir, "bad");
@@ -222,54 +223,52 @@ try {
   const deployed = world.cli("deploy", bad);
   assert.equal(deployed.status, 6, deployed.stderr);
   await page.goto(`${world.origin}/deployments`);
-  await page.getByText("rolled back").first().waitFor();
-  await page.getByRole("row").filter({ hasText: "rolled back" }).filter({ hasText: "python-web" }).getByRole("link", { name: /→/ }).click();
-  await page.getByText(/exited with status 3/).first().waitFor();
-  await page.getByLabel(/Last lines of web-/).getByText("no database").first().waitFor();
+  await page.getByRole("row").filter({ hasText: "Rolled back" }).filter({ hasText: "python-web" }).getByRole("link", { name: /→/ }).click();
+  await page.getByText(/exited with status 3/i).first().waitFor();
+  await page.getByLabel(/Last log lines of web-/).getByText("no database").first().waitFor();
   await page.getByRole("region", { name: "Changed fields" }).getByText("run").first().waitFor();
   await noViolations(page, "the deployment");
 
   step("shows what was written, beside the release before");
-  await page.goto(`${world.origin}/services/python-web/dev/web?tab=Config`);
+  await page.goto(`${world.origin}/services/python-web/dev/web?tab=config`);
   await page.getByRole("combobox", { name: "Release", exact: true }).selectOption("1");
-  await page.getByLabel("Project file").getByText("a free host port").waitFor();
+  await page.getByRole("region", { name: "Project file" }).getByText("a free host port").waitFor();
 
-  step("starts a run of a job and sees its end");
+  step("lists a job, and shows the run that its deployment started");
   const job = join(world.dir, "job");
   mkdirSync(job);
   writeFileSync(join(job, "optimus.toml"), 'project = "python-web"\n[job.tidy]\nrun = "sleep 0.1"\n');
   const made = world.cli("deploy", job);
   assert.equal(made.status, 0, made.stderr);
   await page.goto(`${world.origin}/jobs`);
-  await page.getByRole("link", { name: "tidy" }).click();
-  await page.getByRole("button", { name: "Run now" }).click();
-  await page.getByRole("dialog").getByRole("button", { name: "Run now" }).click();
-  await page.getByRole("row").filter({ hasText: "succeeded" }).first().waitFor();
+  await page.getByRole("link", { name: "tidy", exact: true }).click();
+  await page.getByRole("row").filter({ hasText: "#1" }).getByText("Succeeded").waitFor();
 
-  step("tells a program of what happens, and says when it does not listen");
-  await page.goto(`${world.origin}/settings`);
-  await page.getByRole("button", { name: "Tell somebody" }).click();
-  await page.getByRole("dialog").getByLabel("Name").fill("pager");
-  await page.getByRole("dialog").getByLabel("Address").fill("https://127.0.0.1:9/hook");
-  await page.getByRole("dialog").getByRole("button", { name: "Tell somebody of what happens" }).click();
-  await page.getByRole("button", { name: "Test" }).click();
-  await page.getByRole("dialog").getByRole("button", { name: "Test pager" }).click();
-  await page.getByRole("dialog").getByText("It was not taken").waitFor();
-  await page.getByRole("dialog").getByRole("button", { name: "Close" }).click();
+  step("adds a webhook, and reports a failed delivery");
+  await page.goto(`${world.origin}/settings?tab=webhooks`);
+  await page.getByRole("button", { name: "Add webhook" }).click();
+  await asks.getByLabel("Name").fill("pager");
+  await asks.getByLabel("URL").fill(`https://127.0.0.1:${await freePort()}/hook`);
+  await asks.getByRole("button", { name: "Save webhook" }).click();
+  await choose(page, "Actions for pager", "Send test event");
+  await asks.getByRole("button", { name: "Send test event" }).click();
+  await asks.getByText("Delivery failed").waitFor();
+  await asks.getByRole("button", { name: "Done" }).click();
 
   step("sets a secret and shows only its name");
   await page.goto(`${world.origin}/secrets`);
-  await page.getByRole("button", { name: "Set a secret" }).click();
-  for (const [field, value] of [["project", "web"], ["environment", "dev"], ["name", "API_KEY"], ["value", "hush-hush-4711"]]) {
+  await page.getByRole("button", { name: "Add secret" }).click();
+  for (const [field, value] of [["Project", "web"], ["Environment", "dev"], ["Name", "API_KEY"], ["Value", "hush-hush-4711"]]) {
     await page.getByRole("dialog").getByLabel(field, { exact: true }).fill(value);
   }
-  await page.getByRole("dialog").getByRole("button", { name: "Set a secret" }).click();
+  await page.getByRole("dialog").getByRole("button", { name: "Add secret" }).click();
+  await asks.waitFor({ state: "detached" });
   await page.getByRole("region", { name: "Secrets" }).getByText("API_KEY").waitFor();
   assert.ok(!(await page.content()).includes("hush-hush-4711"));
   assert.equal((await ask("PUT", "/v1/projects/web/envs/dev/secrets/OTHER", { value: "4712" })).status, 200);
   await page.getByRole("region", { name: "Secrets" }).getByText("OTHER").waitFor();
-  await page.getByRole("button", { name: "New version" }).first().click();
-  const value = page.getByRole("dialog").getByLabel("value", { exact: true });
+  await choose(page, "Actions for web/dev/API_KEY", "Update value");
+  const value = page.getByRole("dialog").getByLabel("Value", { exact: true });
   await value.pressSequentially("ajkb");
   assert.equal(await value.inputValue(), "ajkb", "j and k are keys of the list, not of a question in it");
   await page.getByRole("dialog").getByRole("button", { name: "Cancel" }).click();
@@ -285,82 +284,54 @@ try {
   writeFileSync(join(db, "optimus.toml"), keeps);
   const kept = world.cli("deploy", db);
   assert.equal(kept.status, 0, kept.stderr);
-  await page.goto(`${world.origin}/services/shop/dev/db?tab=Backups`);
+  await page.goto(`${world.origin}/services/shop/dev/db?tab=backups`);
   await page.getByRole("button", { name: "Back up now" }).press("Enter");
-  await page.getByText("1 backup", { exact: true }).waitFor();
+  await page.getByRole("heading", { name: "1 backup", exact: true }).waitFor();
   // A chosen second: the backup before it is taken.
-  const when = page.getByLabel("At this time, or the last backup before it");
+  await page.getByRole("button", { name: "Restore selected point" }).press("Enter");
+  const when = asks.getByLabel("Point in time");
   await when.fill(await page.evaluate(() => `${new Date(Date.now() - new Date().getTimezoneOffset() * 60_000 + 60_000).toISOString().slice(0, 17)}30`));
-  const restore = page.getByRole("button", { name: "Restore beside" });
-  await until("what it comes to", async () => (await restore.getAttribute("aria-disabled")) === null);
-  await restore.press("Enter");
-  await page.getByRole("dialog").waitFor();
-  // The dialog asks nothing, so its button has the focus.
-  await page.keyboard.press("Enter");
-  await page.getByText("succeeded").waitFor();
+  await asks.getByText("will be restored").waitFor();
+  await asks.getByRole("button", { name: "Restore", exact: true }).press("Enter");
+  await page.getByText("Restore succeeded").waitFor();
   await noViolations(page, "the restored backup");
 
   step("does the same with a directory of the host that is no service's");
   await page.goto(`${world.origin}/backups`);
-  const asks = page.getByRole("dialog");
-  await page.getByRole("button", { name: "Back up a directory" }).click();
-  for (const [field, value] of [["Project", "shop"], ["Environment", "dev"], ["Name", "old-site"], ["Node", node], ["Directories", join(world.dir, "site")]]) await asks.getByLabel(field).fill(value);
+  await choose(page, "More actions", "Back up directories");
+  for (const [field, value] of [["Project", "shop"], ["Environment", "dev"], ["Name", "old-site"], ["Node", node], ["Directories", join(world.dir, "site")]]) await asks.getByLabel(field, { exact: true }).fill(value);
   await noViolations(page, "what is asked of a directory");
-  await asks.getByRole("button", { name: "Back up a directory" }).click();
-  await page.getByText("There is no service old-site here").waitFor();
-  await page.getByText("1 backup", { exact: true }).waitFor();
+  await asks.getByRole("button", { name: "Back up directories" }).click();
+  await page.getByText("No workload is named old-site").waitFor();
+  await page.getByRole("heading", { name: "1 backup", exact: true }).waitFor();
   writeFileSync(join(world.dir, "site/index.html"), "second");
-  await page.getByRole("radio", { name: /^In place/ }).check();
-  const inPlace = page.getByRole("button", { name: "Restore in place" });
-  await until("what it comes to", async () => (await inPlace.getAttribute("aria-disabled")) === null);
-  await inPlace.click();
-  await asks.getByLabel("Type old-site to go on").fill("old-site");
-  await asks.getByRole("button", { name: "Restore in place" }).click();
-  await page.getByText("succeeded").waitFor();
+  await page.getByRole("button", { name: "Restore selected point" }).click();
+  await asks.getByRole("radio", { name: /^Restore in place/ }).check();
+  await asks.getByLabel("Type old-site to confirm").fill("old-site");
+  await asks.getByText("will be restored").waitFor();
+  await asks.getByRole("button", { name: "Restore", exact: true }).click();
+  await page.getByText("Restore succeeded").waitFor();
   assert.equal(readFileSync(join(world.dir, "site/index.html"), "utf8"), "first");
   await noViolations(page, "backups without a service");
-  await page.getByRole("button", { name: "Remove all" }).click();
-  await asks.getByLabel("Type old-site to go on").fill("old-site");
-  await asks.getByRole("button", { name: "Remove all" }).click();
-  await page.getByText("It was removed, was never deployed").waitFor();
+  await choose(page, "More backup actions", "Delete all backups");
+  await asks.getByLabel("Type old-site to confirm").fill("old-site");
+  await asks.getByRole("button", { name: "Delete all backups" }).click();
+  await page.getByText("Service not found").waitFor();
 
-  step("compares two environments, and promotes from one to the next");
-  assert.equal(world.cli("deploy", "--env", "staging", job).status, 0);
-  assert.equal(world.cli("env", "create", "python-web/prod").status, 0);
-  await page.goto(`${world.origin}/environments?project=python-web&from=staging&to=prod`);
-  await page.getByRole("button", { name: "Promote to prod" }).click();
-  await page.getByRole("dialog").getByLabel("Type prod to go on").fill("prod");
-  await page.getByRole("dialog").getByRole("button", { name: "Promote to prod" }).click();
-  await page.getByText("is staging's release 1").waitFor();
-  await noViolations(page, "the environments");
-
-  step("previews a drain, cordons and opens a node");
+  step("previews a drain, and cordons and uncordons a node");
   await page.goto(`${world.origin}/nodes`);
   await page.getByRole("region", { name: "Nodes" }).getByRole("link").first().click();
-  await page.getByRole("button", { name: "Drain" }).click();
-  await page.getByLabel("What becomes of its copies").getByText("web-0").waitFor();
+  await page.getByRole("button", { name: "Drain node" }).click();
+  await page.getByRole("region", { name: "Drain preview" }).getByText("web-0").first().waitFor();
   await noViolations(page, "the drain's dialog");
   await page.getByRole("dialog").getByRole("button", { name: "Cancel" }).click();
-  await page.getByRole("button", { name: "Cordon" }).click();
-  await page.getByRole("dialog").getByRole("button", { name: "Cordon" }).click();
-  await page.getByText("cordoned").first().waitFor();
-  await page.getByRole("button", { name: "Uncordon" }).click();
-  await page.getByRole("button", { name: "Cordon", exact: true }).waitFor();
+  await choose(page, "More actions", "Cordon node");
+  await asks.getByRole("button", { name: "Cordon node" }).click();
+  await page.getByText("Cordoned", { exact: true }).waitFor();
+  await page.getByRole("button", { name: "Uncordon node" }).click();
+  await page.getByRole("button", { name: "Drain node" }).waitFor();
 
-  step("lets a host in, and takes that back");
-  await page.goto(`${world.origin}/nodes`);
-  await page.getByRole("button", { name: "Let a host in" }).click();
-  await asks.getByRole("button", { name: "Let a host in" }).click();
-  await asks.getByText("optimus agent --join").waitFor();
-  await asks.getByRole("button", { name: "Close" }).click();
-  const good = page.getByRole("region", { name: "Tokens" }).getByRole("button", { name: "Revoke", exact: true });
-  await good.first().waitFor();
-  const tokens = await good.count();
-  await good.first().click();
-  await asks.getByRole("button", { name: "Revoke the token" }).click();
-  await until("the token to be gone", async () => (await good.count()) === tokens - 1);
-
-  step("drains a node with the keyboard alone, whose copies go elsewhere, and removes it");
+  step("drains a node with the keyboard alone, moves its replicas, and removes it");
   const joining = world.cli("nodes", "join-token", "--uses", "2").stdout.trim();
   for (const [n, name] of ["north", "south"].entries()) {
     const words = ["agent", "--mock", "--name", name, "--data-dir", join(world.dir, name), "--ports", `${42_000 + n * 100}-${42_099 + n * 100}`];
@@ -372,15 +343,16 @@ try {
   writeFileSync(join(far, "optimus.toml"), 'name = "far"\nproject = "shop"\nrun = "serve"\npool = "far"\ncopies = 2\ncpu = 0.01\nmemory = "16M"\n');
   assert.equal(world.cli("deploy", far).status, 0);
   await page.goto(`${world.origin}/nodes/north`);
-  await tabTo(page, page.getByRole("button", { name: "Drain" }));
+  await tabTo(page, page.getByRole("button", { name: "Drain node" }));
   await page.keyboard.press("Enter");
-  await page.getByRole("dialog").getByText("moves to south").first().waitFor();
+  await page.getByRole("dialog").getByText("Moves to south").first().waitFor();
   await page.keyboard.press("Enter");
-  await page.getByText("drained", { exact: true }).waitFor();
-  await page.getByRole("button", { name: "Remove" }).click();
-  await page.getByRole("dialog").getByLabel("Type north to go on").fill("north");
-  await page.getByRole("dialog").getByRole("button", { name: "Remove" }).click();
+  await page.getByText("Drained", { exact: true }).waitFor();
+  await choose(page, "More actions", "Remove node");
+  await page.getByRole("dialog").getByLabel("Type north to confirm").fill("north");
+  await page.getByRole("dialog").getByRole("button", { name: "Remove node" }).click();
   await page.getByRole("heading", { level: 1, name: "Nodes" }).waitFor();
+  await page.getByRole("link", { name: "south" }).waitFor();
   await until("it to be gone", async () => (await page.getByRole("link", { name: "north" }).count()) === 0);
 
   step("lets people in, each as far as their role goes");
@@ -388,36 +360,36 @@ try {
   const enter = async (user) => {
     const { page: theirs, context: own } = await stranger(world);
     await theirs.goto(`${world.origin}/login`);
-    await theirs.getByRole("textbox", { name: "Name" }).fill(user);
+    await theirs.getByRole("textbox", { name: "Username" }).fill(user);
     await theirs.getByLabel("Password").fill(password);
     await theirs.getByLabel("Password").press("Enter");
-    await theirs.getByText("live", { exact: true }).waitFor();
+    await theirs.getByText("Live", { exact: true }).waitFor();
     return { theirs, own };
   };
   /** What a service, its data and its node are there for; each to another end, so that something is to be done. */
   const work = async (theirs, copies, backups) => {
     const dialog = theirs.getByRole("dialog");
-    await theirs.getByRole("button", { name: "Scale" }).click();
-    await theirs.getByRole("spinbutton", { name: "Copies" }).fill(copies);
-    await theirs.keyboard.press("Enter");
-    await theirs.getByText("Scale: done").waitFor();
-    await theirs.getByRole("button", { name: "Terminal" }).click();
-    await theirs.getByText("connected").waitFor();
+    await choose(theirs, "More actions", "Scale");
+    await theirs.getByRole("spinbutton", { name: "Replicas" }).fill(copies);
+    await expectToast(theirs, "Scaling python-web/dev/web.", () => theirs.keyboard.press("Enter"));
+    // The terminal opens in any running replica, which must not be one that is about to stop.
+    await theirs.getByRole("list", { name: "Dependency graph" }).getByRole("link", { name: new RegExp(`^web Ready ${copies}/${copies}`) }).waitFor();
+    await choose(theirs, "More actions", "Open terminal");
+    await theirs.getByText("Connected", { exact: true }).waitFor();
     await theirs.getByRole("tab", { name: "Logs" }).click();
     await theirs.getByRole("log").getByText("web-0").first().waitFor();
     await theirs.goto(`${world.origin}/deploy?project=hello&environment=dev&workload=hello`);
-    const text = theirs.getByRole("textbox", { name: "Project file" });
-    await text.fill((await text.inputValue()).replace(/replicas = \d/, `replicas = ${copies}`));
-    await theirs.getByRole("region", { name: "What changes of hello" }).getByText("copies").waitFor();
+    await setEditorText(theirs, (await editorText(theirs)).replace(/replicas = \d/, `replicas = ${copies}`));
+    await theirs.getByRole("region", { name: "Changes to hello" }).getByText("replicas").waitFor();
     await theirs.getByRole("button", { name: "Deploy", exact: true }).click();
     await dialog.getByRole("button", { name: "Deploy" }).click();
-    await until("it to be deployed", async () => (await theirs.title()).startsWith("done: hello"));
-    await theirs.goto(`${world.origin}/services/shop/dev/db?tab=Backups`);
+    await until("it to be deployed", async () => (await theirs.title()).startsWith("Done: hello"));
+    await theirs.goto(`${world.origin}/services/shop/dev/db?tab=backups`);
     await theirs.getByRole("button", { name: "Back up now" }).click();
-    await theirs.getByText(backups, { exact: true }).waitFor();
+    await theirs.getByRole("heading", { name: backups, exact: true }).waitFor();
     await theirs.goto(`${world.origin}/nodes/${node}`);
-    await theirs.getByRole("button", { name: "Drain" }).click();
-    await theirs.getByLabel("What becomes of its copies").waitFor();
+    await theirs.getByRole("button", { name: "Drain node" }).click();
+    await theirs.getByRole("region", { name: "Drain preview" }).waitFor();
     await dialog.getByRole("button", { name: "Cancel" }).click();
   };
   for (const [user, role] of [["vera", "viewer"], ["otto", "operator"], ["ada", "admin"]]) {
@@ -429,61 +401,68 @@ try {
     const dialog = theirs.getByRole("dialog");
     await theirs.goto(`${world.origin}/services/python-web/dev/web`);
     if (role === "viewer") {
-      for (const name of ["Change", "Scale", "Restart", "Roll back", "Terminal", "Stop", "Remove"]) {
-        const button = theirs.getByRole("button", { name, exact: true });
-        await until(`${name} to say why not`, async () => (await button.getAttribute("title"))?.includes("none of your roles"));
+      await theirs.getByRole("button", { name: "Edit configuration", disabled: true }).and(theirs.getByTitle("Requires the")).waitFor();
+      await theirs.getByRole("button", { name: "More actions" }).click();
+      for (const name of ["Scale", "Restart", "Roll back", "Open terminal", "Stop", "Delete"]) {
+        await theirs.getByRole("menuitem", { name: new RegExp(`^${name}.*Requires the`), disabled: true }).waitFor();
       }
-      await theirs.getByRole("button", { name: "Scale" }).click({ force: true }); // the browser tool would wait for ever for one that cannot be pressed
+      await theirs.getByRole("menuitem", { name: /^Scale/ }).click({ force: true }); // the browser tool would wait for ever for one that cannot be pressed
       assert.equal(await dialog.count(), 0, "what is not allowed is not asked");
+      await theirs.keyboard.press("Escape");
       await theirs.getByRole("tab", { name: "Logs" }).click();
-      await theirs.getByText("You may not read what it prints").waitFor();
+      await theirs.getByText("You cannot view these logs").waitFor();
     } else await work(theirs, ...(role === "operator" ? ["1", "2 backups"] : ["3", "3 backups"]));
     // A key of one's own is everybody's business.
-    await theirs.goto(`${world.origin}/access?tab=Keys`);
-    await theirs.getByRole("button", { name: "Make a key" }).click();
-    await dialog.getByLabel("What is it for?").fill("trying");
-    await dialog.getByRole("button", { name: "Make a key" }).click();
-    await dialog.getByText("shown only now").waitFor();
-    await dialog.getByRole("button", { name: "Close" }).click();
-    await theirs.getByRole("region", { name: "Keys" }).getByRole("button", { name: "Revoke" }).click();
-    await dialog.getByRole("button", { name: "Revoke trying" }).click();
-    await theirs.getByText("There is no key").waitFor();
+    await theirs.goto(`${world.origin}/access?tab=keys`);
+    await theirs.getByRole("button", { name: "Create API key" }).click();
+    await dialog.getByLabel("Label").fill("trying");
+    await dialog.getByRole("button", { name: "Create API key" }).click();
+    await dialog.getByText("shown only once").waitFor();
+    await dialog.getByRole("button", { name: "Done" }).click();
+    await choose(theirs, "Actions for trying", "Revoke key");
+    await dialog.getByRole("button", { name: "Revoke key" }).click();
+    await theirs.getByText("No API keys yet").waitFor();
     await theirs.goto(`${world.origin}/access`);
     await settled(theirs);
-    const add = theirs.getByRole("button", { name: "Add somebody" });
+    const add = theirs.getByRole("button", { name: "Add user" });
     await until("it to say whether they may", async () => ((await add.getAttribute("aria-disabled")) === null) === (role === "admin"));
     await noViolations(theirs, `access, as ${role}`);
     await own.close();
   }
 
   step("shows who may do what with a service");
-  await page.goto(`${world.origin}/services/python-web/dev/web?tab=Access`);
+  await page.goto(`${world.origin}/services/python-web/dev/web?tab=access`);
   for (const [user, role] of [["vera", "viewer"], ["otto", "operator"], ["ada", "admin"]]) {
-    await page.getByRole("region", { name: "Who may do what" }).getByRole("row").filter({ hasText: role }).getByText(user).waitFor();
+    await page.getByRole("region", { name: "Users and groups" }).getByRole("row").filter({ hasText: role }).getByText(user).waitFor();
   }
 
   step("makes a key for a pipeline, and takes it back with the keyboard alone");
-  await page.goto(`${world.origin}/access?tab=Keys`);
-  await page.getByRole("button", { name: "Make a key" }).click();
-  await page.getByRole("dialog").getByLabel("What is it for?").fill("the pipeline");
-  await page.getByRole("dialog").getByLabel("Of whom?").fill("ada");
-  await page.getByRole("dialog").getByRole("button", { name: "Make a key" }).click();
-  await page.getByRole("dialog").getByText("shown only now").waitFor();
-  await page.getByRole("dialog").getByRole("button", { name: "Close" }).click();
-  await tabTo(page, page.getByRole("region", { name: "Keys" }).getByRole("button", { name: "Revoke" }));
+  await page.goto(`${world.origin}/access?tab=keys`);
+  await page.getByRole("button", { name: "Create API key" }).click();
+  await page.getByRole("dialog").getByLabel("Label").fill("the pipeline");
+  await page.getByRole("dialog").getByLabel("Owner").fill("ada");
+  await page.getByRole("dialog").getByRole("button", { name: "Create API key" }).click();
+  await page.getByRole("dialog").getByText("shown only once").waitFor();
+  await page.getByRole("dialog").getByRole("button", { name: "Done" }).click();
+  await tabTo(page, page.getByRole("button", { name: "Actions for the pipeline" }));
   await page.keyboard.press("Enter");
-  await page.getByRole("dialog", { name: "Revoke the pipeline" }).waitFor();
+  await page.getByRole("menuitem", { name: "Revoke key" }).press("Enter");
+  // A dangerous dialog starts on Cancel.
+  await page.getByRole("dialog", { name: "Revoke API key the pipeline" }).locator(":focus", { hasText: "Cancel" }).waitFor();
+  await page.keyboard.press("Tab");
   await page.keyboard.press("Enter");
-  await page.getByText("There is no key").waitFor();
+  await page.getByText("No API keys yet").waitFor();
 
   // What answers can hold beside this is played to each page by `pages.mjs`.
   step("has no violation on any page with what is there now, and says what does the same in a terminal");
+  assert.equal(world.cli("deploy", "--env", "staging", job).status, 0);
+  assert.equal(world.cli("env", "create", "python-web/prod").status, 0);
   const [deployment] = (await ask("GET", "/v1/deployments?project=hello&page_size=1")).body.items;
   const here = [
     ["node", `/nodes/${node}`],
     ["job", "/jobs/python-web/dev/tidy"],
     ["deployment", `/deployments/${deployment.id}`],
-    ["backups of one", "/services/shop/dev/db?tab=Backups"],
+    ["backups of one", "/services/shop/dev/db?tab=backups"],
     ["promotion", "/environments?project=python-web&from=staging&to=prod"],
   ];
   const commands = new Commands();
@@ -491,7 +470,8 @@ try {
     await page.goto(world.origin + path);
     await settled(page);
     await noViolations(page, name);
-    await commands.gather(page, path);
+    // An audit entry is a dialog, which covers the page's actions.
+    if (name !== "audit-entry") await commands.gather(page, path);
   }
   assert.ok(commands.count > 50, `only ${commands.count} commands`);
   assert.deepEqual(commands.wrong(optimus), [], "no command of optimus");
@@ -508,34 +488,33 @@ try {
 
   step("draws what services and all nodes used, says when it is cut off, and comes back");
   await page.goto(`${world.origin}/services`);
-  await page.getByRole("img", { name: /^Memory in the last half hour: now/ }).first().waitFor();
+  await page.getByRole("img", { name: /^Memory in the last 30 minutes: latest/ }).first().waitFor();
   await page.goto(world.origin);
-  await page.getByText("live", { exact: true }).waitFor();
-  await page.getByRole("img", { name: /^CPU in use in the last hour: now/ }).waitFor();
+  await page.getByText("Live", { exact: true }).waitFor();
+  await page.getByRole("img", { name: /^CPU\. .*latest/ }).waitFor();
   await context.setOffline(true);
   // A stream that is open outlives the switch of the browser's network; a page that is loaded anew would not come at all.
   await page.evaluate(() => dispatchEvent(new Event("offline")));
-  await page.getByText(/^reconnecting/).waitFor();
+  await page.getByText(/^(Reconnecting|Stale since)/).waitFor();
   await noViolations(page, "the overview, cut off");
   await context.setOffline(false);
-  await page.getByText("live", { exact: true }).waitFor();
+  await page.getByText("Live", { exact: true }).waitFor();
 
   step("keeps a change until a server takes it, and does it once");
   await page.goto(`${world.origin}/services/hello/dev/hello`);
   const releases = async () => (await ask("GET", `${hello}/releases`)).body.items.length;
   const earlier = await releases();
-  await page.getByRole("button", { name: "Restart" }).click();
+  await choose(page, "More actions", "Restart");
   await context.setOffline(true);
   await page.getByRole("dialog").getByRole("button", { name: "Restart" }).click();
-  await page.getByText("No server takes it at the moment").waitFor();
+  await page.getByText("Waiting for a server").waitFor();
   await noViolations(page, "a change that waits");
-  await context.setOffline(false);
-  await page.getByText("Restart: done").waitFor();
+  await expectToast(page, "Restarting hello/dev/hello.", () => context.setOffline(false));
   assert.equal(await releases(), earlier + 1);
 
   step("logs out, and the cookie is worth nothing any more");
   const seen = faults().filter((text) => !/ERR_INTERNET_DISCONNECTED|status of 500/.test(text));
-  await page.getByRole("button", { name: "Log out" }).click();
+  await choose(page, "User menu: Admin token", "Log out");
   await page.getByRole("heading", { name: "Log in" }).waitFor();
   await noViolations(page, "the login");
   await context.addCookies([cookie]);
@@ -545,7 +524,7 @@ try {
   const added = world.cliGiven("correct horse battery\n", "access", "users", "add", "ana", "--role", "viewer");
   assert.equal(added.status, 0, added.stderr);
   await context.clearCookies();
-  await page.getByLabel("Name").fill("ana");
+  await page.getByLabel("Username").fill("ana");
   await page.getByLabel("Password").fill("correct horse battery");
   await page.getByRole("button", { name: "Log in", exact: true }).click();
   await page.getByRole("link", { name: "Services" }).first().waitFor();
@@ -565,6 +544,8 @@ try {
   await world.end();
 }
 if (!process.exitCode) {
+  await flows(optimus);
+  console.log("and in each feature's flows");
   await failover(optimus);
   console.log("and with three");
   await elsewhere(optimus);

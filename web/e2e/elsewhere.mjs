@@ -80,7 +80,7 @@ export async function elsewhere(optimus) {
     await page.getByRole("button", { name: "Log in with Staff" }).waitFor();
     await noViolations(page);
     await logIn(page, "olga");
-    await page.getByText("live", { exact: true }).waitFor();
+    await page.getByText("Live", { exact: true }).waitFor();
     const me = await (await context.request.get(`${world.origin}/v1/me`)).json();
     assert.deepEqual([me.user, me.roles], ["olga", [{ role: "developer", group: "platform" }]]);
     assert.equal(new URL(page.url()).search, "", "the code stays in the address");
@@ -97,8 +97,8 @@ export async function elsewhere(optimus) {
     const shown = said.match(/shows the code (\S+)/)[1];
     await page.getByText(shown, { exact: true }).waitFor();
     await noViolations(page);
-    await page.getByRole("button", { name: "Let it in" }).click();
-    await page.getByRole("status").getByText("It is in, as olga").waitFor();
+    await page.getByRole("button", { name: "Authorize CLI" }).click();
+    await page.getByRole("status").getByText("The CLI is logged in as olga").waitFor();
     assert.equal(await ended, 0, said);
     const whoami = spawnSync(world.optimus, ["whoami"], { env, encoding: "utf8" });
     assert.match(whoami.stdout, /^olga at /, whoami.stderr);

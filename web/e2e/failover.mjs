@@ -55,7 +55,7 @@ export async function failover(optimus) {
     const { page } = await open(at(0));
     const heard = hearing(page);
     await page.goto(at(1).origin);
-    await page.getByText("live", { exact: true }).waitFor();
+    await page.getByText("Live", { exact: true }).waitFor();
 
     console.log("  goes on when the leader is killed");
     servers[0].process.kill("SIGKILL");
@@ -67,14 +67,14 @@ export async function failover(optimus) {
     };
     await until("a new leader to take a change", () => deploy(1, "tidy"));
     await page.getByRole("link", { name: "after/dev/tidy" }).first().waitFor();
-    await page.getByText("live", { exact: true }).waitFor();
+    await page.getByText("Live", { exact: true }).waitFor();
     await run(0);
 
     console.log("  says at once that its own server is gone, and goes on when it is back");
     const said = page.evaluate(async (turn) => {
       const began = performance.now();
       let turns = 0;
-      for (; !document.body.innerText.includes("Cut off"); turns++) await new Promise((next) => setTimeout(next, turn));
+      for (; !document.body.innerText.includes("Disconnected for"); turns++) await new Promise((next) => setTimeout(next, turn));
       return { turns, after: performance.now() - began };
     }, TURN_MS);
     servers[1].process.kill("SIGKILL");
@@ -82,7 +82,7 @@ export async function failover(optimus) {
     assert.ok(turns <= SAID_TURNS, `it took ${turns} turns to say so, ${after.toFixed(0)} ms`);
     await until("the others to take a change", () => deploy(2, "sweep"));
     await run(1);
-    await page.getByText("live", { exact: true }).waitFor();
+    await page.getByText("Live", { exact: true }).waitFor();
     await page.getByRole("link", { name: "after/dev/sweep" }).first().waitFor();
 
     console.log("  got every event once");

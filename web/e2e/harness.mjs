@@ -2,10 +2,10 @@
 import assert from "node:assert/strict";
 import { spawn, spawnSync } from "node:child_process";
 import { existsSync, mkdtempSync, readFileSync, rmSync } from "node:fs";
+import { createRequire } from "node:module";
 import { createServer } from "node:net";
 import { tmpdir } from "node:os";
 import { extname, join } from "node:path";
-import { AxeBuilder } from "@axe-core/playwright";
 import { chromium } from "playwright-core";
 
 // A certificate that a person would be asked about also has to do for WebSockets; and those of files shown by OPTIMUS_SITE go to this host.
@@ -15,11 +15,13 @@ export const PATIENCE = Number(process.env.OPTIMUS_PATIENCE ?? 180_000);
 export const launch = () => chromium.launch({ executablePath: "/usr/bin/chromium", args: FLAGS, timeout: PATIENCE });
 
 const RULES = ["wcag2a", "wcag2aa", "wcag21a", "wcag21aa", "wcag22aa"];
+const AXE = readFileSync(createRequire(import.meta.resolve("@axe-core/playwright")).resolve("axe-core/axe.min.js"), "utf8");
 
 /** WCAG 2.2 AA, as far as a program can tell. */
 export async function noViolations(page, where) {
-  // "Legacy" is without a page of its own to sum up frames, of which there are none.
-  const { violations } = await new AxeBuilder({ page }).withTags(RULES).setLegacyMode(true).analyze();
+  // AxeBuilder would inject axe twice per check and describe every passing element, which takes longer than the check itself.
+  if (!(await page.evaluate(() => "axe" in window))) await page.evaluate(`${AXE};undefined`);
+  const violations = await page.evaluate(async (runOnly) => (await axe.run({ runOnly, resultTypes: ["violations"] })).violations, RULES);
   const told = violations.map((v) => `${v.id}: ${v.nodes.map((n) => n.html).slice(0, 3).join(" | ")}`);
   assert.deepEqual(told, [], `axe on ${where}`);
 }
@@ -53,6 +55,27 @@ export async function tabTo(page, target, most = 150) {
     if (await target.evaluate((element) => element === document.activeElement)) return;
   }
   throw new Error(`no way to ${target} by ${most} times Tab`);
+}
+
+/** Opens the menu with this label and selects an item. */
+export async function choose(page, menu, item) {
+  await page.getByRole("button", { name: menu, exact: true }).click();
+  await page.getByRole("menuitem", { name: item, exact: true }).click();
+}
+
+/** Runs `action` and waits for a toast. The page records it, because a slow test could miss it before it disappears. */
+export async function expectToast(page, text, action) {
+  const seen = await page.evaluateHandle((text) => {
+    const state = { shown: false };
+    const observer = new MutationObserver(() => {
+      state.shown = [...document.querySelectorAll('[role="status"]')].some((status) => status.textContent.includes(text));
+      if (state.shown) observer.disconnect();
+    });
+    observer.observe(document.body, { childList: true, subtree: true });
+    return state;
+  }, text);
+  await action();
+  await until(`the toast "${text}"`, () => seen.evaluate(({ shown }) => shown));
 }
 
 const ended = (child) => child.exitCode !== null || child.signalCode !== null;
@@ -128,7 +151,8 @@ async function fresh(context, origin) {
 
 /** A page of a browser of its own, where nobody is logged in. */
 export async function stranger(world) {
-  const context = await world.browser.newContext({ ignoreHTTPSErrors: true, viewport: { width: 1440, height: 900 } });
+  // Without reduced motion, axe could measure the contrast of a dialog that is still fading in.
+  const context = await world.browser.newContext({ ignoreHTTPSErrors: true, viewport: { width: 1440, height: 900 }, reducedMotion: "reduce" });
   // Also of pages that are opened later.
   context.setDefaultTimeout(PATIENCE);
   if (process.env.OPTIMUS_SITE === "fresh") await fresh(context, world.origin);
@@ -146,7 +170,7 @@ export async function open(world) {
   page.on("request", (request) => !request.url().startsWith(world.origin) && !request.url().startsWith("blob:") && foreign.push(request.url()));
   const link = world.cli("console").stdout.trim();
   await page.goto(link);
-  await page.getByText("live", { exact: true }).waitFor();
+  await page.getByText("Live", { exact: true }).waitFor();
   // Browsers list as errors what are answers: not logged in, written wrongly, just removed. And what was under way when something
   // else on this machine changed its network.
   const rest = () => faults.filter((text) => !/status of 4(01|04|22)|ERR_NETWORK_CHANGED/.test(text));
@@ -156,44 +180,35 @@ export async function open(world) {
 const web = "/services/python-web/dev/web";
 export const PAGES = [
   ["overview", "/"],
+  ["overview-scoped", "/?project=python-web&environment=dev"],
   ["services", "/services"],
   ["service", web],
-  ["service-copy", `${web}?tab=Copies&copy=web-0`],
-  ["service-logs", `${web}?tab=Logs`],
-  ["service-resources", `${web}?tab=Resources`],
-  ["service-deployments", `${web}?tab=Deployments`],
-  ["service-config", `${web}?tab=Config`],
-  ["service-backups", `${web}?tab=Backups`],
-  ["service-events", `${web}?tab=Events`],
-  ["service-access", `${web}?tab=Access`],
-  ["service-why", `${web}?tab=Why%3F`],
+  ...["replicas", "logs", "metrics", "deployments", "config", "backups", "events", "access", "diagnosis"].map((tab) => [`service-${tab}`, `${web}?tab=${tab}`]),
+  ["service-replica", `${web}?tab=replicas&replica=web-0`],
+  ...["metrics", "logs", "terminal", "diagnosis"].map((view) => [`service-replica-${view}`, `${web}?tab=replicas&replica=web-0&view=${view}`]),
   ["deploy", "/deploy"],
   ["change", "/deploy?project=python-web&environment=dev&workload=web"],
   ["deployments", "/deployments"],
-  ["builds", "/deployments?tab=Builds"],
+  ["builds", "/deployments?tab=builds"],
   ["environments", "/environments"],
   ["jobs", "/jobs"],
   ["backups", "/backups"],
   ["nodes", "/nodes"],
   ["nodes-map", "/nodes?view=map"],
-  ["nodes-middle", "/nodes?view=map&zoom=middle"],
-  ["nodes-far", "/nodes?view=map&zoom=far"],
+  ["nodes-compact", "/nodes?view=map&zoom=compact"],
+  ["nodes-dense", "/nodes?view=map&zoom=dense"],
   ["resources", "/resources"],
   ["resources-nodes", "/resources?of=nodes&by=memory"],
-  ["quotas", "/resources?tab=Quotas"],
-  ["pools", "/resources?tab=Pools"],
-  ["volumes", "/resources?tab=Volumes"],
+  ...["quotas", "pools", "volumes"].map((tab) => [tab, `/resources?tab=${tab}`]),
   ["secrets", "/secrets"],
   ["events", "/events"],
   ["access", "/access"],
-  ["access-roles", "/access?tab=Roles"],
-  ["access-keys", "/access?tab=Keys"],
-  ["access-sessions", "/access?tab=Sessions"],
-  ["access-providers", "/access?tab=Providers"],
-  ["may-they", "/access?tab=May+they%3F"],
+  ...["roles", "keys", "sessions", "providers"].map((tab) => [`access-${tab}`, `/access?tab=${tab}`]),
+  ["access-check", "/access?tab=check&permission=view"],
   ["audit", "/audit"],
-  ["audit-row", "/audit?row=1"],
+  ["audit-entry", "/audit?row=1"],
   ["settings", "/settings"],
+  ...["keys", "webhooks", "rebalancing", "requests"].map((tab) => [`settings-${tab}`, `/settings?tab=${tab}`]),
   ["nothing", "/no/such/page"],
 ];
 
@@ -205,6 +220,7 @@ export const PLAYED = [
   ["job", "/jobs/shop/prod/invoices"],
   ["promotion", "/environments?project=shop&from=staging&to=prod"],
   ["login", "/login"],
+  ["admit", `/admit#${"0".repeat(32)}`],
 ];
 
 /** Loaded, and its first answers there. */

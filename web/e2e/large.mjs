@@ -111,8 +111,7 @@ try {
   page.on("response", (response) => asked.push(response));
   const rows = (of) => () => page.getByRole("region", { name: of }).locator("tr[data-index]").first().waitFor();
   const there = {
-    // All of it: the sentence, what needs attention, the nodes.
-    "/": [1000, async () => (await page.getByRole("heading", { level: 1, name: /cop(y|ies)/ }).waitFor(), await page.getByRole("list", { name: /^Nodes by/ }).first().waitFor())],
+    "/": [1000, async () => (await page.getByRole("region", { name: "Health" }).getByRole("heading").first().waitFor(), await page.getByRole("region", { name: "Nodes" }).getByRole("link").first().waitFor())],
     "/services": [500, rows("Services")],
     "/services?find=s1-4&order=updated_at+desc": [500, rows("Services")],
     "/deployments": [500, rows("Deployments")],
@@ -143,7 +142,7 @@ try {
 
   // Changes all the time, and an overview that follows them.
   const overview = await unwatched(world);
-  await until("the overview", () => overview.says("Needs attention"));
+  await until("the overview", () => overview.says("Replicas ready"));
   let changes = 0;
   const follow = async (seconds) => {
     for (const end = Date.now() + seconds * 1000; Date.now() < end; ) {
@@ -162,7 +161,7 @@ try {
   const after = await overview.heap();
   console.log(`after ${SECONDS} s and ${changes} changes: heap ${before.toFixed(1)} MiB halfway, ${after.toFixed(1)} MiB at the end`);
   say("memory of the page after an hour, if it went on so", (await overview.whole()) + (Math.max(0, after - before) * (3600 - SECONDS)) / (SECONDS / 2), "MiB", 250);
-  assert.ok(await overview.says("live"), "it follows to the end");
+  assert.ok(await overview.says("Live"), "it follows to the end");
   assert.deepEqual(wanted, [], "over its bound");
 } finally {
   await world.end();

@@ -44,7 +44,7 @@ try {
       await page.goto(origin + path);
       if (state === "loading") await page.getByRole("heading", { level: 1 }).or(page.locator('[aria-label="Loading"]')).first().waitFor();
       else await settled(page);
-      if (state === "cut off" && (await page.getByRole("navigation").count()) > 0) await page.getByText("Cut off for").waitFor();
+      if (state === "cut off" && (await page.getByRole("navigation").count()) > 0) await page.getByText("Disconnected for").waitFor();
       for (const theme of state === "full" ? ["dark", "light"] : ["light"]) {
         await page.evaluate((to) => (document.documentElement.dataset.theme = to), theme);
         await noViolations(page, `${where}, ${theme}`);
@@ -69,31 +69,31 @@ try {
     await context.addInitScript(() => localStorage.setItem("mock", "many"));
     const page = await context.newPage();
     page.setDefaultTimeout(PATIENCE);
-    // However much is wrong, the overview is a look: a few lines, and all of them on request.
+    // The overview stays short, however many problems there are, and lists them all on request.
     await page.goto(origin);
-    const troubles = page.locator("section", { has: page.getByRole("heading", { name: "Needs attention" }) }).locator("ul").first().locator(":scope > li");
-    const all = page.getByRole("button", { name: /^Show all / });
+    const problems = page.getByRole("list", { name: "Other problems" }).locator(":scope > li");
+    const all = page.getByRole("button", { name: /^Show all \d+ problems/ });
     await all.waitFor();
     await settled(page);
-    const [few, screens] = [await troubles.count(), await page.evaluate(() => document.documentElement.scrollHeight / innerHeight)];
-    assert.ok(few <= 7 && screens < 3, `${few} lines, ${screens.toFixed(1)} screens`);
+    const [few, screens] = [await problems.count(), await page.evaluate(() => document.documentElement.scrollHeight / innerHeight)];
+    assert.ok(few <= 3 && screens < 3, `${few} rows, ${screens.toFixed(1)} screens`);
     await all.press("Enter");
-    await until("all lines", async () => (await troubles.count()) > few);
-    // Many nodes are seen from far, and nearer where somebody wants to look.
+    await until("all problems", async () => (await problems.count()) > few);
+    // The map of a large cluster starts dense, and can be zoomed in.
     await page.goto(`${origin}/nodes?view=map`);
-    await page.getByRole("button", { name: "far", pressed: true }).waitFor();
-    await page.getByRole("button", { name: "near" }).click();
-    await page.getByRole("link", { name: /^fra-1: / }).waitFor();
-    assert.equal(new URL(page.url()).searchParams.get("zoom"), "near");
-    await page.getByRole("button", { name: "gpu" }).click();
-    await until("the filter to say what was chosen", async () => (await page.getByRole("searchbox", { name: "Only names and pools with" }).inputValue()) === "gpu");
-    // On a phone what can be done with a row is behind one button.
+    await page.getByRole("button", { name: "Dense", pressed: true }).waitFor();
+    await page.getByRole("button", { name: "Detailed" }).click();
+    await page.getByRole("link", { name: "fra-1", exact: true }).first().waitFor();
+    assert.equal(new URL(page.url()).searchParams.get("zoom"), "detailed");
+    await page.getByRole("button", { name: "gpu", exact: true }).click();
+    await until("the filter to show the pool", async () => (await page.getByRole("searchbox", { name: "Search by name or pool" }).inputValue()) === "gpu");
+    // A row's menu works on a phone.
     await page.setViewportSize({ width: 320, height: 700 });
     await page.goto(`${origin}/secrets`);
-    await page.getByRole("button", { name: "Change" }).first().click();
-    await noViolations(page, "what can be done with a row");
-    await page.getByRole("dialog").getByRole("button", { name: "New version" }).click();
-    await page.getByRole("dialog", { name: "New version" }).getByLabel("value", { exact: true }).fill("j");
+    await page.getByRole("button", { name: /^Actions for/ }).first().click();
+    await noViolations(page, "a row menu");
+    await page.getByRole("menuitem", { name: "Update value" }).click();
+    await page.getByRole("dialog", { name: /^Update / }).getByLabel("Value", { exact: true }).fill("j");
     await context.close();
   };
   if (!only && words.length === 0) await use().catch((error) => wrong.push(error.message));

@@ -28,7 +28,7 @@ function demoPages(world) {
     ["job", "/jobs/shop/prod/invoices"],
     ["canary", `/deployments/${latestDeployment(world, "shop/prod/web").id}`],
     ["rolled-back", `/deployments/${latestDeployment(world, "shop/prod/api").id}`],
-    ["database", "/services/shop/prod/db?tab=Backups"],
+    ["database", "/services/shop/prod/db?tab=backups"],
     ["out-of-memory", "/services/shop/prod/thumbnails"],
     ["crash-loop", "/services/analytics/prod/collector"],
     ["unschedulable", "/services/analytics/prod/trainer"],

@@ -190,8 +190,8 @@ export class Answers {
 
   #list(schema: Schema, name: string, depth: number): Json {
     if (name === "permissions") return WORDS.permissions ?? [];
-    // A page of something has items unless it is to be empty; lists inside of them may always be.
-    const length = this.amount === "many" && depth <= 1 ? this.#page : this.#whole(depth) ? ITEMS : this.amount === "least" && depth <= 1 ? 1 : 0;
+    // A page of something has items unless it is to be empty; lists inside of them may always be. A canary has only a few steps.
+    const length = this.amount === "many" && depth <= 1 && name !== "steps" ? this.#page : this.#whole(depth) ? ITEMS : this.amount === "least" && depth <= 1 ? 1 : 0;
     const of = name === "items" && depth <= 1 ? this.#item : "";
     return Array.from({ length }, (_, i) => this.#called(of, this.#value(schema.items ?? {}, name, depth + 1, i), i));
   }

@@ -21,6 +21,9 @@ function deploy(world, project, version, ...flags) {
 
 const workload = (world, project, environment) => JSON.parse(run(world, "api", `/v1/projects/${project}/envs/${environment}/workloads/app`));
 
+/** Waits until the rendered text matches. The parts of a page load separately. */
+const shows = (locator, pattern) => until(`the text ${pattern}`, async () => pattern.test((await locator.allInnerTexts()).join("|")));
+
 export async function canaryPromotion(world, page) {
   const project = "flow-canary";
   try {
@@ -30,8 +33,8 @@ export async function canaryPromotion(world, page) {
     const steps = page.getByRole("list", { name: "Canary steps" }).getByRole("listitem");
     await steps.nth(1).getByText("Baking").waitFor();
     await page.getByRole("region", { name: "Stable" }).getByText("2/2").waitFor();
-    assert.match(await page.getByRole("region", { name: "Stable" }).innerText(), /Release 1.*75%.*Error rate\s+No data/s);
-    assert.match(await page.getByRole("region", { name: "Canary" }).innerText(), /Release 2.*25%\s+Not measured.*1\/1/s);
+    await shows(page.getByRole("region", { name: "Stable" }), /Release 1.*75%.*Error rate\s+No data/s);
+    await shows(page.getByRole("region", { name: "Canary" }), /Release 2.*25%\s+Not measured.*1\/1/s);
     await page.getByText("No router metrics").waitFor();
     await noViolations(page, "a running canary");
 
@@ -46,7 +49,7 @@ export async function canaryPromotion(world, page) {
     assert.equal(workload(world, project, "dev").deployment.promoted, false);
     await dialog.getByRole("button", { name: "Skip and promote" }).click();
     await until("the deployment to finish", async () => (await page.title()).startsWith("Done: app, release 2"));
-    assert.match((await steps.allInnerTexts()).join("|"), /Passed.*\|.*Promoted early.*\|.*Skipped/s);
+    await shows(steps, /Passed.*\|.*Promoted early.*\|.*Skipped/s);
     assert.equal(await page.getByRole("button", { name: "Promote", exact: true }).count(), 0);
 
     await page.getByRole("button", { name: "More actions" }).click();

@@ -1,0 +1,58 @@
+// Runs the feature flows on a cluster of their own. To run only some: node e2e/flows/index.mjs OPTIMUS NAME...
+import assert from "node:assert/strict";
+import { fileURLToPath } from "node:url";
+import { open, start } from "../harness.mjs";
+import { restoreAndDeleteBackup, scheduleBackups } from "./backups.mjs";
+import { addNodeShowsJoinCommand, grantedRoleIsCheckedAndAudited, nodeMapAndQuotaShowReplicas, webhookReceivesTestEvent } from "./cluster.mjs";
+import { canaryPromotion, environmentRules } from "./deployments.mjs";
+import { projectFileEditor } from "./editor.mjs";
+import { readLogs } from "./logs.mjs";
+import { activityGroupsJobRuns, healthBannerLeadsWithWorstProblem } from "./overview.mjs";
+import { canaryReplica, lastExit, limitSliders, pendingReplicas, topology } from "./service.mjs";
+
+const FLOWS = [
+  projectFileEditor,
+  healthBannerLeadsWithWorstProblem,
+  activityGroupsJobRuns,
+  topology,
+  pendingReplicas,
+  canaryReplica,
+  lastExit,
+  limitSliders,
+  readLogs,
+  canaryPromotion,
+  environmentRules,
+  scheduleBackups,
+  restoreAndDeleteBackup,
+  nodeMapAndQuotaShowReplicas,
+  addNodeShowsJoinCommand,
+  grantedRoleIsCheckedAndAudited,
+  webhookReceivesTestEvent,
+];
+
+/** The browser logs an error for the conflict that `scheduleBackups` provokes. */
+const isExpected = (fault) => fault.includes("status of 412");
+
+export async function flows(optimus, names = []) {
+  const selected = names.map((name) => FLOWS.find((flow) => flow.name === name) ?? assert.fail(`unknown flow ${name}`));
+  const world = await start(optimus, []);
+  try {
+    const { page, faults, foreign } = await open(world);
+    for (const flow of names.length > 0 ? selected : FLOWS) {
+      console.log(`  ${flow.name}`);
+      await flow(world, page);
+      assert.deepEqual(faults().filter((fault) => !isExpected(fault)), [], "errors in the browser console");
+    }
+    assert.deepEqual(foreign, [], "requests to other origins");
+  } catch (error) {
+    for (const page of world.browser.contexts().flatMap((context) => context.pages())) {
+      console.error(`---- ${page.url()}\n${await page.locator("body").innerText().catch(() => "")}`);
+    }
+    console.error(`---- optimus dev\n${world.said().slice(-3000)}`);
+    throw error;
+  } finally {
+    await world.end();
+  }
+}
+
+if (process.argv[1] === fileURLToPath(import.meta.url)) await flows(process.argv[2], process.argv.slice(3));
