@@ -48,7 +48,8 @@ export const SUBPAGES = [
   { label: "Sessions and password", to: "/access", tab: "sessions" },
   { label: "Identity providers", to: "/access", tab: "providers" },
   { label: "Check permissions", to: "/access", tab: "check" },
-  { label: "Servers and certificates", to: "/settings", tab: undefined },
+  { label: "Servers", to: "/settings", tab: undefined },
+  { label: "Certificates and keys", to: "/settings", tab: "keys" },
   { label: "Webhooks", to: "/settings", tab: "webhooks" },
   { label: "Rebalancing", to: "/settings", tab: "rebalancing" },
 ] as const;

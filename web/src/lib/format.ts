@@ -32,7 +32,8 @@ export function span(ms: number): string {
 
 /** `0.4 s`, `12 s`, `3 min 20 s`: how long something took. */
 export function took(ms: number): string {
-  if (ms < 10_000) return `${Number((Math.max(0, ms) / 1000).toFixed(1))} s`;
+  if (ms < 100) return ms > 0 ? `${Math.ceil(ms)} ms` : "0 s";
+  if (ms < 10_000) return `${Number((ms / 1000).toFixed(1))} s`;
   const s = Math.round(ms / 1000);
   if (s < 60) return `${s} s`;
   return s < 3600 ? `${Math.floor(s / 60)} min${s % 60 ? ` ${s % 60} s` : ""}` : `${Math.floor(s / 3600)} h ${Math.floor((s % 3600) / 60)} min`;

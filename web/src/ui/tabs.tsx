@@ -76,14 +76,14 @@ export function Tabs<T extends string>({ label, options, value, onChange, childr
 /** Selects one of a few values, such as a filter or a view mode. */
 export function SegmentedControl<T extends string>({ label, options, value, onChange }: ChoiceProps<T>) {
   return (
-    <fieldset aria-label={label} className="inline-flex max-w-full min-w-0 flex-wrap rounded-md bg-idle-soft p-0.5">
+    <fieldset aria-label={label} className="inline-flex max-w-full min-w-0 overflow-x-auto rounded-md bg-idle-soft p-0.5">
       {options.map((option) => (
         <button
           key={option.value}
           type="button"
           aria-pressed={option.value === value}
           onClick={() => onChange(option.value)}
-          className="min-h-7 rounded-[5px] border border-transparent px-2 text-sm font-medium whitespace-nowrap text-soft hover:text-text aria-pressed:border-line-strong aria-pressed:bg-card aria-pressed:text-text aria-pressed:shadow-card sm:px-2.5"
+          className="min-h-7 rounded-[5px] border border-transparent px-2 text-sm font-medium whitespace-nowrap text-soft -outline-offset-2 hover:text-text aria-pressed:border-line-strong aria-pressed:bg-card aria-pressed:text-text aria-pressed:shadow-card sm:px-2.5"
         >
           {option.label}
           <Count value={option.count} />

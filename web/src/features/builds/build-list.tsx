@@ -26,7 +26,7 @@ const COLUMNS: Column<Build>[] = [
   },
   { header: "Environment", showFrom: "md", cell: (row) => <ScopeLabel scope={row} /> },
   { header: "Status", width: "8rem", cell: (row) => <StatusBadge status={row.phase} /> },
-  { header: "Step", showFrom: "md", width: "4rem", cell: (row) => row.steps.length > 0 && `${row.step}/${row.steps.length}` },
+  { header: "Step", showFrom: "md", width: "4rem", cell: (row) => row.steps.length > 0 && `${Math.min(row.step, row.steps.length)}/${row.steps.length}` },
   { header: "Reason", showFrom: "xl", cell: ({ reason }) => reason && <span title={humane(reason.message)} className="text-soft">{humane(reason.message)}</span> },
   { header: "Language", showFrom: "xl", width: "6rem", cell: (row) => row.language },
   { header: "Node", showFrom: "xl", width: "7rem", cell: (row) => row.node_name && <NodeLink name={row.node_name} /> },

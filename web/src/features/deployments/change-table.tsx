@@ -16,13 +16,19 @@ export interface FieldChange {
   to?: string | null;
 }
 
+/** A dotted path that may wrap after each dot. */
+function FieldName({ field }: { field: string }) {
+  // biome-ignore lint/suspicious/noArrayIndexKey: The parts of a path can repeat, and never move.
+  return <code className="text-xs">{field.split(/(?<=\.)/).flatMap((part, index) => [part, <wbr key={index} />])}</code>;
+}
+
 function Value({ field, value, className }: { field: string; value?: string | null; className: string }) {
   if (value == null) return <span className="whitespace-nowrap text-soft">Not set</span>;
   const text = formatValue(field, value);
-  // `wrap-anywhere` lets a column shrink to one character, so only values with a long word use it.
-  const wrap = /\S{17}/.test(text) ? "wrap-anywhere" : "";
+  // `wrap-anywhere` lets a column shrink to one character, so short values do not use it.
+  const wrap = text.length > 16 ? "wrap-anywhere" : "";
   return (
-    <div className="min-w-20">
+    <div className="min-w-16">
       <code className={`rounded box-decoration-clone px-1 py-0.5 text-xs ${wrap} ${className}`}>{text}</code>
     </div>
   );
@@ -32,7 +38,7 @@ function Value({ field, value, className }: { field: string; value?: string | nu
 export function ChangeTable({ label, rows, from, to, neutral }: { label: string; rows: FieldChange[]; from: string; to: string; neutral?: boolean }) {
   const columns: Column<FieldChange>[] = [
     // Specs still store the replica count under its original name.
-    { header: "Field", cell: ({ field }) => <code className="text-xs">{field === "copies" ? "replicas" : field}</code> },
+    { header: "Field", cell: ({ field }) => <FieldName field={field === "copies" ? "replicas" : field} /> },
     { header: from, width: "35%", cell: (row) => <Value field={row.field} value={row.from} className={neutral ? "bg-subtle" : "bg-bad-soft text-bad"} /> },
     { header: to, width: "35%", cell: (row) => <Value field={row.field} value={row.to} className={neutral ? "bg-subtle" : "bg-good-soft text-good"} /> },
   ];

@@ -10,6 +10,7 @@ import { EmptyState } from "../../ui/empty-state";
 import { Time } from "../../ui/time";
 import { List } from "../../ui/virtual-list";
 import { NameCell, ScopeLabel, workloadLink } from "../workloads/links";
+import { capitalize, pastCause } from "../events/events";
 import { deploymentActions } from "./actions";
 import { DeploymentBadge, deploymentLink, duration, isRollingOut } from "./deployment";
 
@@ -18,8 +19,8 @@ const releases = ({ from_release, release }: Deployment) => (from_release && fro
 /** The API reports the workload's present replica counts on every deployment, so they are shown only during a rollout. */
 function details(deployment: Deployment) {
   const { ready, wanted, reason, trigger, strategy } = deployment;
-  const parts = [isRollingOut(deployment) && `${ready}/${wanted} ready`, reason && humane(reason.message), `${statusLabel(trigger)}, ${strategy}`];
-  return parts.filter(Boolean).join(" · ");
+  const parts = [isRollingOut(deployment) && `${ready}/${wanted} ready`, reason && humane(pastCause(reason.message) ?? ""), `${statusLabel(trigger)}, ${strategy}`];
+  return capitalize(parts.filter(Boolean).join(" · "));
 }
 
 const WORKLOAD_COLUMNS: Column<Deployment>[] = [

@@ -16,6 +16,7 @@ import { Loaded, useGet } from "../../ui/query";
 import { Time } from "../../ui/time";
 import { DeploymentBuild } from "../builds/build-card";
 import { WorkloadLink, workloadLink } from "../workloads/links";
+import { pastCause } from "../events/events";
 import { primaryAndMenu } from "./actions";
 import { ReleaseChanges } from "./change-table";
 import { Comparison } from "./comparison";
@@ -77,7 +78,7 @@ function ReasonBanner({ deployment }: { deployment: Deployment }) {
   if (!reason || (typeof reason.detail === "object" && reason.detail && "baking" in reason.detail)) return null;
   const title = (
     <span className="block first-letter:uppercase">
-      <Message>{reason.message}</Message>
+      <Message>{isOver(phase) ? pastCause(reason.message) : reason.message}</Message>
     </span>
   );
   return (

@@ -65,7 +65,7 @@ export function StageStepper({ deployment }: { deployment: Deployment }) {
     status: state === "current" && deployment.paused ? "Paused" : undefined,
     detail: (
       <>
-        {durationMs !== undefined && <div>{durationMs < 100 ? "< 0.1 s" : took(durationMs)}</div>}
+        {durationMs !== undefined && <div>{took(durationMs)}</div>}
         {state === "current" && countdown}
       </>
     ),

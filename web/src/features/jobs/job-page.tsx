@@ -28,7 +28,18 @@ function Duration({ run: { started_at: start, created_at: created, ended_at: end
 }
 
 const COLUMNS: Column<JobRun>[] = [
-  { header: "Run", width: "4.5rem", cell: ({ number }) => <span className="font-medium">#{number}</span> },
+  {
+    header: "Run",
+    width: "6.5rem",
+    cell: (run) => (
+      <>
+        <span className="font-medium">#{run.number}</span>
+        <span className="block text-xs text-soft md:hidden">
+          <Time at={run.started_at ?? run.created_at} />
+        </span>
+      </>
+    ),
+  },
   { header: "Status", width: "8.5rem", cell: ({ phase }) => <StatusBadge status={phase} label={phase === "waiting" ? "Queued" : undefined} /> },
   { header: "Details", showFrom: "md", cell: ({ reason, exit }) => <span className="text-soft">{reason ? <Message>{capitalize(reason.message)}</Message> : exit != null && `Exit code ${exit}`}</span> },
   { header: "Trigger", showFrom: "xl", width: "7rem", cell: ({ trigger }) => TRIGGERS[trigger] },

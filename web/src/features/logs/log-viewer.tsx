@@ -192,9 +192,13 @@ function Logs({ workload: { project, environment, workload }, replica: givenRepl
         selected={selected}
         onLink={copyLink}
         empty={
-          <EmptyState icon={isFiltered ? "search" : "logs"} title={isFiltered ? "No matching lines" : "No logs yet"}>
-            New lines will appear here as they are written.
-          </EmptyState>
+          status.label === "Connecting" ? (
+            <Skeleton lines={6} />
+          ) : (
+            <EmptyState icon={isFiltered ? "search" : "logs"} title={isFiltered ? "No matching lines" : "No logs yet"}>
+              New lines will appear here as they are written.
+            </EmptyState>
+          )
         }
       />
     </Card>

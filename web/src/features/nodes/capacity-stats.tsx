@@ -25,8 +25,8 @@ export function ClusterStats() {
   const down = total("nodes") - total("nodes_up");
   return (
     <StatGrid>
-      <Stat label="Nodes up" value={pools && `${total("nodes_up")} of ${total("nodes")}`} tone={down > 0 ? "bad" : undefined} detail={pools && (down > 0 ? `${count(down, "node", "nodes")} down` : `in ${count(pools.length, "pool", "pools")}`)} />
-      <Stat label="Replicas" value={pools && total("copies").toLocaleString("en")} detail={pools && "on all nodes"} />
+      <Stat label="Nodes up" value={pools && `${total("nodes_up")} of ${total("nodes")}`} tone={down > 0 ? "bad" : undefined} detail={pools && (down > 0 ? `${count(down, "node", "nodes")} down` : `In ${count(pools.length, "pool", "pools")}`)} />
+      <Stat label="Replicas" value={pools && total("copies").toLocaleString("en")} detail={pools && "On all nodes"} />
       <ReservationStats capacity={pools && { cpu: total("cpu"), cpu_reserved: total("cpu_reserved"), memory: total("memory"), memory_reserved: total("memory_reserved") }} />
     </StatGrid>
   );

@@ -78,7 +78,7 @@ function Stats({ workload }: { workload: Workload }) {
         }
       />
       <Stat label="Restarts" value={restarts} tone={restarts > 0 ? "warn" : undefined} detail="Of the current replicas" />
-      <Stat label="Replica limits" value={bytes(spec.resources.memory_limit)} detail={`of memory, and ${cores(spec.resources.cpu)}`} />
+      <Stat label="Memory limit" value={bytes(spec.resources.memory_limit)} detail={`CPU limit: ${cores(spec.resources.cpu)}`} />
     </StatGrid>
   );
 }

@@ -41,7 +41,7 @@ export function ReleaseCard({ release }: { release: Release }) {
           items={[
             ["Environment", release.environment],
             ["Created", <Time key="created" at={release.created_at} />],
-            ["Replicas", release.copies],
+            ["Active replicas", release.copies],
             ["Drift", release.drift && (release.drift.length === 0 ? "None" : count(release.drift.length, "field", "fields"))],
           ]}
         />
