@@ -18,7 +18,6 @@ export interface FieldChange {
 
 /** A dotted path that may wrap after each dot. */
 function FieldName({ field }: { field: string }) {
-  // biome-ignore lint/suspicious/noArrayIndexKey: The parts of a path can repeat, and never move.
   return <code className="text-xs">{field.split(/(?<=\.)/).flatMap((part, index) => [part, <wbr key={index} />])}</code>;
 }
 
