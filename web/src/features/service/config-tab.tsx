@@ -80,7 +80,7 @@ function ChangedFields({ from, to }: { from: Release; to: Release }) {
   const name = ({ environment, number }: Release) => (from.environment === to.environment ? `Release ${number}` : `${environment}, release ${number}`);
   const rows = [...changes(from.spec, to.spec), ...changes(from.secrets ?? {}, to.secrets ?? {}, "secrets")];
   return (
-    <Card title="Changed fields" className="[&_td]:min-w-36" flush>
+    <Card title="Changed fields" flush>
       {rows.length > 0 ? <ChangeTable label="Changed fields" rows={rows} from={name(from)} to={name(to)} /> : <EmptyState title="No changed fields">Both releases have the same configuration, as after a restart.</EmptyState>}
     </Card>
   );
