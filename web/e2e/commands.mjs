@@ -108,10 +108,11 @@ export class Commands {
   async lookAs(page, origin, ask) {
     const [denied, offered] = [new Set(), new Set()];
     for (const path of this.#pages) {
-      const known = Promise.all(["/v1/me", "/v1/roles"].map((of) => page.waitForResponse((response) => new URL(response.url()).pathname === of)));
       await page.goto(origin + path);
       await settled(page);
-      for (const answer of await known) await answer.finished();
+      // Resource timing belongs to this document. A response event could be for the previous page, and then never finish.
+      const loaded = (paths) => paths.every((of) => performance.getEntriesByName(location.origin + of).length > 0);
+      await until("the user's permissions", () => page.evaluate(loaded, ["/v1/me", "/v1/roles"]));
       await page.evaluate(async (turns) => {
         for (; turns > 0; turns--) await new Promise((next) => setTimeout(next));
       }, DRAWN_TURNS);
