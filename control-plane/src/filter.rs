@@ -78,6 +78,15 @@ impl Filter {
         }
     }
 
+    /// Returns the terms joined by `AND` that use only `fields`. Every item that matches the filter matches these too.
+    pub fn necessary_terms(&self, fields: &[&str]) -> Vec<&Filter> {
+        match self {
+            Filter::All(parts) => parts.iter().flat_map(|part| part.necessary_terms(fields)).collect(),
+            term if term.fields().iter().all(|path| fields.contains(&&*path.join("."))) => vec![term],
+            _ => Vec::new(),
+        }
+    }
+
     pub fn matches(&self, item: &Value) -> bool {
         match self {
             Filter::All(parts) => parts.iter().all(|part| part.matches(item)),
@@ -321,6 +330,19 @@ mod tests {
             ("copies_ready = two", false),
         ] {
             assert_eq!(Filter::parse(filter).unwrap().matches(&item()), matches, "{filter}");
+        }
+    }
+
+    #[test]
+    fn necessary_terms_use_only_the_given_fields() {
+        for (filter, expected) in [
+            ("a = 1 AND (b = 2 OR c = 3) AND (NOT b = 4 AND c = 5)", vec!["a = 1", "NOT b = 4"]),
+            ("a = 1 OR b = 2", vec!["a = 1 OR b = 2"]),
+            ("NOT (a = 1 AND c = 3)", vec![]),
+            ("a.inner = 1", vec![]),
+        ] {
+            let expected: Vec<Filter> = expected.into_iter().map(|term| Filter::parse(term).unwrap()).collect();
+            assert_eq!(Filter::parse(filter).unwrap().necessary_terms(&["a", "b"]), expected.iter().collect::<Vec<_>>(), "{filter}");
         }
     }
 

@@ -136,6 +136,10 @@ impl ListOptions {
         (self.order.is_empty() && self.fields.is_empty()).then_some(self.filter.as_ref())
     }
 
+    pub fn filter(&self) -> Option<&Filter> {
+        self.filter.as_ref()
+    }
+
     /// Returns whether `fields` includes `field`.
     pub fn requests_field(&self, field: &str) -> bool {
         self.fields.iter().any(|path| path.first().is_some_and(|first| first == field))

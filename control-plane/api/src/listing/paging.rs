@@ -163,6 +163,17 @@ impl PageRequest {
         Ok(ListPage::Shaped(Page { items: found.items, next_page_token, index, total_size_estimate }))
     }
 
+    /// Returns a test that rejects rows by their summary, which has `fields`, so that they need not be rendered. Returns
+    /// `None` if no term of the filter can be decided from those fields.
+    pub fn prefilter<G: Serialize>(&self, fields: &[&str]) -> Option<impl Fn(&G) -> bool + use<'_, G>> {
+        let terms = Some(self.options.filter()?.necessary_terms(fields)).filter(|terms| !terms.is_empty())?;
+        let mut names: Vec<&str> = terms.iter().flat_map(|term| term.fields()).filter_map(|path| path.first()).map(String::as_str).collect();
+        names.sort_unstable();
+        names.dedup();
+        // If a summary cannot be projected, the full filter decides.
+        Some(move |summary: &G| project_fields(summary, &names).map_or(true, |value| terms.iter().all(|term| term.matches(&value))))
+    }
+
     /// Returns the optional filter, or `None` if `order_by` or `fields` was given as well.
     pub fn only_filter(&self) -> Option<Option<&Filter>> {
         self.options.only_filter()

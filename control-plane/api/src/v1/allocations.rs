@@ -5,10 +5,11 @@ use std::sync::Arc;
 
 use axum::response::Response;
 use optimus_common::api::v1::{Allocation, Explanation, Page};
-use optimus_common::protocol::RELEASE_SLOT;
+use optimus_common::protocol::{Phase, RELEASE_SLOT};
 use optimus_common::{AllocId, Name, NodeId, WorkloadKey};
 use optimus_core::state::{Alloc, State};
 use optimus_core::view;
+use serde::Serialize;
 
 use super::{ReadQuery, reads, workloads};
 use crate::problem::ApiError;
@@ -81,6 +82,7 @@ pub(crate) async fn list_allocations(ctx: Ctx) -> Result<Response, ApiError> {
     let state = ctx.read(query.fresh()).await?;
     let node: Option<NodeId> = node.as_ref().map(|node| find_node(&state, node).map(|node| node.id)).transpose()?;
     let from = after.map_or(Bound::Unbounded, Bound::Excluded);
+    let may_match = request.prefilter(&AllocationOutline::FIELDS);
     let rows = state.allocs.range((from, Bound::Unbounded)).map(|(_, alloc)| alloc).filter(|alloc| {
         project.as_ref().is_none_or(|name| *name == alloc.key.project)
             && environment.as_ref().is_none_or(|name| *name == alloc.key.environment)
@@ -88,10 +90,27 @@ pub(crate) async fn list_allocations(ctx: Ctx) -> Result<Response, ApiError> {
             && node.is_none_or(|node| node == alloc.node)
             && (*all || !alloc.has_ended())
             && ctx.can_see(&alloc.key)
+            && may_match.as_ref().is_none_or(|may_match| may_match(&AllocationOutline::new(alloc)))
     });
     let page =
         request.list(state.index, rows, |alloc: &&Arc<Alloc>| alloc.id.to_string(), |alloc| Some(view::allocation(&state, alloc)))?;
     ctx.page(&page)
+}
+
+/// The fields of an [`Allocation`] that are cheap to compute and that rule out most rows of a search for problems.
+#[derive(Serialize)]
+struct AllocationOutline {
+    phase: Phase,
+    ready: bool,
+    restarts: u32,
+}
+
+impl AllocationOutline {
+    const FIELDS: [&'static str; 3] = ["phase", "ready", "restarts"];
+
+    fn new(row: &Alloc) -> Self {
+        AllocationOutline { phase: row.phase(), ready: row.is_ready(), restarts: row.status.as_ref().map_or(0, |status| status.restarts) }
+    }
 }
 
 /// Finds an allocation by id or name (`web-0`). If a slot has several, prefers the one that should be running, then the

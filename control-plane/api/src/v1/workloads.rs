@@ -61,6 +61,12 @@ pub(crate) async fn list_workloads(ctx: Ctx) -> Result<Response, ApiError> {
                 |(row, _)| to_view(state, row),
             );
         }
+        if let Some(may_match) = request.prefilter(&WorkloadOutline::FIELDS) {
+            let summaries = ctx.shared.streams.hub.workload_summaries(state);
+            let rows = summaries.after(state, after.as_ref()).filter(|(row, _)| query.matches(&row.key) && ctx.can_see(&row.key));
+            let rows = rows.filter(|&(row, summary)| may_match(&WorkloadOutline::new(state, row, summary))).map(|(row, _)| row);
+            return request.list(state.index, rows, |row| row.key.to_string(), |row| Some(to_view(state, row)));
+        }
         request.list(
             state.index,
             query.rows(&ctx, state, after.clone()),
@@ -89,6 +95,7 @@ struct WorkloadOutline<'a> {
     copies_ready: u32,
     replicas_desired: u32,
     replicas_ready: u32,
+    restarts: u32,
     created_at: Timestamp,
     updated_at: Timestamp,
     revision: u64,
@@ -106,7 +113,7 @@ impl Serialize for LatestDeployment<'_> {
 }
 
 impl<'a> WorkloadOutline<'a> {
-    const FIELDS: [&'static str; 14] = [
+    const FIELDS: [&'static str; 15] = [
         "project",
         "environment",
         "workload",
@@ -116,6 +123,7 @@ impl<'a> WorkloadOutline<'a> {
         "copies_ready",
         "replicas_desired",
         "replicas_ready",
+        "restarts",
         "created_at",
         "updated_at",
         "revision",
@@ -124,7 +132,7 @@ impl<'a> WorkloadOutline<'a> {
     ];
 
     fn new(state: &'a State, row: &'a state::Workload, summary: WorkloadSummary) -> Self {
-        let WorkloadSummary { phase, copies_wanted, copies_ready, .. } = summary;
+        let WorkloadSummary { phase, copies_wanted, copies_ready, restarts, .. } = summary;
         let WorkloadKey { project, environment, workload } = &row.key;
         let (release, created_at, updated_at, revision) = (row.release, row.created_at, row.updated_at, row.revision);
         let deployment = LatestDeployment(state, row);
@@ -138,6 +146,7 @@ impl<'a> WorkloadOutline<'a> {
             copies_ready,
             replicas_desired: copies_wanted,
             replicas_ready: copies_ready,
+            restarts,
             created_at,
             updated_at,
             revision,

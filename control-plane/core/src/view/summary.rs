@@ -23,6 +23,8 @@ pub struct WorkloadSummary {
     pub phase: WorkloadPhase,
     pub copies_wanted: u32,
     pub copies_ready: u32,
+    /// The total restarts of the replicas that have not ended.
+    pub restarts: u32,
     /// Replicas on reachable nodes, counted by [phase](Phase::ALL).
     pub(super) copies: [u32; Phase::ALL.len()],
     /// Number of unfinished deployments.
@@ -38,7 +40,8 @@ impl WorkloadSummary {
             copies[alloc.phase() as usize] += 1;
         }
         let deployments = state.deployments_of(&row.key).filter(|deployment| !deployment.phase.is_final()).count() as u32;
-        WorkloadSummary { phase, copies_wanted, copies_ready, copies, deployments }
+        let restarts = live.iter().filter_map(|alloc| alloc.status.as_ref()).map(|status| status.restarts).sum();
+        WorkloadSummary { phase, copies_wanted, copies_ready, restarts, copies, deployments }
     }
 }
 

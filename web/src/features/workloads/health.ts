@@ -45,13 +45,17 @@ export const HEALTH_FIELDS = "project,environment,workload,phase,copies_ready,co
 
 const hasProblem = (field: string) => any(...UNSCHEDULABLE_CODES.map((code) => is(`${field}.code`, code)), `${field}.detail.crash_loop:*`, `${field}.detail.last_line.reason.crash_loop:*`);
 
+const DEPLOYMENT_FAILED = Object.keys(FAILED_DEPLOYMENTS).map((phase) => is("deployment.phase", phase));
+
 /** A `filter` for `/v1/workloads` that selects the workloads whose health has `needsAttention`. */
 export const NEEDS_ATTENTION_FILTER = all(
   'phase != "stopped"',
+  // The terms below imply this one. The server can decide it without rendering a workload, which matters in a large fleet.
+  any('phase != "ready"', "restarts > 0", "copies_wanted = 0", ...DEPLOYMENT_FAILED),
   any(
     is("phase", "degraded"),
     hasProblem("reason"),
-    ...Object.keys(FAILED_DEPLOYMENTS).map((phase) => is("deployment.phase", phase)),
+    ...DEPLOYMENT_FAILED,
     `(${all(is("phase", "deploying"), any("deployment.paused = true", hasProblem("deployment.reason")))})`,
   ),
 );
