@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use optimus_common::protocol;
 use optimus_common::protocol::{LOAD_STEP, NodeFingerprint};
 use optimus_common::spec::placement::architecture;
 use optimus_common::units::{Bytes, Millicores};
@@ -80,6 +81,7 @@ fn attributes(host: &rustix::system::Uname, cgroup: &str, drivers: &[DriverFinge
         ("cpu.arch".to_owned(), architecture(&text(host.machine())).to_owned()),
         ("cpu.cores".to_owned(), (cores().0 / 1000).to_string()),
         ("cgroup.version".to_owned(), cgroup.to_owned()),
+        (protocol::PROTOCOL_ATTRIBUTE.to_owned(), protocol::PROTOCOL.1.to_string()),
         ("hostname".to_owned(), text(host.nodename())),
     ]);
     for driver in drivers.iter().filter(|d| d.usable) {

@@ -2,7 +2,7 @@
 //!
 //! The directory of the project file is packed, and uploaded unless the cluster already has it. Workloads whose `dir`
 //! is inside it run from that artifact, on any node. A workload with another `dir` runs in that directory on its node.
-//! An image is built from only the directory of its Dockerfile.
+//! An image is built from only the directory of its Dockerfile, and each path that a container mounts is its own upload.
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::FileExt as _;
@@ -49,10 +49,13 @@ pub async fn upload_sources(session: &Session, spec: &mut ProjectSpec, sources: 
         let Some(source) = built.get(name).filter(|_| builds_image) else { continue };
         let digest = match images.get(&*source.dir) {
             Some(digest) => *digest,
-            None => upload(session, &source.dir).await?,
+            None => upload(session, &source.dir, PackOptions::source()).await?,
         };
         images.insert(&source.dir, digest);
         workload.artifact = Some(digest);
+    }
+    for mounted in spec.workloads.values_mut().flat_map(WorkloadSpec::pending_uploads) {
+        mounted.digest = Some(upload(session, &resolve_mounted(base, &mounted.path)?, PackOptions::mounted()).await?);
     }
     let relative_dir = |workload: &WorkloadSpec| {
         let dir = workload.dir.as_deref().filter(|_| workload.driver == Driver::Process && workload.artifact.is_none())?;
@@ -61,7 +64,7 @@ pub async fn upload_sources(session: &Session, spec: &mut ProjectSpec, sources: 
     if !spec.workloads.values().any(|workload| relative_dir(workload).is_some()) {
         return Ok(());
     }
-    let digest = upload(session, base).await?;
+    let digest = upload(session, base, PackOptions::source()).await?;
     for workload in spec.workloads.values_mut() {
         if let Some(relative_dir) = relative_dir(workload) {
             workload.artifact = Some(digest);
@@ -71,13 +74,22 @@ pub async fn upload_sources(session: &Session, spec: &mut ProjectSpec, sources: 
     Ok(())
 }
 
-async fn upload(session: &Session, dir: &Path) -> Result<Digest, Failure> {
+/// Resolves a mounted path of the project. A symlink could point to any readable file, so it must stay inside `base`.
+fn resolve_mounted(base: &Path, path: &str) -> Result<PathBuf, Failure> {
+    let failed = |cause: String| Failure::usage(format!("cannot mount {path}")).because(cause);
+    let resolved = base.join(path).canonicalize().map_err(|error| {
+        failed(error.to_string()).hint("a path that starts with ./ is relative to the project file; keep data in a volume")
+    })?;
+    if resolved.starts_with(base) { Ok(resolved) } else { Err(failed(format!("it is outside of {}", base.display()))) }
+}
+
+async fn upload(session: &Session, dir: &Path, options: PackOptions) -> Result<Digest, Failure> {
     let headline = format!("cannot upload {}", dir.display());
     let failed = |cause: String| Failure::new(Exit::Failed, &headline).because(cause);
     let from = dir.to_owned();
     let packed = tokio::task::spawn_blocking(move || {
         let mut file = tempfile::tempfile().map_err(PackError::Write)?;
-        Ok::<_, PackError>((pack(&from, &mut file, &PackOptions::source())?, file))
+        Ok::<_, PackError>((pack(&from, &mut file, &options)?, file))
     });
     let mut notice = WaitNotice::start();
     let packed = notice.during(&format!("packing {}", dir.display()), packed).await.map_err(|error| failed(error.to_string()))?;

@@ -441,7 +441,7 @@ const DIRS_MAX: usize = 100;
 pub fn complete(spec: &mut WorkloadSpec, source: &BuildSource, found: Detected) {
     let Some(plan) = &mut spec.build else { return };
     let has = |field: &str| source.explicit_fields.iter().any(|name| name == field);
-    let BuildPlan { language, tools, steps, dockerfile, path, env, caches, leave_out, network: _, timeout: _, cpu: _, memory: _, made: _ } =
+    let BuildPlan { language, tools, steps, dockerfile, path, env, caches, leave_out, .. } =
         found.build;
     plan.language = plan.language.take().or(language);
     // A requested version replaces the detected one. The tool's other details are kept.

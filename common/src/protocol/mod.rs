@@ -64,7 +64,10 @@ pub const ALPN_RELAY: &[u8] = b"optimus-relay/1";
 ///   addresses of services that config files refer to ([`ServiceList`]).
 /// - 6: the server sends desired sets as deltas ([`DesiredSetDelta`]).
 /// - 7: the server sends routing tables ([`RoutingFrame`]), and agents report on their proxies ([`ProxyReportFrame`]).
-pub const PROTOCOL: (u16, u16) = (1, 7);
+/// - 8: agents support UDP ports, capabilities, ulimits, mounts of project files and Dockerfile targets.
+pub const PROTOCOL: (u16, u16) = (1, 8);
+/// The node attribute that holds the agent's newest protocol version. Agents older than version 8 do not set it.
+pub const PROTOCOL_ATTRIBUTE: &str = "agent.protocol";
 /// First version with [`ServerList`].
 pub const VERSION_SERVERS: u16 = 2;
 /// First version with [`TrustBundle`], [`TrustBundleAck`] and [`ClockPong`].

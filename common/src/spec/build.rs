@@ -50,10 +50,13 @@ pub struct BuildPlan {
     /// builds from it, and there are no steps. Until then, the spec's image is the placeholder `optimus-build`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub dockerfile: Option<String>,
+    /// The stage of the Dockerfile to build. Defaults to the last one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub target: Option<String>,
     /// Directories in the source to prepend to `PATH`, both for the steps and at runtime, such as `.venv/bin`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub path: Vec<String>,
-    /// Environment variables for the steps.
+    /// Environment variables for the steps, or build arguments for a Dockerfile.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub env: BTreeMap<String, String>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -97,6 +100,7 @@ impl Default for BuildPlan {
             tools: vec![],
             steps: vec![],
             dockerfile: None,
+            target: None,
             path: vec![],
             env: BTreeMap::new(),
             caches: vec![],
@@ -257,6 +261,7 @@ impl BuildPlan {
             tools,
             steps,
             dockerfile,
+            target,
             path: dirs,
             env,
             caches,
@@ -303,6 +308,11 @@ impl BuildPlan {
             });
         }
         require(dockerfile.is_none() || steps.is_empty(), "dockerfile", &|| "a build has steps or a Dockerfile, not both".into());
+        if let Some(target) = target {
+            let plain = (1..=128).contains(&target.len()) && target.chars().all(|c| c.is_ascii_alphanumeric() || "._-".contains(c));
+            require(plain, "target", &|| format!("`{}` is not a valid name for a build stage", target.escape_debug()));
+            require(dockerfile.is_some(), "target", &|| "`build.target` requires `build.dockerfile`".into());
+        }
         for (name, value) in env {
             require(super::is_variable_name(name) && !value.contains('\0'), "env", &|| {
                 format!("`{}` is not a valid build environment variable", name.escape_debug())

@@ -38,6 +38,10 @@ pub fn check(project: &ProjectSpec) -> Vec<FieldError> {
                 "the template file was not loaded; only the `optimus` CLI can read template files".into(),
             ));
         }
+        for upload in spec.container().into_iter().flat_map(super::Container::uploads).filter(|upload| upload.digest.is_none()) {
+            let message = format!("`{}` was not uploaded; run `optimus deploy` in the project's directory", printable(&upload.path));
+            errors.push(to_field_error(name, spec, &["container".into(), "mounts".into()], message));
+        }
         if let Some(message) = dependency_cycle_error(&project.workloads, name) {
             errors.push(to_field_error(name, spec, &["after".to_owned()], message));
         }

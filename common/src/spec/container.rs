@@ -7,7 +7,9 @@ use utoipa::ToSchema;
 
 use super::build::PLACEHOLDER_IMAGE;
 use super::check::Validator;
+use super::container_options::{PortProtocol, Ulimit};
 use super::error::{nearest, printable};
+use super::mounts::Mount;
 use super::node::{Node, Value};
 use super::read::{Fields, SpecReader};
 use super::types::{CommandLine, Port};
@@ -15,7 +17,6 @@ use crate::time::Span;
 
 /// Maximum length of an image reference. Registries allow 255 characters for the name and 128 for the tag.
 const IMAGE_MAX: usize = 512;
-const MOUNTS_MAX: usize = 64;
 const PULL_TIMEOUT: Span = Span::secs(300);
 const PULL_POLICIES: [(&str, PullPolicy); 3] =
     [("missing", PullPolicy::Missing), ("always", PullPolicy::Always), ("never", PullPolicy::Never)];
@@ -44,6 +45,24 @@ pub struct Container {
     pub ports: BTreeMap<String, u16>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub mounts: Vec<Mount>,
+    /// The protocols of the named ports that are not TCP only.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub protocols: BTreeMap<String, PortProtocol>,
+    /// The host address on which ports are published, or `node` for the node's address. If unset, the node decides.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub bind: Option<String>,
+    /// Linux capabilities to add, in upper case and without `CAP_`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub capabilities: Vec<String>,
+    /// Resource limits by name, such as `nofile`.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub ulimits: BTreeMap<String, Ulimit>,
+    /// The name of a secret that holds `USER:PASSWORD` for the image's registry.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub auth_secret: Option<String>,
+    /// Whether a `stop.signal` of TERM overrides the image's `STOPSIGNAL`. Any other signal always does.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub explicit_stop_signal: bool,
 }
 
 fn pull_timeout() -> Span {
@@ -62,6 +81,12 @@ impl Container {
             network: ContainerNetwork::default(),
             ports: BTreeMap::new(),
             mounts: Vec::new(),
+            protocols: BTreeMap::new(),
+            bind: None,
+            capabilities: Vec::new(),
+            ulimits: BTreeMap::new(),
+            auth_secret: None,
+            explicit_stop_signal: false,
         }
     }
 
@@ -101,28 +126,6 @@ pub enum ContainerNetwork {
     Named(String),
 }
 
-/// A host path or engine volume mounted into the container.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct Mount {
-    pub source: MountSource,
-    /// Absolute path in the container.
-    pub target: String,
-    #[serde(default)]
-    pub read_only: bool,
-}
-
-/// The source of a container mount.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[serde(rename_all = "lowercase")]
-#[schema(as = Source)]
-pub enum MountSource {
-    /// A path on the node, which must exist.
-    Path(String),
-    /// A named volume of the node's container engine. It is private to the project and environment, and is created on
-    /// first use.
-    Volume(String),
-}
-
 impl SpecReader<'_> {
     /// Parses `image` and the `container` table. Returns `None` for a process or an invalid image. `is_built` means
     /// that a build will produce the image.
@@ -146,9 +149,16 @@ impl SpecReader<'_> {
                 Some("none") => ContainerNetwork::None,
                 Some(name) => ContainerNetwork::Named(name.to_owned()),
             };
-            container.ports = get("ports").map(|n| r.inner_ports(n)).unwrap_or_default();
+            if let Some(node) = get("ports") {
+                r.inner_ports(node, &mut container);
+            }
+            container.bind = get("bind").and_then(|n| r.text("bind", n));
+            container.capabilities = get("capabilities").map(|n| r.capabilities(n)).unwrap_or_default();
+            container.ulimits = get("ulimits").map(|n| r.ulimits(n)).unwrap_or_default();
+            container.auth_secret = get("auth_secret").and_then(|n| r.text("auth_secret", n));
             container.mounts = get("mounts").map(|n| r.mounts(n)).unwrap_or_default();
         });
+        container.explicit_stop_signal = f.get("stop").is_some_and(names_sigterm);
         Some(container)
     }
 
@@ -169,56 +179,12 @@ impl SpecReader<'_> {
         }
         found
     }
-
-    fn inner_ports(&mut self, node: &Node) -> BTreeMap<String, u16> {
-        let Some(entries) = self.table("ports", node) else { return BTreeMap::new() };
-        let read = |r: &mut Self| {
-            let ports = entries.iter().filter_map(|e| Some((e.key.clone(), r.integer(&e.key, &e.node, 1, 65_535)? as u16)));
-            ports.collect()
-        };
-        self.within("ports", read)
-    }
-
-    /// Parses mounts of the form `SOURCE:TARGET` or `SOURCE:TARGET:ro`, where the source is a host path or a volume
-    /// name.
-    fn mounts(&mut self, node: &Node) -> Vec<Mount> {
-        let Value::List(items) = &node.value else {
-            self.list("mounts", node); // reports the type error
-            return Vec::new();
-        };
-        let texts = self.list("mounts", node);
-        if texts.len() != items.len() {
-            return Vec::new();
-        }
-        let mut mounts = Vec::new();
-        for (n, (text, item)) in texts.iter().zip(items).enumerate() {
-            let parts: Vec<&str> = text.split(':').collect();
-            let read = match parts.as_slice() {
-                [source, target] => Some((*source, *target, false)),
-                [source, target, "ro"] => Some((*source, *target, true)),
-                [source, target, "rw"] => Some((*source, *target, false)),
-                _ => None,
-            };
-            match read {
-                Some((source, target, read_only)) => {
-                    let is_path = source.starts_with(['/', '.', '~']);
-                    let source = if is_path { MountSource::Path(source.to_owned()) } else { MountSource::Volume(source.to_owned()) };
-                    mounts.push(Mount { source, target: target.to_owned(), read_only });
-                }
-                None => self.within("mounts", |r| {
-                    let message = format!("a mount must have the form SOURCE:TARGET or SOURCE:TARGET:ro, not `{}`", printable(text));
-                    r.error(&item.span, Some(&n.to_string()), message).hint = Some("for example \"/srv/data:/data:ro\"".into());
-                }),
-            }
-        }
-        mounts
-    }
 }
 
 impl Validator {
     /// Validates the container settings, including against the workload's command and ports.
     pub(super) fn container(&mut self, container: &Container, run: &CommandLine, ports: &[Port]) {
-        let Container { image, pull: _, pull_timeout, auth, entrypoint, network, ports: inner, mounts } = container;
+        let Container { image, pull: _, pull_timeout, auth, entrypoint, network, ports: inner, mounts, .. } = container;
         let plain = |c: char| c.is_ascii_alphanumeric() || "._-/:@".contains(c);
         self.text("image", image);
         self.require(!image.is_empty(), "image", || "`image` is empty".into());
@@ -268,45 +234,24 @@ impl Validator {
             });
         }
         let mut seen = std::collections::BTreeSet::new();
-        let duplicate = inner.values().find(|port| !seen.insert(**port));
+        let is_udp = |name: &String| container.protocols.get(name) == Some(&PortProtocol::Udp);
+        let duplicate = inner.iter().find(|(name, port)| !seen.insert((**port, is_udp(name)))).map(|(_, port)| port);
         self.require(duplicate.is_none(), "container.ports", || {
             format!("`container.ports` maps container port {} twice", duplicate.copied().unwrap_or(0))
         });
-        self.require(mounts.len() <= MOUNTS_MAX, "container.mounts", || format!("at most {MOUNTS_MAX} mounts are allowed"));
-        for (n, mount) in mounts.iter().enumerate().take(MOUNTS_MAX) {
-            self.mount(mount, &mounts[..n]);
-        }
-    }
-
-    fn mount(&mut self, mount: &Mount, earlier: &[Mount]) {
-        let Mount { source, target, read_only: _ } = mount;
-        let at = "container.mounts";
-        match source {
-            MountSource::Path(path) => {
-                self.text(at, path);
-                self.require(path.starts_with('/'), at, || {
-                    format!("the source of a mount must be an absolute path on the node or the name of a volume, not `{}`", printable(path))
-                });
-            }
-            MountSource::Volume(name) => self.require(is_file_name(name), at, || {
-                format!("`{}` is not a valid volume name: use 1 to 63 letters, digits or _ . -", printable(name))
-            }),
-        }
-        self.text(at, target);
-        let inside = target.starts_with('/') && !target.split('/').any(|part| part == "..") && !target.trim_matches('/').is_empty();
-        self.require(inside, at, || {
-            format!(
-                "the target of a mount must be an absolute path in the container, other than / and without `..`: `{}`",
-                printable(target)
-            )
-        });
-        let same = |other: &Mount| other.target.trim_end_matches('/') == target.trim_end_matches('/');
-        self.require(!earlier.iter().any(same), at, || format!("two mounts have the target `{}`", printable(target)));
+        self.mounts(mounts);
+        self.container_options(container);
     }
 }
 
+/// Returns whether a `stop` table sets the signal to TERM.
+fn names_sigterm(stop: &Node) -> bool {
+    let Value::Table(entries) = &stop.value else { return false };
+    entries.iter().any(|e| e.key == "signal" && matches!(&e.node.value, Value::Text(text) if text == "TERM" || text == "SIGTERM"))
+}
+
 /// Returns whether `name` is safe to use as a path component.
-fn is_file_name(name: &str) -> bool {
+pub(super) fn is_file_name(name: &str) -> bool {
     let plain = |c: char| c.is_ascii_alphanumeric() || "._-".contains(c);
     (1..=63).contains(&name.len()) && name.starts_with(|c: char| c.is_ascii_alphanumeric()) && name.chars().all(plain)
 }

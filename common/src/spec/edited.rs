@@ -33,6 +33,7 @@ pub fn parse_edited<'r>(
             let old = source.and_then(|source| read(source).ok()?.spec.workloads.remove(workload)?.dir);
             (spec.dir, spec.artifact) = merge_directory(release, old.as_deref(), spec.dir.take());
             spec.build = release.build.clone();
+            spec.keep_uploads_of(release);
         } else if spec.dir.as_deref().is_some_and(|dir| dir.starts_with(PLACEHOLDER_BASE_DIR)) {
             spec.dir = None;
             parsed.warnings.push(format!(

@@ -48,13 +48,23 @@ fields! {
     "container.auth", "the name of a registry login", "none", "container = { auth = \"company\" }", true,
         "The registry credentials for pulling the image. They are read from registry-auth/NAME.json in the agent's data directory. \
          The file must be readable only by its owner and contain `username` and `password`, or `identity_token`.";
+    "container.auth_secret", "the name of a secret", "none", "container = { auth_secret = \"REGISTRY_LOGIN\" }", true,
+        "A secret that holds USER:PASSWORD for the image's registry. The container does not receive it.";
     "container.entrypoint", "a list of strings", "the image's entrypoint", "container = { entrypoint = [\"/bin/app\"] }", true, "Overrides the image's entrypoint.";
     "container.network", "bridge, host, none or a name", "bridge", "container = { network = \"host\" }", true,
         "The container's network. With bridge or a named network on the node, ports are published on the node.";
     "container.ports", "a table of ports", "the same as on the node", "container = { ports = { http = 80 } }", true,
-        "The container port for each named port. Use it for images that ignore $PORT.";
+        "The container port for each named port. Use it for images that ignore $PORT. For UDP, write \"53/udp\" or \"53/tcp+udp\".";
+    "container.bind", "an IP address, or \"node\"", "the node's setting, or all addresses", "container = { bind = \"node\" }", true,
+        "The host address on which ports are published. \"node\" is the address of the replica's node. Docker bypasses ufw, so a port \
+         on all addresses is open to every network that the host is on.";
+    "container.capabilities", "a list of Linux capabilities", "none", "container = { capabilities = [\"IPC_LOCK\"] }", true,
+        "Capabilities to add to the container. The node's configuration must allow them.";
+    "container.ulimits", "a table of limits", "the same as for processes", "container = { ulimits = { nofile = [1024, 65536], memlock = -1 } }", true,
+        "Resource limits, such as nofile, nproc and memlock. Each is one number, or [SOFT, HARD]. -1 means unlimited.";
     "container.mounts", "a list of SOURCE:TARGET[:ro]", "none", "container = { mounts = [\"/srv/data:/data:ro\", \"cache:/cache\"] }", true,
-        "Node paths or named volumes to mount in the container. A path must exist. A volume is created on first use, belongs to the \
+        "Node paths, project files or named volumes to mount in the container. A node path must exist. A file or directory that \
+         starts with ./ is uploaded with the deploy, and each replica gets its own copy. A volume is created on first use, belongs to the \
          project's environment, and is never deleted automatically.";
     "build", "\"auto\", false, a command line, a list of them, or a table", "none: the source runs without a build", "build = \"auto\"", true,
         "Builds the source on a node and runs the result. \"auto\" detects the build from `dir` (see `optimus init --explain`). \
@@ -63,8 +73,10 @@ fields! {
     "build.language", "go, rust, java, dotnet, python, node, docker, static or shell", "detected", "build = { language = \"node\" }", true, "The language of the source. Set it when detection is ambiguous.";
     "build.steps", "a command line, or a list of them", "detected", "build = { steps = [\"npm ci\", \"npm run build\"] }", true, "The build commands. They run in order in the source directory.";
     "build.dockerfile", "a path inside the source directory", "none", "build = { dockerfile = \"Dockerfile\" }", true, "Builds an image from this Dockerfile and runs it.";
+    "build.target", "the name of a stage", "the last stage", "build = { dockerfile = \"Dockerfile\", target = \"runtime\" }", true, "The stage of the Dockerfile to build.";
+    "build.args", "a table of values", "none", "build = { dockerfile = \"Dockerfile\", args = { VERSION = \"1.2\" } }", true, "Build arguments for the Dockerfile. They are added to `build.env`.";
     "build.tools", "a list of programs with versions", "detected", "build = { tools = [\"python >= 3.12\"] }", true, "The tools and versions that a node needs for the build. `optimus nodes` shows the tools of each node (toolchain.NAME).";
-    "build.env", "a table of values", "detected", "build = { env = { NODE_OPTIONS = \"--max-old-space-size=4096\" } }", true, "Environment variables for the build steps.";
+    "build.env", "a table of values", "detected", "build = { env = { NODE_OPTIONS = \"--max-old-space-size=4096\" } }", true, "Environment variables for the build steps. A Dockerfile receives them as build arguments.";
     "build.exclude", "a list of paths", "detected", "build = { exclude = [\"tests\", \"target\"] }", true, "Files and directories to exclude from the build output because they are not needed at runtime.";
     "build.network", "internet or none", "internet", "build = { network = \"none\" }", true, "Network access for the build steps. The node's own services are never reachable.";
     "build.caches", "false", "kept", "build = { caches = false }", true,
@@ -128,7 +140,7 @@ fields! {
     "restart.reset_after", "a duration", "1m", "restart = { reset_after = \"10m\" }", true,
         "The backoff is reset after the process has run for this long, and for at least 5s.";
     "stop", "a table", "see its fields", "stop = { signal = \"INT\", grace = \"30s\" }", true, "How a replica is stopped.";
-    "stop.signal", "TERM, INT, QUIT, HUP, USR1 or USR2", "TERM", "stop = { signal = \"QUIT\" }", true, "The signal sent to stop the process.";
+    "stop.signal", "TERM, INT, QUIT, HUP, USR1 or USR2", "TERM, or the image's STOPSIGNAL", "stop = { signal = \"QUIT\" }", true, "The signal sent to stop the process.";
     "stop.grace", "a duration, at most 1h", "10s", "stop = { grace = \"30s\" }", true, "The grace period between the stop signal and killing all processes.";
     "update", "\"rolling\", \"canary\", \"blue-green\" or a table", "\"rolling\"", "update = { parallel = 2, deadline = \"5m\" }", true,
         "How a new release is rolled out. Replicas are replaced a few at a time. The new replica starts first, unless a fixed port \
@@ -148,7 +160,7 @@ fields! {
      step, the deployment is rolled back.";
     "update.hold", "a duration", "1m", "update = { strategy = \"blue-green\", hold = \"10m\" }", true, "How long the old replicas keep running after a blue-green switch, so that a rollback is instant.";
     "update.auto_promote", "true or false", "true", "update = { strategy = \"canary\", auto_promote = false }", true, "Whether a healthy release is promoted automatically. If false, the deployment waits for `optimus promote`.";
-    "update.auto_rollback", "true or false", "true", "update = { auto_rollback = false }", true, "Whether a failed release is rolled back automatically. If false, everything is left as it is for inspection.";
+    "update.auto_rollback", "true or false", "true", "update = { auto_rollback = false }", true, "Whether a release is rolled back automatically if it fails, or if it starts to crash-loop within 5 minutes of its deployment. If false, everything is left as it is for inspection.";
     "after", "a list of workloads", "none", "after = [\"db\"]", true,
         "Dependencies: a deployment starts only when these workloads in the same environment are ready. A service needs all its \
          replicas ready, a daemon must be ready on each of its nodes, and a job needs a successful run of its release.";

@@ -105,9 +105,10 @@ impl ConfigFile {
 }
 
 impl WorkloadSpec {
-    /// Returns all secrets that the workload receives: as variables, in `env` values or in files.
+    /// Returns all secrets that the workload receives: as variables, in `env` values, in files or as a registry login.
     pub fn all_secrets(&self) -> BTreeSet<&String> {
-        self.secrets_in_variables().chain(self.inside.files.values().flat_map(|file| &file.secrets)).collect()
+        let login = self.container().and_then(|container| container.auth_secret.as_ref());
+        self.secrets_in_variables().chain(self.inside.files.values().flat_map(|file| &file.secrets)).chain(login).collect()
     }
 
     fn secrets_in_variables(&self) -> impl Iterator<Item = &String> {

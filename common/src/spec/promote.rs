@@ -86,6 +86,7 @@ fn apply_overlay(release: &WorkloadSpec, key: &WorkloadKey, source: Option<&str>
     let (Some(old), Some(new)) = (take_workload(&mut source_project), take_workload(&mut target_project)) else { return Ok(unchanged()) };
     let inherited_fields = target_project.inherited.get(&key.workload).copied().unwrap_or_default();
     let mut spec = merge_spec(release, old, new);
+    spec.keep_uploads_of(release);
     let missing = fill_templates(&mut spec, release);
     if !missing.is_empty() {
         return Err(SpecErrors::new("optimus.toml", source, missing));

@@ -8,6 +8,8 @@ use std::ops::Range;
 use super::InheritedFields;
 use super::aliases::{released_key, standard_key, standard_path, written_path};
 use super::check::{check_workload, dependency_cycle_error, warnings};
+use super::container_options::PortProtocol;
+use super::network::NetworkSpec;
 use super::error::{SpecError, nearest, parse, printable};
 use super::node::{Entry, Node, Value};
 use super::read_build::BuildSource;
@@ -406,7 +408,7 @@ impl SpecReader<'_> {
         let has_ports = !ports.is_empty() || !network.expose.is_empty();
         let readiness = match f.get("health") {
             Some(node) => self.probe("health", node),
-            None if kind == Kind::Service && has_ports => Some(default_probe(Check::Tcp)),
+            None if kind == Kind::Service && has_ports => default_readiness(driver.as_ref(), &ports, &network),
             None => None,
         };
         let liveness = f.get("liveness").and_then(|node| self.probe("liveness", node));
@@ -584,4 +586,15 @@ fn without_overlays(entry: &Entry) -> Entry {
         children.retain(|e| !matches!(e.node.value, Value::Table(_)));
     }
     entry
+}
+
+/// Returns the default readiness check of a service with ports: a connection to its first TCP port, if it has one.
+fn default_readiness(driver: Option<&Driver>, ports: &[Port], network: &NetworkSpec) -> Option<Probe> {
+    let probe = default_probe(Check::Tcp);
+    let is_udp = |port: &Port| matches!(driver, Some(Driver::Container(c)) if c.protocols.get(port.name.as_str()) == Some(&PortProtocol::Udp));
+    if !ports.first().is_some_and(is_udp) {
+        return Some(probe);
+    }
+    let mut tcp = ports.iter().filter(|port| !is_udp(port)).map(|port| &port.name).chain(network.expose.iter().map(|port| &port.name));
+    Some(Probe { port: Some(tcp.next()?.clone()), ..probe })
 }

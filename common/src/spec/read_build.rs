@@ -63,8 +63,10 @@ impl SpecReader<'_> {
         plan.language = f.get("language").and_then(|n| self.text("language", n));
         plan.steps = f.get("steps").map(|n| self.commands("steps", n)).unwrap_or_default();
         plan.dockerfile = f.get("dockerfile").and_then(|n| self.text("dockerfile", n));
+        plan.target = f.get("target").and_then(|n| self.text("target", n));
         plan.tools = f.get("tools").map(|n| self.tools(n)).unwrap_or_default();
         plan.env = f.get("env").map(|n| self.string_table("env", n)).unwrap_or_default();
+        plan.env.extend(f.get("args").map(|n| self.string_table("args", n)).unwrap_or_default());
         // Only detection defines caches. The file can only disable them.
         if let Some(node) = f.get("caches").filter(|node| !matches!(node.value, Value::Bool(false))) {
             self.error(&node.span, Some("caches"), "`build.caches` can only be false").hint =

@@ -6,6 +6,7 @@ use std::os::unix::fs::{FileTypeExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use ignore::WalkBuilder;
+use optimus_common::spec::Upload;
 use optimus_common::artifact::{ARTIFACT_MAX, BUILT_FILES_MAX, BUILT_MAX, Digest, SOURCE_FILES_MAX, SOURCE_MAX};
 use optimus_common::units::Bytes;
 use sha2::Digest as _;
@@ -34,6 +35,9 @@ const LARGEST_LISTED: usize = 3;
 pub enum FileSelection {
     /// Source code, excluding paths matched by `.gitignore` and [`IGNORE_FILE`]. Links must point inside the directory.
     Source,
+    /// A file or directory that a container mounts, excluding `.git` and paths matched by [`IGNORE_FILE`]. It is stored
+    /// under the name [`Upload::ENTRY`]. Links must point inside the directory.
+    Mounted,
     /// Build output, excluding the paths in `leave_out`.
     Built { leave_out: Vec<String>, owner: u32 },
 }
@@ -48,6 +52,9 @@ pub struct PackOptions {
 impl PackOptions {
     pub fn source() -> Self {
         PackOptions { selection: FileSelection::Source, bytes_max: SOURCE_MAX, files_max: SOURCE_FILES_MAX }
+    }
+    pub fn mounted() -> Self {
+        PackOptions { selection: FileSelection::Mounted, ..PackOptions::source() }
     }
     /// Options for the output of a build that ran as user `owner`. A file owned by another user is rejected, because it
     /// can only be a hard link to a file that the build may not read.
@@ -121,15 +128,19 @@ fn list_entries(dir: &Path, options: &PackOptions) -> Result<Vec<ListedEntry>, P
                 entry.depth() == 0 || !(EXCLUDED_DIRS.contains(&name) || entry.path().join(PYTHON_VENV_MARKER).exists())
             });
         }
+        FileSelection::Mounted => {
+            walk.parents(true).add_custom_ignore_filename(IGNORE_FILE).filter_entry(|entry| entry.file_name() != ".git");
+        }
         FileSelection::Built { leave_out, .. } => {
             let leave_out: Vec<PathBuf> = leave_out.iter().map(|path| root.join(path)).collect();
             walk.filter_entry(move |entry| !leave_out.iter().any(|path| path == entry.path()));
         }
     }
+    let is_mounted = options.selection == FileSelection::Mounted;
     let mut found = Vec::new();
     for entry in walk.build() {
         let entry = entry.map_err(|error| PackError::Walk(error.to_string()))?;
-        if entry.depth() == 0 {
+        if entry.depth() == 0 && !is_mounted {
             continue;
         }
         let source_path = entry.into_path();
@@ -150,7 +161,7 @@ fn list_entries(dir: &Path, options: &PackOptions) -> Result<Vec<ListedEntry>, P
         } else if kind.is_symlink() {
             let target = fs::read_link(&source_path).map_err(read_error)?;
             let target = target.to_str().ok_or_else(|| PackError::Name(source_path.clone()))?.to_owned();
-            if options.selection == FileSelection::Source && !link_stays_inside(&path, &target) {
+            if !matches!(options.selection, FileSelection::Built { .. }) && !link_stays_inside(&path, &target) {
                 return Err(PackError::LinkOut { path, target });
             }
             (Kind::Link, target)
@@ -166,6 +177,7 @@ fn list_entries(dir: &Path, options: &PackOptions) -> Result<Vec<ListedEntry>, P
             };
             return Err(PackError::Special { path, what });
         };
+        let path = if is_mounted { format!("{}/{path}", Upload::ENTRY).trim_end_matches('/').to_owned() } else { path };
         found.push(ListedEntry { path, full_path: source_path, kind, target });
     }
     found.sort_unstable_by(|a, b| a.path.cmp(&b.path));

@@ -51,6 +51,23 @@ fn write(dir: &Path, path: &str, text: &str) {
 }
 
 #[test]
+fn mounted_file_or_directory_is_one_entry_and_keeps_git_ignored_files() {
+    let dir = tempfile::tempdir().unwrap();
+    for (path, text) in [(".gitignore", "*.pem"), (".optimusignore", "notes"), ("conf/a.pem", "1"), ("conf/notes", "no"), ("conf/.git/x", "no")] {
+        write(&dir.path().join("from"), path, text);
+    }
+    let unpacked = |path: &str, to: &str| {
+        let (_, file) = packed(&dir.path().join("from").join(path), &PackOptions::mounted()).unwrap();
+        unpack(&file, &dir.path().join(to), UnpackLimits::SOURCE).unwrap();
+        tree(&dir.path().join(to)).into_iter().map(|(path, description)| format!("{path}: {description}")).collect::<Vec<_>>()
+    };
+    assert_eq!(unpacked("conf", "directory"), ["content: d", "content/a.pem: f 1"]);
+    assert_eq!(unpacked("conf/a.pem", "file"), ["content: f 1"]);
+    symlink("../.gitignore", dir.path().join("from/conf/link")).unwrap();
+    assert!(matches!(packed(&dir.path().join("from/conf"), &PackOptions::mounted()), Err(PackError::LinkOut { .. })));
+}
+
+#[test]
 fn source_round_trips_without_ignored_files() {
     let dir = tempfile::tempdir().unwrap();
     let (from, to) = (dir.path().join("from"), dir.path().join("to"));

@@ -49,7 +49,7 @@ impl Applier<'_> {
     /// Returns an error if an item refers to an artifact that is not stored. Once deployed, the release keeps its
     /// artifact from being collected.
     pub(super) fn artifact_missing(&self, items: &[DeployItem]) -> Option<CommandError> {
-        let referenced = items.iter().filter_map(|item| item.spec.artifact);
+        let referenced = items.iter().flat_map(|item| item.spec.artifacts());
         referenced
             .filter(|digest| !self.state.artifacts.get(digest).is_some_and(|row| self.state.is_stored(row)))
             .map(CommandError::ArtifactNotStored)

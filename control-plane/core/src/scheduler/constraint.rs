@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 
+use optimus_common::protocol::PROTOCOL_ATTRIBUTE;
 use optimus_common::reason::InfeasibleReason;
 use optimus_common::spec::placement::architecture;
 use optimus_common::spec::{Affinity, Attribute, Constraint, Driver, NodeField, Placement, WorkloadSpec};
@@ -65,6 +66,9 @@ pub(super) fn report_constraints(node: &Node, spec: &WorkloadSpec, report: &mut 
     }
     if let Some(feature) = feature_needing_proxy(spec).filter(|_| node.facts.proxy.is_none()) {
         report(InfeasibleReason::Constraint { rule: format!("proxy = enabled (required by {feature})"), found: Some("disabled".into()) })?;
+    }
+    if let Some(feature) = spec.container_extension().filter(|_| !node.facts.attributes.contains_key(PROTOCOL_ATTRIBUTE)) {
+        report(InfeasibleReason::Constraint { rule: format!("{PROTOCOL_ATTRIBUTE} >= 8 (required by {feature})"), found: None })?;
     }
     let Placement { constraints, pool, arch, .. } = &spec.placement;
     let wanted = pool.as_ref().map_or(DEFAULT_POOL, |p| p.as_str());

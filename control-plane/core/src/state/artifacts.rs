@@ -74,7 +74,7 @@ impl State {
 
     /// Returns the digests that releases refer to.
     fn referenced_artifacts(&self) -> BTreeSet<Digest> {
-        self.releases.values().filter_map(|release| release.spec.artifact).collect()
+        self.releases.values().flat_map(|release| release.spec.artifacts()).collect()
     }
 }
 

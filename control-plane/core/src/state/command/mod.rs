@@ -358,7 +358,7 @@ pub enum Command {
 }
 
 /// The highest [`Cluster::version`](super::Cluster::version) that this build supports.
-pub const LEVEL: u32 = 5;
+pub const LEVEL: u32 = 6;
 /// The cluster version from which commands carry their actor.
 pub const AUDIT_SINCE_VERSION: u32 = 4;
 
@@ -388,6 +388,13 @@ impl Command {
     /// earlier.
     pub fn level(&self) -> u32 {
         match self {
+            Command::Deploy { items } | Command::DeployIf { items, .. } if items.iter().any(|item| item.file.is_some()) => 6,
+            // An older server would drop these container settings.
+            Command::Deploy { items } | Command::DeployIf { items, .. } | Command::Promote { items, .. }
+                if items.iter().any(|item| item.spec.uses_container_extensions()) =>
+            {
+                6
+            }
             Command::Ingress(_) => 5,
             // An older server would drop the network settings.
             Command::Deploy { items } | Command::DeployIf { items, .. } | Command::Promote { items, .. }
