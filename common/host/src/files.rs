@@ -118,8 +118,11 @@ impl DataDirLock {
             return Err(LockError::Taken { dir: dir.to_owned(), pid: pid.to_owned() });
         }
         file.set_len(0).map_err(io)?;
-        writeln!(file, "{}", std::process::id()).map_err(io)?;
-        Ok(DataDirLock { _file: file })
+        match writeln!(file, "{}", std::process::id()) {
+            // The pid only improves an error message, so a full disk must not prevent the start.
+            Err(error) if !crate::disk_reserve::is_out_of_space(&error) => Err(io(error)),
+            _ => Ok(DataDirLock { _file: file }),
+        }
     }
 }
 

@@ -6,6 +6,7 @@ pub mod bundle;
 pub mod clock;
 pub mod dial;
 pub mod disk;
+pub mod disk_reserve;
 pub mod entropy;
 pub mod env;
 pub mod failpoint;

@@ -170,6 +170,12 @@ pub enum ProposeError {
     /// The queue of proposals is full; nothing was appended. Retry later.
     #[error("too many proposals are waiting")]
     Overloaded,
+    /// A server lacks disk space for the command; nothing was appended.
+    #[error("the disk of server {server} is full")]
+    DiskFull {
+        /// This server or the leader.
+        server: u64,
+    },
     /// The command does not fit one log entry; nothing was appended.
     #[error("proposal of {commands} commands and {bytes} bytes exceeds the limit of {max_commands} commands and {max_bytes} bytes")]
     TooLarge {

@@ -9,8 +9,8 @@
 //! Otherwise the proposer is told that the outcome is unknown.
 
 use std::collections::VecDeque;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -19,6 +19,7 @@ use futures_util::stream::FuturesUnordered;
 use openraft::AsyncRuntime;
 use tokio::sync::{mpsc, oneshot, watch};
 
+use crate::admission::{Admission, DISK_FULL};
 use crate::batcher::{self, MAX_BATCH_BYTES, MAX_BATCH_COMMANDS, Outcome, Proposal};
 use crate::error::ProposeError;
 use crate::fatal::FatalSignal;
@@ -53,9 +54,20 @@ pub(crate) struct Proposer<M: Machine> {
     pub fatal: FatalSignal,
     pub jitter: Arc<Jitter>,
     pub counters: Arc<Counters>,
+    pub admission: OnceLock<Arc<dyn Admission<M::Command>>>,
 }
 
 impl<M: Machine> Proposer<M> {
+    /// Checks that this server has disk space for a command.
+    pub(crate) fn admit(&self, command: &M::Command) -> Result<(), ProposeError> {
+        match self.admission.get() {
+            Some(admission) if !admission.accepts_proposal(command, self.locator.is_leader()) => {
+                Err(ProposeError::DiskFull { server: self.locator.id })
+            }
+            _ => Ok(()),
+        }
+    }
+
     fn stopped(&self) -> ProposeError {
         self.fatal.get().map_or(ProposeError::Stopped, ProposeError::Fatal)
     }
@@ -102,6 +114,9 @@ impl<M: Machine> Proposer<M> {
             match error {
                 ProposeError::NoLeader { .. } => {}
                 ProposeError::Timeout | ProposeError::Unknown if retry_safe => unknown = Some(error.clone()),
+                ProposeError::Refused(reason) if reason == DISK_FULL => {
+                    return Err(unknown.unwrap_or(ProposeError::DiskFull { server: leader.unwrap_or(self.locator.id) }));
+                }
                 _ => return Err(error),
             }
             if !budget.backoff(&self.locator, &self.jitter, leader).await {
@@ -137,9 +152,9 @@ impl<M: Machine> Proposer<M> {
     fn enqueue(&self, commands: Vec<Blob>) -> Result<oneshot::Receiver<Outcome<M::Response>>, ForwardOutcome> {
         // A command in the log that this binary cannot decode would stop every server.
         for command in &commands {
-            if let Err(e) = M::decode_command(&command.0) {
-                return Err(ForwardOutcome::Refused(format!("failed to decode the forwarded command: {e}")));
-            }
+            let decoded = M::decode_command(&command.0);
+            let command = decoded.map_err(|e| ForwardOutcome::Refused(format!("failed to decode the forwarded command: {e}")))?;
+            self.admit(&command).map_err(|_| ForwardOutcome::Refused(DISK_FULL.to_owned()))?;
         }
         let (reply, response) = oneshot::channel();
         match self.local_queue.try_send(Proposal { commands, reply }) {

@@ -15,6 +15,7 @@
 //! The node never acknowledges unflushed data, never retries a failed flush and never skips a record that it cannot
 //! decode. In those cases [`RaftNode::fatal`] resolves and the process must exit.
 
+mod admission;
 mod batcher;
 mod clock;
 pub mod dedicated_runtime;
@@ -42,6 +43,7 @@ mod type_config;
 mod types;
 mod watchdog;
 
+pub use self::admission::Admission;
 pub use self::batcher::{MAX_BATCH_BYTES, MAX_BATCH_COMMANDS};
 pub use self::error::{AdminError, ProposeError, ReadError, StartError, StoreError, TransferError};
 pub use self::machine::{Capture, Machine};
@@ -52,6 +54,9 @@ pub use self::offline::{LogEntry, SalvageError, Salvaged, Seed, owner, salvage, 
 pub use self::route::Traffic;
 pub use self::status::{Role, Status};
 pub use self::tuning::{IoMode, Tuning};
+
+/// The start of the name of every file of the log, as opposed to snapshots.
+pub const LOG_FILE_PREFIX: &str = "raft.";
 
 #[cfg(test)]
 mod tests;

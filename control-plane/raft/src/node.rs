@@ -14,6 +14,7 @@ use optimus_common::disk::Disk;
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
+use crate::admission::{Admission, DISK_FULL};
 use crate::batcher::{self, Batcher};
 use crate::clock::ElectionClock;
 use crate::election::Elector;
@@ -196,6 +197,7 @@ impl<M: Machine> RaftNode<M> {
         let read_batcher = Runtime::spawn(fatal.clone().guard("rounds of reads", read_batcher.run()));
         let proposer = Proposer {
             locator: leader_locator.clone(),
+            admission: std::sync::OnceLock::new(),
             local_queue: proposals,
             forward_queue: forward_tx,
             tuning: tuning.clone(),
@@ -301,6 +303,7 @@ impl<M: Machine> RaftNode<M> {
     /// [`ProposeError::TooLarge`] above [`MAX_BATCH_COMMANDS`](crate::MAX_BATCH_COMMANDS) or
     /// [`MAX_BATCH_BYTES`](crate::MAX_BATCH_BYTES); otherwise as for [`propose`](Self::propose).
     pub async fn propose_many(&self, commands: Vec<M::Command>) -> Result<(u64, Vec<M::Response>), ProposeError> {
+        commands.iter().try_for_each(|command| self.inner.proposer.admit(command))?;
         let retry_safe = commands.iter().all(M::retry_safe);
         let encoded = batcher::encode::<M>(&commands)?;
         if encoded.is_empty() {
@@ -319,6 +322,7 @@ impl<M: Machine> RaftNode<M> {
     /// # Errors
     /// [`ProposeError::NoLeader`] immediately if this server is not the leader.
     pub async fn propose_local(&self, command: M::Command) -> Result<(u64, M::Response), ProposeError> {
+        self.inner.proposer.admit(&command)?;
         let encoded = batcher::encode::<M>(&[command])?;
         single(self.inner.proposer.propose_local(encoded).await?)
     }
@@ -523,6 +527,11 @@ impl<M: Machine> RaftNode<M> {
         let _ = self.inner.handler.set(handler); // a second call is a bug; the first handler stays in use
     }
 
+    /// Sets the check for disk space that proposals and replicated entries must pass. Only the first call has an effect.
+    pub fn set_admission(&self, admission: Arc<dyn Admission<M::Command>>) {
+        let _ = self.inner.proposer.admission.set(admission);
+    }
+
     /// Sends a request to the known leader, with timeout `ttl`.
     ///
     /// # Errors
@@ -571,6 +580,9 @@ impl<M: Machine> RaftNode<M> {
             Request::Append(request) => {
                 // G3, the receiver's side.
                 check_append(&request).map_err(|refusal| PeerError::Refused(refusal.to_string()))?;
+                if !request.entries.is_empty() && self.inner.proposer.admission.get().is_some_and(|disk| !disk.accepts_entries()) {
+                    return Err(PeerError::Refused(DISK_FULL.to_owned()));
+                }
                 let (at, committed) = (Instant::now(), request.leader_commit.map_or(0, |id| id.index));
                 let response = raft.append_entries(request).await.map_err(|e| stopped(e.to_string()))?;
                 if !matches!(response, AppendEntriesResponse::HigherVote(_)) {

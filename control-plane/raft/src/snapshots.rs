@@ -225,8 +225,19 @@ impl SnapshotStore {
     /// Writes a snapshot durably, and allows the entries that it covers to be purged.
     pub(crate) fn save(&self, meta: &SnapshotMeta, content: &[u8]) -> Result<(), StoreError> {
         let temporary = format!("snapshot-{:020}{TEMPORARY}", meta.last_log_id.map_or(0, |id| id.index));
-        let fail = |operation, e| StoreError::io(operation, &temporary, e);
-        let file = self.disk.open(&temporary).map_err(|e| fail("create", e))?;
+        let written = self.write(&temporary, meta, content);
+        if matches!(written, Err(StoreError::Full { .. })) {
+            // The log needs the space more. The file may not even exist, and the next start removes a leftover.
+            let _ = self.disk.remove(&temporary);
+        }
+        written?;
+        self.publish(&temporary, meta)
+    }
+
+    /// Writes and flushes a snapshot under a temporary name.
+    fn write(&self, temporary: &str, meta: &SnapshotMeta, content: &[u8]) -> Result<(), StoreError> {
+        let fail = |operation, e| StoreError::io(operation, temporary, e);
+        let file = self.disk.open(temporary).map_err(|e| fail("create", e))?;
         file.set_len(0).map_err(|e| fail("empty", e))?;
         let head = seal_head(meta, content);
         file.write_at(0, &head).map_err(|e| fail("write", e))?;
@@ -244,7 +255,7 @@ impl SnapshotStore {
         if !is_injected("rename-before-fsync") {
             file.sync_data().map_err(|e| fail("flush", e))?;
         }
-        self.publish(&temporary, meta)
+        Ok(())
     }
 
     /// Makes the complete, flushed file [`RECEIVING`] the newest snapshot, and allows the entries that it covers to be

@@ -5,9 +5,10 @@
 //! snapshots and the log hold.
 
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
 
 use openraft::storage::{RaftStateMachine, Snapshot};
-use openraft::{EntryPayload, ErrorSubject, ErrorVerb, OptionalSend, RaftSnapshotBuilder, StorageIOError};
+use openraft::{AsyncRuntime, EntryPayload, ErrorSubject, ErrorVerb, OptionalSend, RaftSnapshotBuilder, StorageIOError};
 use optimus_common::injected_bugs::is_injected;
 use optimus_host::failpoint;
 use tokio::sync::watch;
@@ -16,9 +17,13 @@ use crate::IoMode;
 use crate::error::StoreError;
 use crate::fatal::FatalSignal;
 use crate::machine::{Capture, Machine};
+use crate::runtime::Runtime;
 use crate::snapshots::{LoadedSnapshot, OpenSnapshot, RECEIVING, SnapshotFile, SnapshotStore};
 use crate::type_config::{Entry, Types};
 use crate::types::{Batch, BatchResponses, LogId, SnapshotMeta, StorageError, StoredMembership};
+
+/// Interval between attempts to write a snapshot to a full disk.
+const FULL_DISK_RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The replicated state and its position in the log.
 pub(crate) struct StateMachine<M: Machine> {
@@ -217,6 +222,24 @@ pub(crate) struct SnapshotBuilder {
     io: IoMode,
 }
 
+impl SnapshotBuilder {
+    /// Saves the snapshot and returns the newest one. On a full disk it waits for space, which is safe because the log is
+    /// not purged meanwhile. openraft would treat an error as fatal.
+    async fn write(&self, capture: Capture) -> Result<Option<Arc<OpenSnapshot>>, StoreError> {
+        let content = Arc::new(self.io.run(move || catch_panic("write a snapshot", || Ok(capture())).map_err(StoreError::Stopped)).await?);
+        loop {
+            let (snapshots, meta, content) = (self.snapshots.clone(), self.meta.clone(), content.clone());
+            match self.io.run(move || snapshots.save(&meta, &content).and_then(|()| snapshots.newest())).await {
+                Err(StoreError::Full { .. }) if self.fatal.get().is_none() => {
+                    tracing::warn!(retry_in = ?FULL_DISK_RETRY_INTERVAL, "not enough disk space for a snapshot");
+                    Runtime::sleep(FULL_DISK_RETRY_INTERVAL).await;
+                }
+                result => return result,
+            }
+        }
+    }
+}
+
 impl RaftSnapshotBuilder<Types> for SnapshotBuilder {
     async fn build_snapshot(&mut self) -> Result<Snapshot<Types>, StorageError> {
         let capture = self.capture.lock().unwrap_or_else(PoisonError::into_inner).take();
@@ -224,13 +247,7 @@ impl RaftSnapshotBuilder<Types> for SnapshotBuilder {
             let e = StoreError::Stopped("a snapshot builder was used twice".to_owned());
             return Err(snapshot_error(&self.fatal, ErrorVerb::Write, &e));
         };
-        let (snapshots, meta) = (self.snapshots.clone(), self.meta.clone());
-        let built = self.io.run(move || {
-            let content = catch_panic("write a snapshot", || Ok(capture())).map_err(StoreError::Stopped)?;
-            snapshots.save(&meta, &content)?;
-            snapshots.newest()
-        });
-        let newest = built.await.map_err(|e| snapshot_error(&self.fatal, ErrorVerb::Write, &e))?;
+        let newest = self.write(capture).await.map_err(|e| snapshot_error(&self.fatal, ErrorVerb::Write, &e))?;
         // openraft uses only the built snapshot's id. The file may be a newer one that was received meanwhile.
         Ok(Snapshot { meta: self.meta.clone(), snapshot: Box::new(SnapshotFile(newest)) })
     }

@@ -248,6 +248,7 @@ fn map_propose_result(proposed: Result<(u64, ApplyResult), optimus_raft::Propose
         optimus_raft::ProposeError::TooLarge { bytes, max_bytes, .. } => {
             ProposeError::TooLarge { size: Bytes(bytes as u64), most: Bytes(max_bytes as u64) }
         }
+        optimus_raft::ProposeError::DiskFull { server } => ProposeError::DiskFull { server },
         optimus_raft::ProposeError::Stopped => ProposeError::Stopping,
         other => {
             tracing::error!(error = %other, "proposal failed");

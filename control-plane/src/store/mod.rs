@@ -3,6 +3,7 @@
 //! The API, the gateway and the leader loops use a [`Store`] and know nothing about Raft.
 
 pub mod consensus;
+pub mod disk_guard;
 pub mod memory;
 
 use std::future::Future;
@@ -65,6 +66,8 @@ pub enum ProposeError {
     Unknown { retry_after: Span },
     #[error("the change needs {size} in the Raft log, which exceeds the limit of {most}")]
     TooLarge { size: Bytes, most: Bytes },
+    #[error("the disk of server {server} is nearly full, so the change was refused")]
+    DiskFull { server: u64 },
     #[error("the server is stopping")]
     Stopping,
 }

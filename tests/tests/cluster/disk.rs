@@ -1,23 +1,23 @@
-//! Tests that a server with a full disk or a corrupted log reports the problem, exits and loses no data.
+//! Tests that a server with a full disk or a corrupted log reports the problem and loses no data.
 
 use std::fs;
 use std::io::Write as _;
 use std::net::SocketAddr;
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use optimus_tests::api_client::ApiClient;
-use optimus_tests::harness::{Sandbox, WAIT_TIMEOUT, wait_for};
+use optimus_tests::harness::{Sandbox, wait_for};
 use optimus_tests::loop_image::{LoopImage, remove_stale};
 use serde_json::{Value, json};
 
 use crate::CLUSTER_LOCK;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
-/// Bytes of padding per write, to fill the disk quickly.
+/// Bytes of padding per write.
 const BULK: usize = 200 << 10;
-/// The disk must be full within this many writes.
-const WRITES_MAX: u64 = 2_000;
+/// Number of padded writes. Together they fit in the journal, but not in the free pages of the log file.
+const WRITES: u64 = 15;
 
 fn start(sandbox: &mut Sandbox, data: &Path) -> usize {
     let (api, agents) = (format!("127.0.0.1:{}", sandbox.api_port), format!("127.0.0.1:{}", sandbox.agent_port));
@@ -54,52 +54,53 @@ async fn read(api: &ApiClient) -> u64 {
     response.body["spec"]["env"]["VALUE"].as_str().and_then(|v| v.parse().ok()).unwrap_or_else(|| panic!("{}", response.body))
 }
 
-/// Fills a file system until about `leave` bytes are free.
-fn fill(dir: &Path, leave: u64) {
-    let path = dir.join("ballast");
-    let mut file = fs::File::create(&path).expect("a file");
-    let block = vec![7u8; 1 << 20];
-    while file.write_all(&block).is_ok() {}
-    let length = file.metadata().expect("its length").len();
-    file.set_len(length - leave).expect("the ballast file must be truncatable");
-    file.sync_all().expect("the ballast file must sync");
+/// Appends to a ballast file until the file system has no block left.
+fn fill(dir: &Path) {
+    let mut file = fs::OpenOptions::new().create(true).append(true).open(dir.join("ballast")).expect("a file");
+    for size in [1 << 20, 1 << 10] {
+        let block = vec![7u8; size];
+        while file.write_all(&block).is_ok() {}
+        file.sync_all().expect("the ballast file must sync");
+    }
+}
+
+async fn assert_write_is_refused(api: &ApiClient, value: u64) {
+    let response = api.post(0, "/v1/deploy", &format!("write-{value}"), &deploy(value, ""), REQUEST_TIMEOUT).await.expect("a response");
+    assert!(response.body.to_string().contains("OPT-1116"), "{}", response.body);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn full_disk_stops_the_server_with_a_clear_error_and_loses_nothing() {
+async fn full_disk_refuses_writes_serves_reads_and_recovers() {
     let _guard = CLUSTER_LOCK.lock().await;
     remove_stale();
     let disk = LoopImage::new().expect("a loop image");
     let data = disk.path().join("server");
+    let reserve = || fs::metadata(data.join("reserve")).expect("the reserve file").len();
     let mut sandbox = Sandbox::new();
     let server = start(&mut sandbox, &data);
     let api = ready(&mut sandbox, server);
-    assert!(write(&api, 1, "").await, "a write must succeed on an empty disk");
-    fill(&disk.path(), 12 << 20);
-    let bulk: String = "x".repeat(BULK);
-    // A write may time out on a disk that is only slow. It is retried with the same idempotency key.
-    let (mut last, mut last_accepted) = (1, Instant::now());
-    while sandbox.process(server).is_running() {
-        if write(&api, last + 1, &bulk).await {
-            (last, last_accepted) = (last + 1, Instant::now());
-        }
-        assert!(last < WRITES_MAX, "the disk never fills");
-        assert!(last_accepted.elapsed() < WAIT_TIMEOUT, "the server neither accepts writes nor exits");
+    let (full_reserve, bulk) = (reserve(), "x".repeat(BULK));
+    for value in 1..=WRITES {
+        assert!(write(&api, value, &bulk).await, "a write must succeed on an empty disk");
     }
-    let code = sandbox.process(server).wait();
-    let said = sandbox.process(server).output();
-    println!("after {last} writes, exit code {code:?}: {}", said.lines().last().unwrap_or_default());
-    assert_eq!(code, Some(1), "{said}");
-    assert!(said.contains("no space left on the disk") && said.contains("raft.redb"), "{said}");
+    fill(&disk.path());
+    assert_write_is_refused(&api, WRITES + 1).await;
+    assert_eq!(read(&api).await, WRITES);
 
-    // Once space is freed, the server starts with every acknowledged write.
-    fs::remove_file(disk.path().join("ballast")).expect("the ballast file must be removable");
+    // At startup the journal moves into the log file, which needs space that only the reserve has.
+    sandbox.process(server).kill();
+    fill(&disk.path());
     let server = start(&mut sandbox, &data);
     let api = ready(&mut sandbox, server);
-    let stored = read(&api).await;
-    assert!(stored == last || stored == last + 1, "write {last} was acknowledged, but the stored value is {stored}");
-    assert!(write(&api, last + 2, "").await, "writes must succeed after space is freed");
-    assert_eq!(read(&api).await, last + 2);
+    assert!(reserve() < full_reserve, "the restart must have used the reserve");
+    assert_eq!(read(&api).await, WRITES, "acknowledged writes must survive, and refused ones must have no effect");
+    assert_write_is_refused(&api, WRITES + 1).await;
+
+    fs::remove_file(disk.path().join("ballast")).expect("the ballast file must be removable");
+    // The file system may count the blocks as free only after its next commit.
+    wait_for("the reserve to be refilled", || (reserve() == full_reserve).then_some(()));
+    assert!(write(&api, WRITES + 1, "").await, "writes must succeed after space is freed");
+    assert_eq!(read(&api).await, WRITES + 1);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
