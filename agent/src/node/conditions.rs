@@ -15,6 +15,11 @@ pub const SAMPLE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Free disk space, in thousandths: the condition is raised below the first value and cleared at the second.
 const DISK_FREE: (u64, u64) = (50, 70);
+/// A disk that is low on space counts as full below the first value, and until the second is free. A large disk is still
+/// usable with less than 5% free.
+const DISK_FULL: (Bytes, Bytes) = (Bytes(1 << 30), Bytes(2 << 30));
+/// A disk with fewer free inodes counts as having no free space.
+const INODES_MIN: u64 = 32;
 /// Percentage of the last minute in which all processes stalled on memory: the condition is raised at the first value
 /// and cleared below the second.
 const MEMORY_STALLED: (f32, f32) = (10.0, 2.0);
@@ -39,7 +44,11 @@ pub struct Sample {
 /// Samples the host. The caller supplies the engine status.
 pub fn sample(data_dir: &Path, wall: Timestamp, monotonic: Duration, engine: Option<bool>) -> Sample {
     let (disk, disk_free) = rustix::fs::statvfs(data_dir)
-        .map(|fs| (fs.f_blocks.saturating_mul(fs.f_frsize), fs.f_bavail.saturating_mul(fs.f_frsize)))
+        .map(|fs| {
+            // A file system that allocates inodes on demand reports a total of zero.
+            let free_blocks = if fs.f_files > 0 && fs.f_favail < INODES_MIN { 0 } else { fs.f_bavail };
+            (fs.f_blocks.saturating_mul(fs.f_frsize), free_blocks.saturating_mul(fs.f_frsize))
+        })
         .unwrap_or_default();
     let memory_stalled = procfs::MemoryPressure::current().ok().map(|pressure| pressure.full.avg60);
     Sample { wall, monotonic, disk: Bytes(disk), disk_free: Bytes(disk_free), memory_stalled, engine }
@@ -48,6 +57,8 @@ pub fn sample(data_dir: &Path, wall: Timestamp, monotonic: Duration, engine: Opt
 /// Derives node conditions from successive samples.
 #[derive(Debug, Default)]
 pub struct Conditions {
+    disk_low: bool,
+    /// The scheduler places no replicas on a node with a full disk.
     disk_full: bool,
     memory_pressure: bool,
     /// Whether an engine has responded since the agent started.
@@ -63,8 +74,9 @@ impl Conditions {
     pub fn update(&mut self, sample: Sample) -> Vec<NodeCondition> {
         let Sample { wall, monotonic, disk, disk_free, memory_stalled, engine } = sample;
         if disk.0 > 0 {
-            let level = if self.disk_full { DISK_FREE.1 } else { DISK_FREE.0 };
-            self.disk_full = u128::from(disk_free.0) * 1000 < u128::from(disk.0) * u128::from(level);
+            let level = if self.disk_low { DISK_FREE.1 } else { DISK_FREE.0 };
+            self.disk_low = u128::from(disk_free.0) * 1000 < u128::from(disk.0) * u128::from(level);
+            self.disk_full = self.disk_low && disk_free.0 < if self.disk_full { DISK_FULL.1.0 } else { DISK_FULL.0.0 };
         }
         if let Some(stalled) = memory_stalled {
             self.memory_pressure = stalled >= if self.memory_pressure { MEMORY_STALLED.1 } else { MEMORY_STALLED.0 };
@@ -79,7 +91,9 @@ impl Conditions {
         let condition = |kind: &str, what: String| NodeCondition { kind: kind.to_owned(), what };
         let mut raised = Vec::new();
         if self.disk_full {
-            raised.push(condition("disk_full", format!("less than {}% of disk space is free", DISK_FREE.0 / 10)));
+            raised.push(condition("disk_full", "the disk is full; no new replicas will be scheduled".to_owned()));
+        } else if self.disk_low {
+            raised.push(condition("disk_low", format!("less than {}% of disk space is free", DISK_FREE.0 / 10)));
         }
         if self.memory_pressure {
             raised.push(condition("memory_pressure", "memory pressure is high".to_owned()));
@@ -126,6 +140,19 @@ mod tests {
         assert_eq!(kinds(&mut conditions, Sample { memory_stalled: Some(30.0), ..at(50) }), ["memory_pressure"]);
         assert_eq!(kinds(&mut conditions, Sample { memory_stalled: Some(3.0), ..at(60) }), ["memory_pressure"]);
         assert!(kinds(&mut conditions, at(70)).is_empty());
+    }
+
+    #[test]
+    fn disk_thresholds_suit_small_and_large_disks() {
+        let mut conditions = Conditions::default();
+        let mut with = |disk, free| kinds(&mut conditions, Sample { disk: Bytes::mib(disk), disk_free: Bytes::mib(free), ..at(0) });
+        assert!(with(250_000, 20_000).is_empty());
+        assert_eq!(with(250_000, 10_000), ["disk_low"]);
+        assert_eq!(with(250_000, 1_000), ["disk_full"]);
+        assert_eq!(with(250_000, 1_500), ["disk_full"]);
+        assert_eq!(with(250_000, 3_000), ["disk_low"]);
+        assert!(with(30, 25).is_empty());
+        assert_eq!(with(30, 1), ["disk_full"]);
     }
 
     #[test]

@@ -206,6 +206,8 @@ impl Applier<'_> {
         if !self.state.allocs.get(&id).is_some_and(|row| row.run) {
             return false;
         }
+        // The reconciler is moving a replica that its agent would otherwise keep retrying.
+        let is_relocation = scheduler::avoids_node_faults(self.state) && scheduler::is_node_fault(&reason);
         self.state.change_alloc(id, |row| {
             row.run = false;
             row.stop_reason = Some(reason);
@@ -214,7 +216,7 @@ impl Applier<'_> {
         if row.is_ready() && crate::endpoints::has_ports(self.state, &row) {
             self.bump_endpoints(&row.key);
         }
-        if row.phase() == Phase::Failed && !row.migrate {
+        if (row.phase() == Phase::Failed || is_relocation) && !row.migrate {
             self.record_slot_failure(&row);
         }
         true
@@ -222,12 +224,16 @@ impl Applier<'_> {
 
     /// Records that an allocation failed for good on its node, so that replacements back off.
     fn record_slot_failure(&mut self, row: &Alloc) {
-        let port_taken = matches!(row.status.as_ref().and_then(|s| s.reason.as_ref()), Some(Reason::PortTaken { .. }));
+        let ports = self.state.release(&row.key, row.release).map_or(&[][..], |release| release.spec.ports.as_slice());
+        let is_fixed = |port: u16| scheduler::avoids_node_faults(self.state) && ports.iter().any(|p| p.fixed == Some(port));
+        // The next allocation gets another dynamic port, so the node need not be avoided.
+        let dynamic_port_taken =
+            matches!(row.status.as_ref().and_then(|s| s.reason.as_ref()), Some(Reason::PortTaken { port, .. }) if !is_fixed(*port));
         let slot = (row.key.clone(), row.index);
         let existing = self.state.failures.get(&slot).cloned();
         let own = existing.as_ref().and_then(|f| f.for_release(row.release));
         let (count, mut nodes) = own.map_or((0, vec![]), |f| (f.count, f.nodes.clone()));
-        if !port_taken {
+        if !dynamic_port_taken {
             nodes.retain(|node| *node != row.node);
             nodes.push(row.node);
             nodes.drain(..nodes.len().saturating_sub(FAILED_NODES_KEPT));

@@ -12,7 +12,7 @@ use optimus_common::spec::Kind;
 use optimus_common::{AllocId, NodeId, Timestamp, WorkloadKey};
 
 use super::kind_of;
-use crate::scheduler::{affinity_weight, allocated_resources, attribute_value, fits_with};
+use crate::scheduler::{affinity_weight, allocated_resources, attribute_value, check_conditions, fits_with};
 use crate::state::{Alloc, AllocatedResources, Node, PlacementStrategy, State};
 
 /// Two nodes count as balanced if their utilization differs by at most this many thousandths.
@@ -103,6 +103,7 @@ impl<'a> Simulation<'a> {
             neighbors.filter(|a| preferences.anti_affinity.contains(&a.key.workload)).count()
         };
         fits_with(to, allocated, &release.spec, None, self.now).is_ok()
+            && check_conditions(self.state, to, &release.spec).is_ok()
             && affinity_weight(to, &preferences.affinity) >= affinity_weight(from, &preferences.affinity)
             && preferences.spread.iter().all(|rule| attribute_value(to, &rule.attribute) == attribute_value(from, &rule.attribute))
             && (preferences.anti_affinity.is_empty() || avoided(node) <= avoided(alloc.node))

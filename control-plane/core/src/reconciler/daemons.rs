@@ -57,7 +57,8 @@ pub(super) fn unplaced(state: &State, workload: &Workload, now: Timestamp, limit
 fn replacement_blocker(state: &State, node: &Node, replica: &Alloc, release: &Release, now: Timestamp) -> Option<InfeasibleReason> {
     let current = state.release(&replica.key, replica.release).filter(|current| current.number != release.number && !node.cordoned)?;
     let remaining = scheduler::allocated_resources(state, node.id).without(replica, &current.spec);
-    scheduler::fits_with(node, &remaining, &release.spec, None, now).err()
+    let fits = scheduler::fits_with(node, &remaining, &release.spec, None, now);
+    fits.and_then(|()| scheduler::check_conditions(state, node, &release.spec)).err()
 }
 
 /// Returns how many nodes are updated at once: a percentage of the matching nodes, rounded up, or a fixed number.
@@ -112,7 +113,7 @@ impl<'a> ReconcilePass<'a> {
         let newest = workload.deployment.and_then(|id| state.deployments.get(&id));
         let deployment = newest.filter(|d| !d.phase.is_final());
         let preparing = deployment.filter(|d| !d.prepared && d.phase.is_forward());
-        let mut is_waiting = preparing.is_some();
+        let mut is_waiting = preparing.is_some() || newest.is_some_and(|d| crate::deployments::awaited_job(state, d, release).is_some());
         if let Some(deployment) = preparing {
             if let (Some(blocker), is_fatal) = self.check_preconditions(workload, release, deployment) {
                 self.wait_for_precondition(deployment, blocker, is_fatal);

@@ -17,6 +17,7 @@ mod daemons;
 mod desired;
 mod disconnected;
 mod job_allocs;
+mod relocation;
 mod rollout;
 mod slot;
 mod slot_transitions;
@@ -197,13 +198,17 @@ pub fn unplaced_reason(state: &State, workload: &Workload, index: u32, now: Time
     if let Some(blocked_by) = preparing.and_then(|_| preflight(state, workload, release, now)) {
         return Some(blocked_by);
     }
+    if let Some(job) = newest.and_then(|d| deployments::awaited_job(state, d, release)) {
+        return Some(job);
+    }
     if let Some(gated) = newest.filter(|d| awaits_release_command(state, workload, d) && d.reason.is_some()) {
         return gated.reason.clone();
     }
     let failures = state.failures.get(&(workload.key.clone(), index)).and_then(|f| f.for_release(release.number));
     if failures.is_some_and(|f| now < retry_at(f, now)) {
         let last = state.allocs_in_slot(&workload.key, index).filter(|a| a.has_ended()).last();
-        return Some(last.and_then(|a| a.status.as_ref()?.reason.clone()).unwrap_or(Reason::Starting));
+        let reason = last.and_then(|a| relocation::relocation_reason(a).or(a.status.as_ref()?.reason.as_ref()));
+        return Some(reason.cloned().unwrap_or(Reason::Starting));
     }
     Some(scheduler::unschedulable_reason(state, &workload.key, &release.spec, now).unwrap_or(Reason::Starting))
 }
@@ -367,6 +372,9 @@ impl<'a> ReconcilePass<'a> {
     /// failed for good.
     fn check_preconditions(&mut self, workload: &Workload, release: &Release, deployment: &Deployment) -> (Option<Reason>, bool) {
         self.uncacheable = true;
+        if let Some(failure) = deployments::failed_dependency(self.state, release) {
+            return (Some(failure), true);
+        }
         let PrefetchStatus { blocked_by: blocker, failed: is_fatal, requests: prefetches } =
             prefetch_status(self.state, deployment, release, self.observations);
         self.outcome.fetch.extend(prefetches);

@@ -8,6 +8,7 @@ use optimus_common::spec::Strategy;
 use optimus_common::{Reason, Timestamp};
 
 use super::disconnected;
+use super::relocation::relocation_reason;
 use super::slot::{Slot, SlotStage};
 use super::target::RolloutTarget;
 use crate::deployments::{self, RESTARTS_MAX, ReleaseCommandGate, RolloutDiagnosis, RolloutObservation, StepDecision};
@@ -171,6 +172,6 @@ impl Rollout<'_> {
     fn last_failure(&self, index: u32) -> Option<Reason> {
         let is_ended_attempt = |a: &&Arc<Alloc>| a.has_ended() && a.release == self.deployment.release;
         let newest = self.state.allocs_in_slot(&self.workload.key, index).filter(is_ended_attempt).last()?;
-        newest.status.as_ref()?.diagnosis().filter(|r| !r.is_benign())
+        relocation_reason(newest).cloned().or_else(|| newest.status.as_ref()?.diagnosis().filter(|r| !r.is_benign()))
     }
 }

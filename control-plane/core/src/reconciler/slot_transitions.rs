@@ -77,6 +77,9 @@ impl SlotReconciler<'_, '_> {
                 return self.placed;
             }
             self.stop_broken_and_draining(slot);
+            if matches!(stage, SlotStage::Starting { .. }) {
+                self.relocate_failed_starts(slot);
+            }
             if self.goal.keep_previous {
                 self.reconcile_both_releases(slot, stage);
                 continue;
@@ -438,7 +441,8 @@ impl SlotReconciler<'_, '_> {
             return false;
         }
         let alloc = (self.pass.new_id)();
-        let avoided = self.nodes_to_avoid(slot, release);
+        let mut avoided = self.nodes_to_avoid(slot, release);
+        self.allow_oldest_failures(slot, release, &mut avoided);
         let request = PlacementRequest { key: &self.workload.key, spec: &release.spec, alloc, avoid_nodes: &avoided };
         let view = self.pass.view();
         let Some((node, ports)) = view.place(request) else {

@@ -133,6 +133,7 @@ pub(super) fn is_steady(state: &State, workload: &Workload) -> bool {
             && !alloc.is_leaving()
             && !alloc.phase().is_terminal()
             && !super::slot::runs_after_stop_hook(alloc)
+            && super::relocation::start_failure(alloc).is_none()
             && state.nodes.get(&alloc.node).is_some_and(|n| n.up);
         if !is_settled {
             return false;

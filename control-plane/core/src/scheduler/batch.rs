@@ -13,7 +13,7 @@ use optimus_common::{NodeId, Timestamp, WorkloadKey};
 use super::score::{FAILURE_PENALTY, Score, ScoreInputs, spread_bonus};
 use super::spread::{self, SpreadCounts, SpreadValues};
 use super::view::NodeEntry;
-use super::{constraint, fit};
+use super::{conditions, constraint, fit};
 use crate::state::{Alloc, PlacementStrategy, Release, State, can_update_in_place};
 
 /// Results that all nodes of a class share for this release.
@@ -163,6 +163,7 @@ impl PlacementBatch {
     }
 
     fn check_dynamic(&self, state: &State, now: Timestamp, row: &NodeEntry<'_>, index: usize) -> Result<(), InfeasibleReason> {
+        conditions::check_conditions(state, row.node, &self.spec)?;
         if !self.spec.placement.volumes.is_empty() {
             fit::check_volumes(state, row.id, &self.key, &self.spec, None)?;
         }
@@ -221,6 +222,11 @@ impl PlacementBatch {
     /// Returns whether any node can take one more replica.
     pub fn has_feasible_node(&self) -> bool {
         self.open.iter().any(|nodes| *nodes > 0)
+    }
+
+    /// Returns whether a node that is not in `excluded` can take one more replica.
+    pub fn has_feasible_node_outside(&self, rows: &[NodeEntry<'_>], excluded: &[NodeId]) -> bool {
+        self.scores.iter().zip(rows).any(|(score, row)| *score > 0 && !excluded.contains(&row.id))
     }
 
     /// Returns the buckets that have a feasible node, with the spread score of each.

@@ -63,6 +63,8 @@ fn group_key(refusal: &InfeasibleReason) -> String {
     match refusal {
         InfeasibleReason::NodeDown => "down".into(),
         InfeasibleReason::Cordoned => "cordoned".into(),
+        InfeasibleReason::DiskFull => "disk full".into(),
+        InfeasibleReason::EngineDown => "engine down".into(),
         InfeasibleReason::Cpu { .. } => "cpu".into(),
         InfeasibleReason::Memory { .. } => "memory".into(),
         InfeasibleReason::Disk { .. } => "disk".into(),

@@ -47,7 +47,7 @@ fn classify(failed: Vec<InfeasibleReason>, when_empty: &[InfeasibleReason]) -> V
         DriverMissing { .. } | Pool { .. } | Architecture { .. } | Constraint { .. } | VolumeMissing { .. } | VolumeElsewhere { .. } => {
             true
         }
-        NodeDown | Cordoned | VolumeInUse { .. } | DistinctHosts | PortReserved { .. } | NoFreePort => false,
+        NodeDown | Cordoned | DiskFull | EngineDown | VolumeInUse { .. } | DistinctHosts | PortReserved { .. } | NoFreePort => false,
         Cpu { .. } => when_empty.iter().any(|other| matches!(other, Cpu { .. })),
         Memory { .. } => when_empty.iter().any(|other| matches!(other, Memory { .. })),
         Disk { .. } => when_empty.iter().any(|other| matches!(other, Disk { .. })),

@@ -8,7 +8,7 @@ use optimus_common::spec::{Kind, WorkloadSpec};
 use optimus_common::{AllocId, Bytes, Millicores, Name, NodeId, Timestamp, WorkloadKey};
 
 use super::report::Report;
-use super::{constraint, device, quota};
+use super::{conditions, constraint, device, quota};
 use crate::state::{Alloc, AllocatedResources, Node, QuotaKey, ReservedResources, State, VolumeKey};
 
 /// Returns the resources held on a node, from an index in the state. An allocation holds its resources until it is
@@ -55,6 +55,7 @@ pub(super) fn report_node(
 ) -> Result<(), InfeasibleReason> {
     report_schedulable(node, report)?;
     constraint::report_constraints(node, spec, report)?;
+    conditions::report_conditions(state, node, spec, report)?;
     report_volumes(state, node.id, key, spec, None, report)?;
     if spec.placement.distinct_hosts && state.allocs_on(node.id).any(|a| a.key == *key && a.holds_resources()) {
         report(InfeasibleReason::DistinctHosts)?;

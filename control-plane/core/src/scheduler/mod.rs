@@ -11,6 +11,7 @@
 //! ```
 
 mod batch;
+mod conditions;
 mod constraint;
 mod device;
 mod explain;
@@ -35,5 +36,6 @@ pub use quota::usage;
 pub use score::Score;
 pub use view::{NodeEvaluation, PlacementRequest, SchedulerView};
 
+pub(crate) use conditions::{avoids_node_faults, check_conditions, check_disk, is_node_fault};
 pub(crate) use constraint::affinity_weight;
 pub(crate) use fit::capacity;

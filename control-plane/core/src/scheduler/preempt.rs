@@ -81,6 +81,7 @@ impl SchedulerView<'_> {
         for (at, row) in self.rows.iter().enumerate() {
             if only.is_some_and(|node| node != row.id)
                 || fit::check_schedulable(row.node).is_err()
+                || super::check_conditions(self.state, row.node, request.spec).is_err()
                 || !self.current_batch().is_some_and(|batch| batch.is_eligible(row, at))
             {
                 continue;

@@ -9,7 +9,7 @@ use optimus_common::{AllocId, Name, NodeId, Timestamp, WorkloadKey};
 
 use super::batch::PlacementBatch;
 use super::score::Score;
-use super::{constraint, device, fit, quota};
+use super::{conditions, constraint, device, fit, quota};
 use crate::state::{Alloc, AllocatedResources, Node, QuotaKey, Release, ReservedResources, State, VolumeKey};
 
 /// A request to place one allocation.
@@ -136,6 +136,13 @@ impl<'a> SchedulerView<'a> {
         self.check_quota_and_volumes(request.key, request.spec).is_ok() && self.batch(request.key, request.spec).has_feasible_node()
     }
 
+    /// Returns whether a replica fits on a node that the request does not avoid. Quotas are ignored, because a replica
+    /// that moves frees its own share.
+    pub fn fits_outside_avoided(&mut self, request: PlacementRequest<'_>) -> bool {
+        self.batch(request.key, request.spec);
+        self.batch.as_ref().is_some_and(|batch| batch.has_feasible_node_outside(&self.rows, request.avoid_nodes))
+    }
+
     /// Places a replica on a specific node and returns its ports. Used for daemons.
     pub fn place_on(&mut self, node: NodeId, request: PlacementRequest<'_>) -> Result<Vec<(String, u16)>, InfeasibleReason> {
         self.check_quota_and_volumes(request.key, request.spec)?;
@@ -208,6 +215,7 @@ impl<'a> SchedulerView<'a> {
         fit::check_volumes(self.state, row.id, &old.key, spec, Some(old.id)).is_ok()
             && !(spec.placement.distinct_hosts && self.state.allocs_on(row.id).any(|a| is_other_replica(&a)))
             && fit::check_schedulable(row.node).is_ok()
+            && conditions::check_conditions(self.state, row.node, spec).is_ok()
             && constraint::check_constraints(row.node, spec).is_ok()
     }
 

@@ -53,6 +53,8 @@ fn failure(node: Option<String>, FailedCheck { reason, permanent }: FailedCheck)
     let (check, needed, free, shortfall) = match &reason {
         NodeDown => text("status", "up", "down"),
         Cordoned => text("status", "schedulable", "cordoned"),
+        DiskFull => text("disk", "free space", "full"),
+        EngineDown => text("container engine", "responding", "down"),
         Cpu { asked, free } => amount("cpu", asked.0.into(), free.0.into(), cores),
         Memory { asked, free } => amount("memory", asked.0, free.0, size),
         Disk { asked, free } => amount("disk", asked.0, free.0, size),
