@@ -45,6 +45,19 @@ impl<I: Iterator> Iterator for CountedRows<I> {
     }
 }
 
+/// Rules out rows by their summary, so that they need not be rendered.
+pub(crate) struct Prefilter<'a> {
+    terms: Vec<&'a Filter>,
+    /// The top-level fields that the terms use.
+    names: Vec<&'a str>,
+}
+
+impl Prefilter<'_> {
+    pub fn may_match(&self, summary: &impl Serialize) -> bool {
+        project_fields(summary, &self.names).map_or(true, |value| self.terms.iter().all(|term| term.matches(&value)))
+    }
+}
+
 /// A page token: the list and filter that it belongs to, and the key of the last item.
 #[derive(Debug, Serialize, Deserialize)]
 struct PageToken {
@@ -163,15 +176,11 @@ impl PageRequest {
         Ok(ListPage::Shaped(Page { items: found.items, next_page_token, index, total_size_estimate }))
     }
 
-    /// Returns a test that rejects rows by their summary, which has `fields`, so that they need not be rendered. Returns
-    /// `None` if no term of the filter can be decided from those fields.
-    pub fn prefilter<G: Serialize>(&self, fields: &[&str]) -> Option<impl Fn(&G) -> bool + use<'_, G>> {
+    /// Returns the part of the filter that can be decided from a summary with `fields`, or `None` if there is none.
+    pub fn prefilter(&self, fields: &[&str]) -> Option<Prefilter<'_>> {
         let terms = Some(self.options.filter()?.necessary_terms(fields)).filter(|terms| !terms.is_empty())?;
-        let mut names: Vec<&str> = terms.iter().flat_map(|term| term.fields()).filter_map(|path| path.first()).map(String::as_str).collect();
-        names.sort_unstable();
-        names.dedup();
-        // If a summary cannot be projected, the full filter decides.
-        Some(move |summary: &G| project_fields(summary, &names).map_or(true, |value| terms.iter().all(|term| term.matches(&value))))
+        let names = terms.iter().flat_map(|term| term.fields()).filter_map(|path| path.first()).map(String::as_str).collect();
+        Some(Prefilter { terms, names })
     }
 
     /// Returns the optional filter, or `None` if `order_by` or `fields` was given as well.

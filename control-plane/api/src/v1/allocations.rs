@@ -82,7 +82,7 @@ pub(crate) async fn list_allocations(ctx: Ctx) -> Result<Response, ApiError> {
     let state = ctx.read(query.fresh()).await?;
     let node: Option<NodeId> = node.as_ref().map(|node| find_node(&state, node).map(|node| node.id)).transpose()?;
     let from = after.map_or(Bound::Unbounded, Bound::Excluded);
-    let may_match = request.prefilter(&AllocationOutline::FIELDS);
+    let prefilter = request.prefilter(&AllocationOutline::FIELDS);
     let rows = state.allocs.range((from, Bound::Unbounded)).map(|(_, alloc)| alloc).filter(|alloc| {
         project.as_ref().is_none_or(|name| *name == alloc.key.project)
             && environment.as_ref().is_none_or(|name| *name == alloc.key.environment)
@@ -90,7 +90,7 @@ pub(crate) async fn list_allocations(ctx: Ctx) -> Result<Response, ApiError> {
             && node.is_none_or(|node| node == alloc.node)
             && (*all || !alloc.has_ended())
             && ctx.can_see(&alloc.key)
-            && may_match.as_ref().is_none_or(|may_match| may_match(&AllocationOutline::new(alloc)))
+            && prefilter.as_ref().is_none_or(|prefilter| prefilter.may_match(&AllocationOutline::new(alloc)))
     });
     let page =
         request.list(state.index, rows, |alloc: &&Arc<Alloc>| alloc.id.to_string(), |alloc| Some(view::allocation(&state, alloc)))?;

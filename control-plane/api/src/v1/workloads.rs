@@ -61,10 +61,10 @@ pub(crate) async fn list_workloads(ctx: Ctx) -> Result<Response, ApiError> {
                 |(row, _)| to_view(state, row),
             );
         }
-        if let Some(may_match) = request.prefilter(&WorkloadOutline::FIELDS) {
+        if let Some(prefilter) = request.prefilter(&WorkloadOutline::FIELDS) {
             let summaries = ctx.shared.streams.hub.workload_summaries(state);
             let rows = summaries.after(state, after.as_ref()).filter(|(row, _)| query.matches(&row.key) && ctx.can_see(&row.key));
-            let rows = rows.filter(|&(row, summary)| may_match(&WorkloadOutline::new(state, row, summary))).map(|(row, _)| row);
+            let rows = rows.filter(|&(row, summary)| prefilter.may_match(&WorkloadOutline::new(state, row, summary))).map(|(row, _)| row);
             return request.list(state.index, rows, |row| row.key.to_string(), |row| Some(to_view(state, row)));
         }
         request.list(
