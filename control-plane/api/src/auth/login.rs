@@ -144,12 +144,17 @@ impl Auth {
     /// Creates or updates the user for a verified identity, including its groups. The user keeps its name even if it
     /// later changes at the provider.
     pub async fn provision_user(&self, store: &Store, verified: VerifiedIdentity) -> Result<UserName, LoginError> {
-        let VerifiedIdentity { issuer, subject, name, groups } = verified;
+        let VerifiedIdentity { issuer, subject, name, groups, has_group_overage } = verified;
         let state = store.read().await?;
         let identity = Some((issuer.clone(), subject.clone()));
         let existing = state.access.users.iter().find(|(_, row)| row.identity == identity).map(|(existing, _)| existing.clone());
         let name = existing.unwrap_or(name);
         check_applied(store.propose(Command::Access(AccessChange::Vouched { name: name.clone(), issuer, subject, groups })).await?)?;
+        // Without groups or a role of their own, the user would get a session that can do nothing.
+        let user = optimus_core::state::access::Subject::User(name.clone());
+        if has_group_overage && !state.access.bindings.keys().any(|binding| binding.subject == user) {
+            return Err(ProviderError::group_overage().into());
+        }
         Ok(name)
     }
 

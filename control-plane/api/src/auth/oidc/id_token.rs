@@ -114,22 +114,24 @@ fn check_claims(claims: &Claims, expected: ExpectedClaims<'_>) -> Result<(), IdT
     let text = |name: &str| claims.get(name).and_then(Value::as_str);
     let seconds = |name: &str| claims.get(name).and_then(Value::as_f64);
     let (now, skew, age_max) = (expected.now.0 as f64 / 1000.0, SKEW.0 as f64 / 1000.0, AGE_MAX.0 as f64 / 1000.0);
+    // A login's token must have been requested by this client. In a program's token, `azp` names the program instead.
+    let is_program = expected.nonce.is_none();
     let audience = match claims.get("aud") {
         Some(Value::String(one)) => one == expected.client,
         // With several audiences, `azp` must name this client.
         Some(Value::Array(all)) => {
-            all.iter().any(|one| one.as_str() == Some(expected.client)) && (all.len() == 1 || text("azp") == Some(expected.client))
+            all.iter().any(|one| one.as_str() == Some(expected.client)) && (is_program || all.len() == 1 || text("azp") == Some(expected.client))
         }
         _ => false,
     };
     for (name, valid) in [
         ("iss", text("iss") == Some(expected.issuer)),
         ("aud", audience),
-        ("azp", claims.get("azp").is_none_or(|azp| azp.as_str() == Some(expected.client))),
+        ("azp", is_program || claims.get("azp").is_none_or(|azp| azp.as_str() == Some(expected.client))),
         ("sub", text("sub").is_some_and(|sub| !sub.is_empty())),
         ("exp", seconds("exp").is_some_and(|exp| now < exp + skew)),
         ("nbf", claims.get("nbf").is_none() || seconds("nbf").is_some_and(|nbf| nbf <= now + skew)),
-        ("iat", seconds("iat").is_some_and(|iat| iat <= now + skew && (expected.nonce.is_none() || now <= iat + skew + age_max))),
+        ("iat", seconds("iat").is_some_and(|iat| iat <= now + skew && (is_program || now <= iat + skew + age_max))),
         ("nonce", expected.nonce.is_none_or(|nonce| text("nonce") == Some(nonce))),
     ] {
         if !valid {
@@ -287,6 +289,18 @@ mod tests {
         }
         let several = with(with(claims(), "aud", json!(["optimus", "another"])), "azp", json!("optimus"));
         assert!(verify(&token(&pair, &header(), &several), &[key], EXPECTED).is_ok());
+    }
+
+    #[test]
+    fn program_token_only_needs_this_client_among_its_audiences() {
+        let (pair, key) = provider();
+        let keys = [key];
+        let check = |audience: Value| {
+            let claims = with(with(claims(), "aud", audience), "azp", json!("pipeline"));
+            verify(&token(&pair, &header(), &claims), &keys, ExpectedClaims { nonce: None, ..EXPECTED }).map(drop)
+        };
+        assert_eq!((check(json!("optimus")), check(json!(["another", "optimus"]))), (Ok(()), Ok(())));
+        assert_eq!(check(json!(["another", "pipeline"])), Err(IdTokenError::Claim("aud")));
     }
 
     #[test]

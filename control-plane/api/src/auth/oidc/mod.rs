@@ -66,6 +66,17 @@ pub enum ProviderError {
     Busy,
 }
 
+impl ProviderError {
+    /// Explains why a user whose groups the provider left out has no access.
+    pub fn group_overage() -> Self {
+        ProviderError::ClaimsRejected(
+            "your groups were left out because you are in too many (group overage; Entra ID sends at most 200); an administrator \
+             can send only the groups assigned to the application, or use app roles with `--groups-claim roles`"
+                .into(),
+        )
+    }
+}
+
 impl From<FetchError> for ProviderError {
     fn from(failure: FetchError) -> Self {
         match failure {
@@ -90,6 +101,8 @@ pub struct VerifiedIdentity {
     pub subject: String,
     pub name: UserName,
     pub groups: BTreeSet<String>,
+    /// The provider left out the groups because the user has too many, as Entra ID does above 200.
+    pub has_group_overage: bool,
 }
 
 /// The parameters that the browser brings back from the provider.
@@ -423,13 +436,16 @@ fn identity_from_claims(provider: &IdentityProviderRow, claims: &Claims) -> Resu
             username.chars().take(60).collect::<String>()
         ))
     })?;
-    let groups = match id_token::claim(claims, &provider.groups_claim) {
+    let groups: BTreeSet<String> = match id_token::claim(claims, &provider.groups_claim) {
         Some(Value::Array(all)) => all.iter().filter_map(Value::as_str).map(str::to_owned).collect(),
         Some(Value::String(one)) => BTreeSet::from([one.clone()]),
         _ => BTreeSet::new(),
     };
     let subject = claims.get("sub").and_then(Value::as_str).ok_or(IdTokenError::Claim("sub"))?.to_owned();
-    Ok(VerifiedIdentity { issuer: provider.issuer.clone(), subject, name, groups })
+    let is_distributed = claims.get("_claim_names").is_some_and(|names| names.get(provider.groups_claim.as_str()).is_some());
+    let is_flagged = provider.groups_claim == "groups" && id_token::claim_matches(claims, "hasgroups", "true");
+    let has_group_overage = groups.is_empty() && (is_distributed || is_flagged);
+    Ok(VerifiedIdentity { issuer: provider.issuer.clone(), subject, name, groups, has_group_overage })
 }
 
 #[cfg(test)]

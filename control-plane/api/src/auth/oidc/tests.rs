@@ -139,3 +139,16 @@ fn claims_map_to_a_user_and_groups_or_an_error() {
         assert!(error.contains(why), "{error}");
     }
 }
+
+#[test]
+fn group_overage_is_detected_only_for_the_configured_claim() {
+    let has_overage = |groups_claim: &str, extra: Value| {
+        let Value::Object(mut claims) = extra else { unreachable!() };
+        claims.extend([("sub".to_owned(), json!("7")), ("preferred_username".to_owned(), json!("ana"))]);
+        identity_from_claims(&IdentityProviderRow { groups_claim: groups_claim.into(), ..provider() }, &claims).unwrap().has_group_overage
+    };
+    for overage in [json!({"_claim_names": {"groups": "src1"}}), json!({"hasgroups": true})] {
+        assert!(has_overage("groups", overage.clone()) && !has_overage("roles", overage));
+    }
+    assert!(!has_overage("groups", json!({})));
+}
