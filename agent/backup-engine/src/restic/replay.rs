@@ -8,6 +8,7 @@ use rustic_core::{BlobId, IndexedFull, Repository, TreeId};
 use super::{Restic, to_timestamp};
 use crate::restore;
 use crate::sqlite;
+use crate::wal::preview::preview;
 use crate::wal::recovery::{self, CONTROL, DEPTH_MAX, VERSION};
 use crate::wal::{WalArchive, set_recipient};
 
@@ -39,7 +40,7 @@ impl Restic {
         let remote = replay.far.clone().map(|name| (self.storage.clone(), name));
         let archive = WalArchive::read(&replay.wal, remote).map_err(failed)?;
         let reached = match (found, request.dry_run) {
-            (DatabaseKind::Postgres(system), true) => recovery::preview(&archive, system, &key, backup_time, until),
+            (DatabaseKind::Postgres(system), true) => preview(&archive, system, &key, backup_time, until),
             (DatabaseKind::Postgres(_), false) => recovery::prepare(&request.target, &archive, &key, backup_time, until),
             (DatabaseKind::Sqlite, true) => sqlite::recovery::preview(&archive, backup_time, until),
             (DatabaseKind::Sqlite, false) => sqlite::recovery::prepare(&request.target, &archive, &key, backup_time, until),

@@ -6,9 +6,11 @@
 
 pub mod collect;
 pub mod follow;
+pub mod preview;
 pub mod push;
 pub mod records;
 pub mod recovery;
+mod recovery_settings;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};

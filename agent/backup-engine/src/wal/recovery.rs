@@ -19,13 +19,10 @@ use optimus_common::wal::{UNFINISHED_INFIX, complete_file_name};
 
 use super::collect::read_file;
 use super::records::{PAGE_SIZE, RecordReader, SegmentHeader, WalTime, page_position};
+use super::recovery_settings::{self, RECOVERY_SETTINGS, RESTORE_DIR, SETTINGS};
 use super::{ArchivedFile, WalArchive, WalKey};
 use crate::source::SourceRoot;
 
-/// Directory for the WAL files, inside the data directory. The server removes it after recovery.
-const RESTORE_DIR: &str = "optimus_wal";
-/// The configuration file that the server reads last.
-const SETTINGS: &str = "postgresql.auto.conf";
 /// Exists until the server has started its new timeline.
 pub(super) const RECOVERY_SIGNAL: &str = "recovery.signal";
 const LOCK: &str = "postmaster.pid";
@@ -160,7 +157,7 @@ fn timeline_at(
 
 /// Reads a segment to its end, writing it to `copy`. Records in `reached` the last transaction end up to `until` and
 /// the first one after it.
-fn scan_segment(
+pub(super) fn scan_segment(
     content: &mut dyn Read,
     reader: &mut RecordReader,
     until: WalTime,
@@ -195,42 +192,6 @@ fn scan_segment(
 /// Reads the system identifier from the start of `global/pg_control`.
 pub fn system_identifier(control: &[u8]) -> Option<u64> {
     Some(u64::from_le_bytes(*control.first_chunk()?))
-}
-
-/// Computes the result of a restore to `until` without running it. `from` is the time of the backup.
-///
-/// # Errors
-/// Fails if the archive cannot be read.
-pub fn preview(archive: &WalArchive, system: u64, key: &WalKey, from: Timestamp, until: Timestamp) -> io::Result<WalReplayEnd> {
-    let mut files: Vec<ArchivedFile> = archive.files(system).into_iter().filter(|file| file.name.len() == 24 && file.at >= from).collect();
-    files.sort_by_key(|file| file.at);
-    let mut reached = WalReplayEnd::default();
-    // A segment archived before the target time holds nothing after it.
-    let split_index = files.partition_point(|file| file.at < until).saturating_sub(1);
-    let (before, after) = files.split_at(split_index);
-    let mut reader = RecordReader::default();
-    for file in after {
-        scan_segment(&mut archive.open(key, file)?, &mut reader, WalTime::from_timestamp(until), &mut reached, &mut io::sink())?;
-        if reached.next.is_some() {
-            break;
-        }
-    }
-    for file in before.iter().rev() {
-        if reached.last.is_some() {
-            break;
-        }
-        let mut segment_end = WalReplayEnd::default();
-        scan_segment(
-            &mut archive.open(key, file)?,
-            &mut RecordReader::default(),
-            WalTime::from_timestamp(until),
-            &mut segment_end,
-            &mut io::sink(),
-        )?;
-        reached.last = segment_end.last;
-    }
-    reached.last = reached.last.filter(|last| *last >= from);
-    Ok(reached)
 }
 
 /// Finds the PostgreSQL data directories below `dir`.
@@ -370,10 +331,9 @@ pub fn prepare(target: &Path, archive: &WalArchive, key: &WalKey, from: Timestam
         OpenOptions::new().write(true).create_new(true).mode(0o600).open(&done)?;
         chown(&done)?;
     }
-    let no_follow = rustix::fs::OFlags::NOFOLLOW.bits() as i32;
-    let mut settings = OpenOptions::new().append(true).create(true).mode(0o600).custom_flags(no_follow).open(data.join(SETTINGS))?;
-    settings.write_all(recovery_settings(timeline, reached.next.is_some().then_some(until)).as_bytes())?;
-    settings.sync_all()?;
+    create(RECOVERY_SETTINGS)?.write_all(recovery_settings::render(timeline, reached.next.is_some().then_some(until)).as_bytes())?;
+    chown(&data.join(RECOVERY_SETTINGS))?;
+    recovery_settings::include(&data)?;
     chown(&data.join(SETTINGS))?;
     if !data.join(RECOVERY_SIGNAL).exists() {
         create(RECOVERY_SIGNAL)?;
@@ -381,21 +341,6 @@ pub fn prepare(target: &Path, archive: &WalArchive, key: &WalKey, from: Timestam
     }
     rustix::fs::syncfs(File::open(&data)?)?;
     Ok(reached)
-}
-
-/// Renders the recovery settings. Without `until`, recovery runs to the end of the WAL.
-fn recovery_settings(timeline: u32, until: Option<Timestamp>) -> String {
-    // The server reads this before it knows time zone names, including `Z`.
-    let until = until.map(|until| until.to_string().replace('T', " ").replace('Z', "+00")).unwrap_or_default();
-    format!(
-        "\n# How a restore by Optimus goes on; of no effect once it is over.\n\
-         restore_command = 'cp {RESTORE_DIR}/%f \"%p\"'\n\
-         recovery_end_command = 'rm -rf {RESTORE_DIR}'\n\
-         recovery_target_time = '{until}'\n\
-         recovery_target_inclusive = on\n\
-         recovery_target_timeline = '{timeline}'\n\
-         recovery_target_action = 'promote'\n"
-    )
 }
 
 #[cfg(test)]
@@ -428,13 +373,6 @@ mod tests {
         assert_eq!(Segment::parse("0000000200000001000000FF", SIZE), Some(Segment { timeline: 2, number: 511 }));
         assert_eq!(Segment::parse("0000000200000001000000FF.partial", SIZE), None);
         assert_eq!(Segment::parse("00000002.history", SIZE), None);
-    }
-
-    #[test]
-    fn recovery_target_time_is_in_postgres_format() {
-        let settings = recovery_settings(2, Some(Timestamp(1_777_897_800_250)));
-        assert!(settings.contains("recovery_target_time = '2026-05-04 12:30:00.250+00'\n"), "{settings}");
-        assert!(recovery_settings(2, None).contains("recovery_target_time = ''\n"));
     }
 
     /// The segment that the server wrote last.

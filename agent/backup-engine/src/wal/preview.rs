@@ -1,0 +1,103 @@
+//! Predicts how far a PostgreSQL point-in-time recovery would get, from the WAL archive alone.
+
+use std::collections::BTreeMap;
+use std::io::{self, Read};
+
+use optimus_common::backup::WalReplayEnd;
+use optimus_common::time::Timestamp;
+use optimus_common::wal::{UNFINISHED_INFIX, complete_file_name};
+
+use super::records::{PAGE_SIZE, RecordReader, WalTime, page_position};
+use super::recovery::scan_segment;
+use super::{ArchivedFile, WalArchive, WalKey};
+
+/// The archived form of one WAL segment.
+enum ArchivedSegment<'a> {
+    Complete(&'a ArchivedFile),
+    /// The captured parts of a segment that the server had not finished, oldest first.
+    Parts(Vec<&'a ArchivedFile>),
+}
+
+/// Returns the segments with the time at which each was last archived, oldest first.
+fn segments(files: &[ArchivedFile]) -> Vec<(Timestamp, ArchivedSegment<'_>)> {
+    let mut parts_by_name = BTreeMap::<&str, Vec<&ArchivedFile>>::new();
+    for file in files {
+        if let Some(name) = complete_file_name(&file.name) {
+            parts_by_name.entry(name).or_default().push(file);
+        }
+    }
+    let mut segments = Vec::new();
+    for file in files.iter().filter(|file| file.name.len() == 24) {
+        parts_by_name.remove(file.name.as_str());
+        segments.push((file.at, ArchivedSegment::Complete(file)));
+    }
+    for mut parts in parts_by_name.into_values() {
+        parts.sort_by_key(|file| file.at);
+        // A part that starts at the first page supersedes all earlier ones.
+        if let Some((first, last)) = parts.iter().rposition(|file| file.name.contains(UNFINISHED_INFIX)).zip(parts.last().copied()) {
+            segments.push((last.at, ArchivedSegment::Parts(parts.split_off(first))));
+        }
+    }
+    segments.sort_by_key(|(at, _)| *at);
+    segments
+}
+
+/// Joins the parts of a segment. A page in a later part replaces the same page in an earlier one.
+fn join_parts(parts: impl Iterator<Item = io::Result<impl Read>>) -> io::Result<Vec<u8>> {
+    let (mut segment, mut segment_start, mut page) = (Vec::new(), None, [0; PAGE_SIZE]);
+    for part in parts {
+        let mut part = part?;
+        loop {
+            match part.read_exact(&mut page) {
+                Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => break,
+                done => done?,
+            }
+            // Pages past the written ones are left over from a recycled segment.
+            let offset = page_position(&page).and_then(|position| position.checked_sub(*segment_start.get_or_insert(position)));
+            let Some(offset) = offset.filter(|offset| *offset <= segment.len() as u64) else { break };
+            let (start, end) = (offset as usize, offset as usize + PAGE_SIZE);
+            segment.resize(segment.len().max(end), 0);
+            segment[start..end].copy_from_slice(&page);
+        }
+    }
+    Ok(segment)
+}
+
+/// Computes the result of a restore to `until` without running it. `from` is the time of the backup.
+///
+/// # Errors
+/// Fails if the archive cannot be read.
+pub fn preview(archive: &WalArchive, system: u64, key: &WalKey, from: Timestamp, until: Timestamp) -> io::Result<WalReplayEnd> {
+    let files = archive.files(system);
+    let mut segments = segments(&files);
+    segments.retain(|(at, _)| *at >= from);
+    let target = WalTime::from_timestamp(until);
+    let scan = |segment: &ArchivedSegment<'_>, reader: &mut RecordReader, reached: &mut WalReplayEnd| match segment {
+        ArchivedSegment::Complete(file) => scan_segment(&mut archive.open(key, file)?, reader, target, reached, &mut io::sink()),
+        ArchivedSegment::Parts(parts) => {
+            let content = join_parts(parts.iter().map(|part| archive.open(key, part)))?;
+            let scanned = scan_segment(&mut content.as_slice(), reader, target, reached, &mut io::sink());
+            *reader = RecordReader::default(); // no later segment continues an incomplete one
+            scanned
+        }
+    };
+    // A segment archived before the target time holds nothing after it.
+    let (before, after) = segments.split_at(segments.partition_point(|(at, _)| *at < until).saturating_sub(1));
+    let (mut reached, mut reader) = (WalReplayEnd::default(), RecordReader::default());
+    for (_, segment) in after {
+        scan(segment, &mut reader, &mut reached)?;
+        if reached.next.is_some() {
+            break;
+        }
+    }
+    for (_, segment) in before.iter().rev() {
+        if reached.last.is_some() {
+            break;
+        }
+        let mut segment_end = WalReplayEnd::default();
+        scan(segment, &mut RecordReader::default(), &mut segment_end)?;
+        reached.last = segment_end.last;
+    }
+    reached.last = reached.last.filter(|last| *last >= from);
+    Ok(reached)
+}
