@@ -166,6 +166,9 @@ struct Database {
     saved: Option<(Timestamp, SavedProgress)>,
     /// Whether the last poll found changes.
     is_busy: bool,
+    /// Error of the last poll.
+    poll_problem: Option<String>,
+    /// Error of the last attempt to archive.
     problem: Option<String>,
 }
 
@@ -212,6 +215,7 @@ impl Database {
             needs_chain_marker: false,
             saved: saved_progress,
             is_busy: false,
+            poll_problem: None,
             problem: None,
         })
     }
@@ -396,11 +400,10 @@ impl Follower<'_> {
             buffered += database.pages.bytes();
             match polled {
                 Err(error) if is_missing(&error) => false, // deleted; a later search finds a new one
-                Err(error) => {
-                    database.problem = Some(error.to_string());
+                polled => {
+                    database.poll_problem = polled.err().map(|error| error.to_string());
                     true
                 }
-                Ok(()) => true,
             }
         });
     }
@@ -436,7 +439,8 @@ impl Follower<'_> {
     /// Returns the oldest condition that puts changes at risk.
     fn unsaved(&self) -> Option<UnarchivedChanges> {
         let failed = self.databases.values().filter_map(|database| {
-            let why = format!("failed to archive the changes of {}: {}", database.name, database.problem.as_ref()?);
+            let problem = database.poll_problem.as_ref().or(database.problem.as_ref())?;
+            let why = format!("failed to archive the changes of {}: {problem}", database.name);
             Some(UnarchivedChanges { since: database.archived_until, why })
         });
         let unlogged = self.unlogged.iter().filter_map(|(name, (_, changed))| {
@@ -774,5 +778,31 @@ mod tests {
         fs::write(fixture.log.join("restored-9"), "").unwrap();
         let refused = recovery::preview(&WalArchive::read(&fixture.log, None).unwrap(), base.at, now() + Span::secs(1)).unwrap_err();
         assert!(refused.to_string().contains("an earlier state was restored"), "{refused}");
+    }
+
+    #[test]
+    fn poll_error_is_reported_until_a_poll_succeeds() {
+        let (Fixture { dir, log, mut followed, .. }, connection) = Fixture::new();
+        connection.close();
+        followed.poll().unwrap();
+        // A WAL without an index is the trace of a connection with an exclusive lock.
+        let wal = dir.path().join(format!("{NAME}{WAL_SUFFIX}"));
+        fs::write(&wal, "frames").unwrap();
+        let request = WalWatchParams { log, volumes: vec![], inbox: None };
+        let mut follower = Follower {
+            request: &request,
+            databases: BTreeMap::from([(NAME.to_owned(), followed)]),
+            unlogged: BTreeMap::new(),
+            saved: BTreeMap::new(),
+            progress_json: vec![],
+            boot: String::new(),
+            problem: None,
+        };
+        follower.poll();
+        follower.archive();
+        assert!(follower.unsaved().unwrap().why.contains("exclusive lock"));
+        fs::remove_file(wal).unwrap();
+        follower.poll();
+        assert_eq!(follower.unsaved(), None);
     }
 }
