@@ -69,13 +69,16 @@ pub(super) enum BackupCommand {
     #[command(
         after_help = "Examples:\n  optimus backup get db 4f1a09 /data/reports\n  optimus backup get db 4f1a09 /data/reports/may.csv old.csv"
     )]
+    #[command(
+        after_help = "Only regular files, directories and symlinks are copied. Hard links become separate files, sparse files are filled in, and extended attributes, FIFOs and devices are left out. For an exact copy, use `optimus backup restore --to-new-volume --path PATH`."
+    )]
     Get {
         /// `db`, `env/db` or `project/env/db`
         workload: String,
         /// Backup ID or ID prefix
         backup: String,
         /// Path in the backup; the top level holds the volumes
-        path: String,
+        path: PathBuf,
         /// Local destination: an existing directory to copy into, or a new name
         #[arg(default_value = ".")]
         to: PathBuf,

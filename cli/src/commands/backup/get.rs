@@ -35,3 +35,12 @@ pub(super) async fn download(session: &Session, key: &WorkloadKey, request: Down
     session.terminal.note(&format!("copied {}", pluralize(entries, "file", "files and directories")));
     Ok(())
 }
+
+/// Returns a backup path as text, which the API requires. Names below that path may contain any bytes.
+pub(super) fn utf8_path(path: &Path) -> Result<&str, Failure> {
+    path.to_str().ok_or_else(|| {
+        let directory = path.ancestors().find_map(Path::to_str).unwrap_or("/");
+        Failure::usage(format!("the path {} is not valid UTF-8", escape_control(&path.to_string_lossy())))
+            .hint(format!("get its directory {} instead; the names in it are preserved", escape_control(directory)))
+    })
+}

@@ -74,7 +74,8 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
         }
         Some(BackupCommand::Get { workload, backup, path, to, .. }) => {
             let key = resolve_backup_workload(&session, workload, "backup get").await?;
-            download(&session, &key, DownloadBackupRequest { backup: backup.clone(), path: path.clone() }, to).await
+            let path = get::utf8_path(path)?.to_owned();
+            download(&session, &key, DownloadBackupRequest { backup: backup.clone(), path }, to).await
         }
         Some(BackupCommand::TestRestore { workload, copies_in, wait, .. }) => {
             let key = resolve_backup_workload(&session, workload, "backup test-restore").await?;
