@@ -7,13 +7,13 @@ use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use quinn::{Connection, ConnectionError, Endpoint};
 
+use crate::resolve::resolve;
 use crate::tls::SERVER_NAME;
 use crate::transport;
 
-/// Timeout for DNS resolution.
+/// How long an attempt waits for a name that has never resolved. The lookup continues, and a later attempt uses it.
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(2);
-/// Maximum number of addresses to try for one name, and the delay between successive attempts.
-const ADDRESSES_MAX: usize = 8;
+/// Delay between the attempts at the addresses of one name.
 const ATTEMPT_DELAY: Duration = Duration::from_millis(200);
 
 /// An error from connecting to a server.
@@ -44,9 +44,9 @@ pub async fn dial(
     address: &str,
     attempt_timeout: Duration,
 ) -> Result<Connection, DialError> {
-    let resolved = tokio::time::timeout(RESOLVE_TIMEOUT, tokio::net::lookup_host(address)).await;
+    let resolved = tokio::time::timeout(RESOLVE_TIMEOUT, resolve(address)).await;
     let addresses: Vec<SocketAddr> = match resolved {
-        Ok(Ok(found)) => found.take(ADDRESSES_MAX).collect(),
+        Ok(Ok(found)) => found,
         Ok(Err(error)) => return Err(DialError::Unreachable(format!("failed to resolve {address}: {error}"))),
         Err(_) => {
             return Err(DialError::Unreachable(format!("failed to resolve {address}: timed out after {} s", RESOLVE_TIMEOUT.as_secs())));

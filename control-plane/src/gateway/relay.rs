@@ -20,6 +20,7 @@ use futures_util::stream::FuturesUnordered;
 use optimus_common::codec::{self, DecodeError};
 use optimus_common::protocol::ALPN_RELAY;
 use optimus_common::{NodeId, WorkloadKey};
+use optimus_host::resolve::resolve;
 use optimus_host::telemetry::ErrorChain;
 use optimus_host::tls::{self, ExpectedServer, SERVER_NAME};
 use optimus_host::transport::{self, HANDSHAKE_TIMEOUT, RELAY_STREAMS, close};
@@ -151,7 +152,7 @@ async fn get_or_dial(shared: &Shared, endpoint: &Endpoint, server: u64) -> Resul
     let config = transport::relay_config(tls.map_err(|e| ErrorChain(&e).to_string())?).map_err(|e| ErrorChain(&e).to_string())?;
     let dial = async {
         let ours: SocketAddr = endpoint.local_addr().map_err(|e| e.to_string())?;
-        let mut found = tokio::net::lookup_host(&*address).await.map_err(|e| format!("{address}: {e}"))?;
+        let mut found = resolve(&address).await.map_err(|e| format!("{address}: {e}"))?.into_iter();
         let target = found.find(|a| ours.is_ipv6() || a.is_ipv4()).ok_or_else(|| format!("{address}: no address this server can reach"))?;
         let connecting = endpoint.connect_with(config, target, SERVER_NAME).map_err(|e| e.to_string())?;
         connecting.await.map_err(|e| transport::describe_connection_error(&e))
