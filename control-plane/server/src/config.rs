@@ -1,6 +1,6 @@
 //! A server's configuration, and the names and addresses derived from it.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::path::PathBuf;
 
 use optimus_api::auth::join_secret::JoinSecrets;
@@ -21,8 +21,10 @@ pub struct ServerConfig {
     pub advertise: Vec<String>,
     /// Additional host names that the API accepts.
     pub allow_hosts: Vec<String>,
-    /// Join token of the cluster to join. Ignored if the server is already a member.
+    /// Join token of the cluster to join. A member uses only its addresses, and refuses a token of another cluster.
     pub join: Option<String>,
+    /// `host:port` addresses at which to look for servers that do not respond at their registered addresses.
+    pub peers: Vec<String>,
     /// Scheduled exports and the archive.
     pub recovery: recovery::RecoveryOptions,
     pub http: HttpOptions,
@@ -64,9 +66,46 @@ pub(crate) fn server_facts(config: &ServerConfig, listening: Option<(SocketAddr,
     let host = address.rsplit_once(':').map_or(address.as_str(), |(host, _)| host);
     ServerFacts {
         name: host_name().unwrap_or_else(|| "unknown".to_owned()),
-        api: format!("{host}:{}", api.port()),
+        api: api_address(host, agents.ip(), api, |ip| UdpSocket::bind((ip, 0)).is_ok()),
         address,
         version: env!("CARGO_PKG_VERSION").to_owned(),
         level: LEVEL,
+    }
+}
+
+/// Returns the address to register for the API: the advertised `host` if that leads to the API's socket, and otherwise
+/// the bound address. `is_local` returns whether this machine has an IP address.
+fn api_address(host: &str, agents: IpAddr, api: SocketAddr, is_local: impl Fn(IpAddr) -> bool) -> String {
+    let advertised = host.trim_matches(['[', ']']).parse::<IpAddr>().ok();
+    let leads_to_api = match api.ip() {
+        ip if ip.is_unspecified() => ip.is_ipv6() || !advertised.is_some_and(|advertised| advertised.is_ipv6()),
+        ip if ip == agents => true,
+        // A name or a NAT address is assumed to lead to the interface that the operator chose for the API.
+        ip => agents.is_unspecified() && !ip.is_loopback() && !advertised.is_some_and(is_local),
+    };
+    if leads_to_api { format!("{host}:{}", api.port()) } else { api.to_string() }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn registered_api_address_leads_to_the_listener() {
+        for (host, agents, api, expected) in [
+            ("10.0.0.5", "0.0.0.0", "0.0.0.0:7600", "10.0.0.5:7600"),
+            ("10.0.0.5", "0.0.0.0", "127.0.0.1:7600", "127.0.0.1:7600"),
+            ("s1.example.com", "0.0.0.0", "127.0.0.1:7600", "127.0.0.1:7600"),
+            ("10.0.0.5", "10.0.0.5", "10.1.0.5:7600", "10.1.0.5:7600"),
+            ("10.0.0.5", "0.0.0.0", "10.1.0.5:7600", "10.1.0.5:7600"),
+            ("203.0.113.5", "0.0.0.0", "10.0.0.5:443", "203.0.113.5:443"),
+            ("s1.example.com", "10.0.0.5", "10.0.0.5:7600", "s1.example.com:7600"),
+            ("[2001:db8::5]", "::", "[::]:7600", "[2001:db8::5]:7600"),
+            ("[2001:db8::5]", "::", "0.0.0.0:7600", "0.0.0.0:7600"),
+        ] {
+            let is_local = |ip: IpAddr| ip.to_string().starts_with("10.");
+            assert_eq!(api_address(host, agents.parse().unwrap(), api.parse().unwrap(), is_local), expected, "{host} {agents} {api}");
+        }
     }
 }

@@ -10,12 +10,14 @@ use optimus_control_plane::identity::joining;
 use optimus_control_plane::identity::record::IdentityRecord;
 use optimus_control_plane::store::Store;
 use optimus_control_plane::store::consensus::{CoreMachine, RaftConsensus};
+use optimus_control_plane::store::disk_guard::DiskGuard;
 use optimus_host::disk::HostDisk;
 use optimus_raft::dedicated_runtime::DedicatedRuntime;
 use optimus_raft::{RaftConfig, RaftNode, Tuning};
 
 use crate::config::{ServerConfig, server_facts};
 use crate::error::{StartError, step};
+use crate::leftover_token;
 
 /// Timeout for a sole voter to become the leader after startup. Taking longer means that its disk is broken.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(30);
@@ -27,10 +29,13 @@ const BOOTSTRAP_SERVER_ID: u64 = 1;
 pub(crate) struct RunningConsensus {
     pub raft: RaftNode<CoreMachine>,
     pub store: Store,
+    pub disk_guard: DiskGuard,
     /// This server's identity record, or `None` if it is about to create the cluster.
     pub record: Option<IdentityRecord>,
     /// Raft's transport, which is connected once the server has an identity.
     pub peers: Arc<PeerLink>,
+    /// The server addresses in the join token of a server that was already a member.
+    pub token_addresses: Vec<String>,
     /// The runtime for consensus and QUIC.
     pub runtime: DedicatedRuntime,
 }
@@ -38,8 +43,9 @@ pub(crate) struct RunningConsensus {
 impl RunningConsensus {
     /// Opens the log store and starts the node. A new server with a join token joins the cluster first.
     pub async fn start(config: &ServerConfig, env: &Env) -> Result<Self, StartError> {
-        let record = load_record_or_join(config, env).await?;
-        let disk: Arc<dyn Disk> = Arc::new(HostDisk::open(config.data_dir.join("raft")).map_err(step("open the log store"))?);
+        let disk_guard = DiskGuard::open(&config.data_dir).map_err(step("reserve disk space"))?;
+        let (record, token_addresses) = load_record_or_join(config, env).await?;
+        let disk: Arc<dyn Disk> = disk_guard.protect(HostDisk::open(config.data_dir.join("raft")).map_err(step("open the log store"))?);
         let owner = optimus_raft::owner(&*disk).map_err(step("open the log store"))?;
         // A restored or recovered store starts a new timeline, so an existing record belongs to the old one.
         let record = record.filter(|r| owner.is_none_or(|id| id == r.server));
@@ -54,8 +60,9 @@ impl RunningConsensus {
             network: peers.clone(),
         });
         let raft = Box::pin(runtime.run(starting)).await.map_err(step("start consensus"))?;
+        raft.set_admission(Arc::new(disk_guard.clone()));
         let store = Store::new(Arc::new(consensus(raft.clone())), env.clone());
-        Ok(RunningConsensus { raft, store, record, peers, runtime })
+        Ok(RunningConsensus { raft, store, disk_guard, record, peers, token_addresses, runtime })
     }
 
     /// Creates the cluster if there is none, and returns whether this server is its only voter. A sole voter waits
@@ -72,13 +79,16 @@ impl RunningConsensus {
     }
 }
 
-async fn load_record_or_join(config: &ServerConfig, env: &Env) -> Result<Option<IdentityRecord>, StartError> {
+/// Returns this server's record, and the addresses in a join token that it no longer needs.
+async fn load_record_or_join(config: &ServerConfig, env: &Env) -> Result<(Option<IdentityRecord>, Vec<String>), StartError> {
     let dir = &config.data_dir;
     match (IdentityRecord::load(dir).map_err(step("read this server's identity"))?, &config.join) {
         (None, Some(token)) => {
-            Ok(Some(joining::join(token, &server_facts(config, None), dir, env).await.map_err(step("join the cluster"))?))
+            let record = joining::join(token, &server_facts(config, None), dir, env).await.map_err(step("join the cluster"))?;
+            Ok((Some(record), Vec::new()))
         }
-        (record, _) => Ok(record),
+        (Some(record), Some(token)) => leftover_token::check(token, &record, dir).map(|addresses| (Some(record), addresses)),
+        (record, None) => Ok((record, Vec::new())),
     }
 }
 

@@ -4,6 +4,7 @@ mod config;
 mod consensus;
 mod error;
 mod http;
+mod leftover_token;
 mod local_ingress;
 mod peer_dispatch;
 mod services;
@@ -44,6 +45,8 @@ pub struct Server {
     /// The address that the API is bound to.
     pub api_addr: SocketAddr,
     pub admin_token: String,
+    /// Whether this start created the cluster.
+    pub created_cluster: bool,
     raft: RaftNode<CoreMachine>,
     peer_transport: Arc<QuicPeers>,
     peer_server: PeerServer,
@@ -72,7 +75,9 @@ impl Server {
             }
         };
         let left = watch::Sender::new(None);
-        let tasks = services.spawn(&config, http, left.clone());
+        let mut tasks = services.spawn(&config, http, left.clone());
+        let deps = (consensus.disk_guard.clone(), consensus.raft.clone(), env.clock.clone());
+        tasks.spawn_supervised("disk", deps, |(guard, raft, clock), end| guard.run(raft, clock, end));
         if config.http.local_ingress {
             local_ingress::configure(&consensus.store).await;
         }
@@ -83,6 +88,7 @@ impl Server {
             gateway,
             api_addr: services.api_addr,
             admin_token: services.admin_token.expose().to_owned(),
+            created_cluster: services.created_cluster,
             raft: consensus.raft,
             peer_transport,
             peer_server,

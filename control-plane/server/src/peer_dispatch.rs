@@ -7,6 +7,7 @@ use futures_util::future::BoxFuture;
 use optimus_common::env::Env;
 use optimus_control_plane::artifacts::{self, ArtifactFiles};
 use optimus_control_plane::cluster::admin::{self, RaftAdmin};
+use optimus_control_plane::cluster::peers::AddressHints;
 use optimus_control_plane::cluster::rate_limit_sync::RateLimitSync;
 use optimus_control_plane::identity::Identity;
 use optimus_control_plane::store::consensus::CoreMachine;
@@ -19,6 +20,7 @@ pub(crate) struct PeerDispatcher {
     pub artifacts: Arc<ArtifactFiles>,
     pub identity: Arc<Identity>,
     pub env: Env,
+    pub hints: Arc<AddressHints>,
     pub rate_limits: Arc<RateLimitSync>,
 }
 
@@ -38,6 +40,9 @@ impl PeerHandler for PeerDispatcher {
                     return Box::pin(async { Ok(response) });
                 }
                 if let Some(response) = admin::handle_rates_request(from, &body, &self.rate_limits) {
+                    return Box::pin(async { Ok(response) });
+                }
+                if let Some(response) = admin::handle_address_request(from, &body, &self.hints) {
                     return Box::pin(async { Ok(response) });
                 }
                 let (admin, identity) = (RaftAdmin(self.admin.0.clone()), self.identity.clone());

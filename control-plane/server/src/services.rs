@@ -10,11 +10,11 @@ use optimus_api::auth::Auth;
 use optimus_common::disk::Disk;
 use optimus_control_plane::artifacts::{self, ArtifactFiles, Artifacts};
 use optimus_control_plane::cluster::admin::{RaftAdmin, ServerAdmin};
-use optimus_control_plane::cluster::clock_skew;
 use optimus_control_plane::cluster::peer_link::PeerLink;
 use optimus_control_plane::cluster::peers::{PeerServer, QuicPeers};
 use optimus_control_plane::cluster::rate_limit_sync::RateLimitSync;
 use optimus_control_plane::cluster::self_registration::{self, ServerRegistration};
+use optimus_control_plane::cluster::{announce, clock_skew};
 use optimus_control_plane::gateway::{Gateway, GatewayConfig};
 use optimus_control_plane::identity::admin_token::{self, AdminToken};
 use optimus_control_plane::identity::{Identity, ServerNames};
@@ -55,6 +55,7 @@ pub(crate) struct Services {
     recovery: Recovery,
     registration: ServerRegistration,
     pub api_addr: SocketAddr,
+    pub created_cluster: bool,
 }
 
 /// The QUIC endpoints for agents and other servers.
@@ -75,7 +76,7 @@ impl Services {
     pub async fn open(config: &ServerConfig, consensus: &mut RunningConsensus) -> Result<(Self, HttpEndpoint), StartError> {
         let sole_voter = consensus.initialize(config).await?;
         let (raft, store, dir) = (consensus.raft.clone(), consensus.store.clone(), &config.data_dir);
-        let identity = open_identity(config, consensus).await?;
+        let (identity, created_cluster) = open_identity(config, consensus).await?;
         let admin_token =
             admin_token::load_or_create(&dir.join(admin_token::TOKEN_FILE), &*store.env.entropy).map_err(step("load the admin token"))?;
         let metrics = Arc::new(Metrics::new());
@@ -91,8 +92,22 @@ impl Services {
             sole_voter,
         };
         let rate_limits = Arc::new(RateLimitSync::new(store.env.clock.clone()));
-        let services =
-            Services { raft, store, identity, admin_token, network, artifacts, rate_limits, metrics, recovery, registration, api_addr };
+        let possible_peers = config.peers.iter().chain(&consensus.token_addresses);
+        network.peer_transport.hints().set_configured(possible_peers.filter(|address| **address != registration.facts.address).cloned());
+        let services = Services {
+            raft,
+            store,
+            identity,
+            admin_token,
+            network,
+            artifacts,
+            rate_limits,
+            metrics,
+            recovery,
+            registration,
+            api_addr,
+            created_cluster,
+        };
         services.connect_peers(&consensus.peers);
         let http = HttpEndpoint::new(config, listener, &services.identity, &services.registration.facts.name)?;
         Ok((services, http))
@@ -107,6 +122,7 @@ impl Services {
             artifacts: self.artifacts.files.clone(),
             identity: self.identity.clone(),
             env: self.store.env.clone(),
+            hints: self.network.peer_transport.hints().clone(),
             rate_limits: self.rate_limits.clone(),
         }));
     }
@@ -140,6 +156,8 @@ impl Services {
             let me = raft.id();
             clock_skew::run(store, RaftAdmin(raft), me, end)
         });
+        let deps = (self.raft.clone(), self.identity.members().clone(), self.registration.facts.address.clone());
+        tasks.spawn_supervised("address", deps, |(raft, members, address), end| announce::run(RaftAdmin(raft), members, address, end));
         tasks.spawn_supervised(
             "announce",
             (store.clone(), self.registration.clone(), left),
@@ -229,8 +247,8 @@ impl Recovery {
     }
 }
 
-/// Opens this server's identity. The first server of a cluster creates it.
-async fn open_identity(config: &ServerConfig, consensus: &mut RunningConsensus) -> Result<Arc<Identity>, StartError> {
+/// Opens this server's identity, which the first server of a cluster creates. Also returns whether the cluster is new.
+async fn open_identity(config: &ServerConfig, consensus: &mut RunningConsensus) -> Result<(Arc<Identity>, bool), StartError> {
     let names = ServerNames { server: consensus.raft.id(), names: certificate_names(config) };
     let is_new = consensus.record.is_none() && consensus.store.state().cluster.is_none();
     let identity = match consensus.record.take() {
@@ -241,7 +259,7 @@ async fn open_identity(config: &ServerConfig, consensus: &mut RunningConsensus) 
     if is_new {
         tracing::info!(cluster = %identity.cluster(), "created a new cluster");
     }
-    Ok(identity)
+    Ok((identity, is_new))
 }
 
 fn open_artifacts(data_dir: &Path, consensus: &RunningConsensus, gateway: &Gateway) -> Result<Arc<Artifacts>, StartError> {

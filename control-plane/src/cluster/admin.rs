@@ -15,6 +15,7 @@ use optimus_host::telemetry::ErrorChain;
 use optimus_raft::{Machine, PeerError, PeerRpc, RaftNode};
 use serde::{Deserialize, Serialize};
 
+use crate::cluster::peers::AddressHints;
 use crate::cluster::rate_limit_sync::{RateLimitSync, RequestCounts};
 use crate::identity::{Identity, pem};
 use crate::store::Store;
@@ -86,6 +87,8 @@ enum Request {
     HoldRootKey(Secret),
     /// The sender's heaviest API users.
     Rates(RequestCounts),
+    /// The sender's new address, which the cluster has not registered yet. The reply is empty.
+    Address(String),
 }
 
 /// A root key in text form, in transit between servers. `Debug` redacts it.
@@ -115,6 +118,13 @@ enum Reply {
 pub fn handle_rates_request(from: u64, body: &[u8], rate_limits: &RateLimitSync) -> Option<Bytes> {
     let Ok(Request::Rates(counts)) = codec::from_msgpack(body) else { return None };
     Some(codec::to_msgpack(&Reply::Rates(rate_limits.exchange(from, counts))).into())
+}
+
+/// Returns the reply to `body` if it announces the new address of server `from`.
+pub fn handle_address_request(from: u64, body: &[u8], hints: &AddressHints) -> Option<Bytes> {
+    let Ok(Request::Address(address)) = codec::from_msgpack(body) else { return None };
+    hints.set_announced(from, address);
+    Some(Bytes::new())
 }
 
 /// Returns the reply to `body` if it asks this server to store a root key.
@@ -230,6 +240,12 @@ impl<M: Machine> RaftAdmin<M> {
         ClusterReport { leader: 0, term: status.term, last_log: status.last_log.unwrap_or(0), members }
     }
 
+    /// Sends this server's address to `server`. Returns whether it was accepted; older servers reject the request.
+    pub async fn announce_address(&self, server: u64, address: &str, timeout: Duration) -> bool {
+        let body = Bytes::from(codec::to_msgpack(&Request::Address(address.to_owned())));
+        self.0.call_peer(server, PeerRpc::Admin, body, timeout).await.is_ok()
+    }
+
     /// Queries the wall clock of the leader, which must be another server.
     pub async fn leader_clock(&self, timeout: Duration) -> Result<Timestamp, AdminError> {
         let body = Bytes::from(codec::to_msgpack(&Request::Clock));
@@ -252,7 +268,9 @@ impl<M: Machine> RaftAdmin<M> {
         }
         match request {
             // Once the server has started, these are handled before they reach this point.
-            Request::Clock | Request::HoldRootKey(_) | Request::Rates(_) => Reply::Refused("this server is still starting".into()),
+            Request::Clock | Request::HoldRootKey(_) | Request::Rates(_) | Request::Address(_) => {
+                Reply::Refused("this server is still starting".into())
+            }
             Request::Report => Reply::Report(report_from_status(&self.0.status())),
             Request::Transfer { to } => match self.0.transfer_leader(to).await {
                 Ok(leader) => Reply::Leader(leader),
@@ -437,7 +455,8 @@ fn membership_warnings(version: u32, servers: &[ServerView], report: &ClusterRep
     if reachable < needed {
         out.push(format!(
             "no quorum: {reachable} of {voter_count} voting servers are reachable and {needed} are required, so no changes can be made; \
-             bring a server back online, or run `optimus cluster recover` if they are permanently lost"
+             bring a server back online, or run `optimus cluster recover` if they are permanently lost; if their addresses have changed, \
+             restart each server with --peer instead"
         ));
     } else if report.leader == 0 {
         out.push("the cluster has no leader; an election takes a few seconds".to_owned());

@@ -6,7 +6,8 @@
 //!     ^                |  no more calls              |  silent, or new address: redial, and use the old
 //!     +----------------+                             |  connection until the new one is up
 //! ```
-//! A single task dials, however many calls are waiting. Calls only signal to it that a connection is needed.
+//! A single task dials, however many calls are waiting. Calls only signal to it that a connection is needed. While the
+//! peer's registered address does not work, that task also tries the [`AddressHints`].
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -17,6 +18,8 @@ use bytes::Bytes;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use optimus_common::env::Env;
+use optimus_host::dial::dial;
+use optimus_host::resolve::resolve;
 use optimus_host::tls::SERVER_NAME;
 use optimus_host::transport::{self, close};
 use optimus_raft::{Peer, PeerError, PeerRpc};
@@ -25,6 +28,7 @@ use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 
+use super::AddressHints;
 use super::wire::{self, StreamError};
 
 /// A link that has had no calls for this long is not dialed.
@@ -43,8 +47,10 @@ const ATTEMPTS_MAX: usize = 12;
 /// A connection is replaced if calls go unanswered and no packet arrives for this long, and for at least two round
 /// trips.
 const SILENCE_THRESHOLD: Duration = Duration::from_millis(100);
-/// Maximum number of addresses tried for one name.
-const ADDRESSES_MAX: usize = 8;
+/// Time without a connection after which the address hints are tried, and the pause between rounds. A hint may lead to
+/// another server, which then spends a handshake on it.
+const HINTS_AFTER: Duration = Duration::from_millis(200);
+const HINTS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A connection and its pooled streams. `answered` records whether it has delivered a response, because a peer that
 /// rejects this server's certificate does so after the handshake has completed on this side.
@@ -69,6 +75,7 @@ pub(super) struct Link {
     config: quinn::ClientConfig,
     env: Env,
     address: Mutex<Arc<str>>,
+    hints: Arc<AddressHints>,
     created_at: Instant,
     /// Time of the latest call, in milliseconds since `created_at`.
     last_call: AtomicU64,
@@ -91,13 +98,14 @@ enum DialFailure {
 }
 
 impl Link {
-    pub fn new(peer: &Peer, endpoint: Endpoint, config: quinn::ClientConfig, env: Env) -> Arc<Self> {
+    pub fn new(peer: &Peer, endpoint: Endpoint, config: quinn::ClientConfig, hints: Arc<AddressHints>, env: Env) -> Arc<Self> {
         Arc::new(Link {
             id: peer.id,
             endpoint,
             config,
             env,
             address: Mutex::new(peer.addr.as_str().into()),
+            hints,
             created_at: Instant::now(),
             last_call: AtomicU64::new(0),
             stale: AtomicBool::new(false),
@@ -248,7 +256,11 @@ impl Link {
         loop {
             let live = self.state.borrow().live.clone();
             if self.is_in_use() && (live.is_none() || self.stale.load(Ordering::Acquire)) {
-                let Some(connection) = self.dial(&mut refusals).await else { continue };
+                let dialed = tokio::select! {
+                    dialed = self.dial(&mut refusals) => dialed,
+                    found = Box::pin(self.dial_hints()) => Some(found),
+                };
+                let Some(connection) = dialed else { continue };
                 self.publish(connection);
                 continue;
             }
@@ -343,6 +355,25 @@ impl Link {
         }
     }
 
+    /// Tries the address hints until one leads to the peer. Failures are expected, because most hints are for other peers.
+    async fn dial_hints(&self) -> Connection {
+        tokio::time::sleep(HINTS_AFTER).await;
+        loop {
+            let candidates = self.hints.candidates(self.id, &self.address());
+            let mut attempts = FuturesUnordered::new();
+            for address in &candidates {
+                attempts.push(dial(&self.endpoint, self.config.clone(), address, ATTEMPT_TIMEOUT));
+            }
+            while let Some(result) = attempts.next().await {
+                if let Ok(connection) = result {
+                    tracing::info!(peer = self.id, address = %connection.remote_address(), "found a peer at another address");
+                    return connection;
+                }
+            }
+            tokio::time::sleep(HINTS_INTERVAL).await;
+        }
+    }
+
     fn backoff(&self, refusals: u32) -> Duration {
         let pause = match refusals {
             0 => REDIAL_INTERVAL,
@@ -367,8 +398,8 @@ impl Link {
     /// Resolves the address for attempt `number`, rotating through the addresses of the name.
     async fn resolve(&self, address: &str, number: usize) -> Result<SocketAddr, String> {
         let all_families = self.endpoint.local_addr().is_ok_and(|a| a.is_ipv6());
-        let found = tokio::net::lookup_host(address).await.map_err(|e| format!("{address}: {e}"))?;
-        let usable: Vec<_> = found.filter(|a| all_families || a.is_ipv4()).take(ADDRESSES_MAX).collect();
+        let found = resolve(address).await.map_err(|e| format!("{address}: {e}"))?;
+        let usable: Vec<_> = found.into_iter().filter(|a| all_families || a.is_ipv4()).collect();
         match usable.len() {
             0 => Err(format!("{address}: no address this server can reach")),
             n => Ok(usable[number % n]),

@@ -11,6 +11,7 @@
 //!
 //! This module never interprets a request, and never retries one that is not idempotent.
 
+mod hints;
 mod link;
 mod serve;
 mod wire;
@@ -37,6 +38,7 @@ use tokio_util::task::TaskTracker;
 use crate::identity::PeerSettings;
 use link::Link;
 
+pub use hints::AddressHints;
 pub(crate) use serve::refuse;
 pub use serve::{PeerServe, PeerServer};
 pub use wire::{BODY_MAX, SNAPSHOT_CHUNK_MAX};
@@ -59,6 +61,7 @@ enum LinkError {
 pub struct QuicPeers {
     settings: PeerSettings,
     endpoint: Endpoint,
+    hints: Arc<AddressHints>,
     /// The runtime on which links are created and driven, regardless of which task makes the first call.
     runtime: Handle,
     links: Mutex<BTreeMap<u64, (Arc<Link>, CancellationToken)>>,
@@ -85,7 +88,12 @@ impl QuicPeers {
     /// Creates a transport that dials from `endpoint`.
     pub fn with_endpoint(settings: PeerSettings, endpoint: Endpoint) -> Arc<Self> {
         let (links, tasks, stop) = (Mutex::default(), TaskTracker::new(), CancellationToken::new());
-        Arc::new(QuicPeers { settings, endpoint, runtime: Handle::current(), links, tasks, stop })
+        Arc::new(QuicPeers { settings, endpoint, hints: Arc::default(), runtime: Handle::current(), links, tasks, stop })
+    }
+
+    /// Returns the addresses at which peers are looked for if they do not respond at their registered ones.
+    pub fn hints(&self) -> &Arc<AddressHints> {
+        &self.hints
     }
 
     fn links(&self) -> MutexGuard<'_, BTreeMap<u64, (Arc<Link>, CancellationToken)>> {
@@ -117,7 +125,7 @@ impl QuicPeers {
             Ok(config) => config,
             Err(error) => return unreachable(optimus_host::telemetry::ErrorChain(&error).to_string()),
         };
-        let link = Link::new(peer, self.endpoint.clone(), config, self.settings.env.clone());
+        let link = Link::new(peer, self.endpoint.clone(), config, self.hints.clone(), self.settings.env.clone());
         let stop = self.stop.child_token();
         self.tasks.spawn_on(link.clone().run(stop.clone()), &self.runtime);
         links.insert(peer.id, (link.clone(), stop));

@@ -112,7 +112,7 @@ fn caller_without_idle_timeout(fixture: &Fixture, peer: &Peer) -> Arc<QuicPeers>
     transport.max_idle_timeout(None);
     let mut config = caller.client_config(peer.id).unwrap();
     config.transport_config(Arc::new(transport));
-    let (link, stop) = (Link::new(peer, caller.endpoint.clone(), config, caller.settings.env.clone()), caller.stop.child_token());
+    let (link, stop) = (Link::new(peer, caller.endpoint.clone(), config, Arc::default(), caller.settings.env.clone()), caller.stop.child_token());
     caller.tasks.spawn(link.clone().run(stop.clone()));
     caller.links().insert(peer.id, (link, stop));
     caller
@@ -193,6 +193,26 @@ async fn a_server_that_moved_is_called_at_its_new_address() {
     let before = echo.calls();
     append(&one, &moved.peer(), "there").await.unwrap();
     eventually("calls arrive at the new address", || echo.calls() > before).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn servers_that_swapped_addresses_are_found_by_their_certificates() {
+    let fixture = Fixture::new();
+    let echoes = [Arc::new(Echo::default()), Arc::new(Echo::default())];
+    let (two, three, one) = (fixture.start(2, echoes[0].clone()), fixture.start(3, echoes[1].clone()), fixture.caller(1));
+    one.hints().set_configured([three.peer().addr, two.peer().addr].into_iter());
+    until_answered(&one, &Peer { id: 2, addr: three.peer().addr }).await;
+    assert!(echoes[0].calls() > 0 && echoes[1].calls() == 0, "only server 2 may receive its calls");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn server_is_found_at_the_address_that_it_announced() {
+    let fixture = Fixture::new();
+    let silent = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
+    let (two, one) = (fixture.start(2, Arc::new(Echo::default())), fixture.caller(1));
+    one.hints().set_announced(2, two.peer().addr);
+    let registered = Peer { id: 2, addr: silent.local_addr().unwrap().to_string() };
+    assert_eq!(append(&one, &registered, "moved").await.unwrap(), "moved");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
