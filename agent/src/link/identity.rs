@@ -27,6 +27,8 @@ const VERSION: u16 = 1;
 const FILE_MAX: usize = 64 << 10;
 /// Number of CA fingerprints remembered after rotations.
 const PINS_MAX: usize = 16;
+/// Number of addresses remembered from join tokens and the configuration.
+const GIVEN_SERVERS_MAX: usize = 2 * SERVERS_MAX;
 
 /// Failure to load, store or validate the node's identity.
 #[derive(Debug, thiserror::Error)]
@@ -88,7 +90,7 @@ pub struct AgentIdentity {
     dir: PathBuf,
     pub cluster: ClusterId,
     pub node: NodeId,
-    /// `host:port` of the servers in the join token. Never empty.
+    /// `host:port` of the servers from join tokens and the configuration, the most recently added first. Never empty.
     pub servers: Vec<String>,
     /// `host:port` of all servers, as last sent by the control plane. The token's addresses are kept as well, because
     /// they are known to have worked from this host.
@@ -248,10 +250,28 @@ impl AgentIdentity {
         Ok(true)
     }
 
+    /// Durably adds addresses at which to look for servers, and returns the ones that were new. Known addresses stay,
+    /// because an old token must not undo a later move.
+    pub(super) fn add_servers(&mut self, addresses: &[String]) -> Result<Vec<String>, IdentityError> {
+        let mut added: Vec<String> = Vec::new();
+        for address in addresses.iter().filter(|a| is_host_port(a)) {
+            if !self.servers.contains(address) && !added.contains(address) {
+                added.push(address.clone());
+            }
+        }
+        if !added.is_empty() {
+            let servers = added.iter().chain(&self.servers).take(GIVEN_SERVERS_MAX).cloned().collect();
+            let updated = AgentIdentity { servers, ..self.clone() };
+            updated.store()?;
+            *self = updated;
+        }
+        Ok(added)
+    }
+
     /// Returns all known server addresses in the order this node tries them.
     ///
     /// The order is by a hash of node id and address, so a thousand nodes spread evenly over the servers, and the nodes
-    /// of a dead server spread over the others. Token addresses that are not current servers come last.
+    /// of a dead server spread over the others. Given addresses that are not current servers come last.
     pub fn server_order(&self) -> Vec<String> {
         let by_hash = |addresses: Vec<&String>| {
             let mut ranked: Vec<_> = addresses.into_iter().map(|a| (rank(self.node, a), a.clone())).collect();

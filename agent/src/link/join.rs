@@ -4,7 +4,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use optimus_common::env::Env;
-use optimus_common::join_token::{JoinToken, JoinTokenError};
+use optimus_common::join_token::{JoinToken, JoinTokenError, SERVERS_MAX};
 use optimus_common::protocol::{ALPN_JOIN, JoinRequest, JoinResponse, Message, PROTOCOL, PeerRejection};
 use optimus_common::reason::code;
 use optimus_host::dial::{DialError, dial};
@@ -44,15 +44,38 @@ pub enum JoinError {
     Answer { server: String, what: String },
     #[error(
         "this node already belongs to cluster {has}, but the join token is for another cluster (or the cluster's CA was rotated \
-         while this node was offline); to join with this token, remove the node's data directory"
+         while this node was offline); to stay in this cluster, remove the token; to join with it, remove the node's data directory"
     )]
     OtherCluster { has: optimus_common::ClusterId },
     #[error("this node has not joined a cluster yet; pass a token from `optimus nodes join-token`")]
     TokenNeeded,
 }
 
-/// Returns the stored identity, or joins with the token, retrying for up to 30 seconds. A node that has joined needs no
-/// token and does not use one, but a token for another cluster is an error.
+/// Like [`join_or_open`], but also looks for servers at the `host:port` addresses in `servers`. A node that has already
+/// joined stores those and the token's addresses, so that it can follow servers that have moved.
+pub async fn join_or_update(token: Option<&str>, servers: &[String], name: &str, data_dir: &Path, env: &Env) -> Result<AgentIdentity, JoinError> {
+    let token = token.map(JoinToken::decode).transpose()?;
+    let from_token = token.iter().flat_map(|token| &token.servers).filter(|address| !servers.contains(address));
+    let addresses: Vec<String> = servers.iter().chain(from_token).cloned().collect();
+    let token = token.map(|token| JoinToken { servers: addresses.iter().take(SERVERS_MAX).cloned().collect(), ..token }.encode());
+    let was_member = AgentIdentity::open(data_dir)?.is_some();
+    let mut identity = Box::pin(join_or_open(token.as_deref(), name, data_dir, env)).await?;
+    if was_member && token.is_some() {
+        tracing::info!(
+            node = %identity.node,
+            "this node has already joined, so only the addresses in the join token are used; to join as a new node, move {} away",
+            data_dir.display()
+        );
+    }
+    let added = identity.add_servers(&addresses)?;
+    if !added.is_empty() {
+        tracing::info!(servers = ?added, "added server addresses");
+    }
+    Ok(identity)
+}
+
+/// Returns the stored identity, or joins with the token, retrying for up to 30 seconds. For a node that has joined, this
+/// changes nothing and needs no token, but a token for another cluster is an error.
 pub async fn join_or_open(token: Option<&str>, name: &str, data_dir: &Path, env: &Env) -> Result<AgentIdentity, JoinError> {
     match (AgentIdentity::open(data_dir)?, token) {
         (Some(identity), Some(text)) if !identity.knows_ca(&JoinToken::decode(text)?.ca_sha256) => {

@@ -33,7 +33,7 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 pub use identity::{AgentIdentity, IdentityError};
-pub use join::{JoinError, join, join_or_open};
+pub use join::{JoinError, join, join_or_open, join_or_update};
 use session::SessionEnd;
 
 use self::handler::Handlers;
@@ -261,7 +261,7 @@ impl SessionEndLogger {
                 tracing::error!(server, code, reason = text, "the control plane rejected this node; running workloads are not affected");
             }
             SessionEnd::Refused { .. } | SessionEnd::Failed { .. } => {
-                tracing::warn!(server, reason = text, "failed to connect to the control plane; retrying")
+                tracing::warn!(server, reason = text, "failed to connect to the control plane; retrying (if the servers have moved, pass --server)")
             }
             SessionEnd::Lost { .. } => tracing::warn!(server, reason = text, "lost the connection to the control plane; reconnecting"),
             SessionEnd::Renewed => {}

@@ -1,5 +1,6 @@
 //! The requests of a joining host: probes for an existing cluster, and the exchange of a secret for a join token.
 
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail};
@@ -9,6 +10,8 @@ use optimus_common::api::v1::Problem;
 use optimus_common::env::Env;
 use optimus_common::join_token::Role;
 use optimus_host::env::HostEnv;
+use optimus_host::resolve::resolve;
+use reqwest::dns::{Addrs, Name, Resolve, Resolving};
 use reqwest::{RequestBuilder, StatusCode};
 
 use super::address::ApiAddress;
@@ -25,6 +28,20 @@ const RETRY_MIN: Duration = Duration::from_millis(500);
 const RETRY_MAX: Duration = Duration::from_secs(5);
 const RESPONSE_MAX: usize = 16 << 10;
 
+/// Resolves names with [`resolve`], so that a lookup that outlasts one request serves the next.
+struct SharedResolver;
+
+impl Resolve for SharedResolver {
+    fn resolve(&self, name: Name) -> Resolving {
+        // The client replaces port 0 with the URL's port.
+        let address = format!("{}:0", name.as_str());
+        Box::pin(async move {
+            let found: Addrs = Box::new(resolve(&address).await?.into_iter());
+            Ok(found)
+        })
+    }
+}
+
 /// A client for the servers in `--join-via`.
 pub struct Exchange {
     client: reqwest::Client,
@@ -38,6 +55,7 @@ impl Exchange {
             // The CA is not known yet. The secret authenticates the response instead, and no request contains the secret.
             .tls_danger_accept_invalid_certs(true)
             .no_proxy()
+            .dns_resolver(Arc::new(SharedResolver))
             .redirect(reqwest::redirect::Policy::none())
             // A new connection for each request lets a load balancer choose another server.
             .pool_max_idle_per_host(0)
@@ -54,6 +72,9 @@ impl Exchange {
 
     /// Returns whether a server responds at any address. It counts even if it has no leader or would refuse this host.
     pub async fn finds_cluster(&self) -> bool {
+        // A slow name server must not use up the probe time, or an existing cluster would go unnoticed.
+        let names: Vec<String> = self.addresses.iter().map(ApiAddress::to_string).collect();
+        join_all(names.iter().map(|name| resolve(name))).await;
         let deadline = Instant::now() + PROBE_TIME;
         while !self.is_empty() && Instant::now() < deadline {
             if join_all(self.addresses.iter().map(|address| self.is_server(address))).await.contains(&true) {

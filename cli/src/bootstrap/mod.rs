@@ -5,7 +5,7 @@ mod exchange;
 
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context as _, bail};
+use anyhow::{Context as _, anyhow, bail};
 use optimus_api::auth::join_secret::{JoinSecret, JoinSecrets};
 use optimus_common::join_token::Role;
 use optimus_control_plane::identity::record;
@@ -23,6 +23,8 @@ const SECRET_FILE_MAX: usize = 4096;
 pub struct Options {
     /// API addresses of the servers, as `HOST[:PORT]`.
     pub join_via: Vec<String>,
+    /// Whether a server without data must join a cluster, and never create one.
+    pub join_only: bool,
     pub server_secret: Option<PathBuf>,
     pub agent_secret: Option<PathBuf>,
 }
@@ -35,8 +37,15 @@ impl Options {
         // A restored server has a Raft log, but no identity record until its first start.
         let exists =
             |name: &str| config.data_dir.join(name).try_exists().with_context(|| format!("cannot read {}", config.data_dir.display()));
-        if self.join_via.is_empty() || config.join.is_some() || exists(record::FILE)? || exists("raft")? {
+        if config.join.is_some() || exists(record::FILE)? || exists("raft")? {
             return Ok(());
+        }
+        let cannot_join = || {
+            let dir = config.data_dir.display();
+            anyhow!("{dir} holds no cluster, and --join-only forbids creating one; restore the data, pass a join token, or list another server in --join-via")
+        };
+        if self.join_via.is_empty() {
+            return if self.join_only { Err(cannot_join()) } else { Ok(()) };
         }
         let Some(secret) = config.http.join_secrets.for_role(Role::Server) else { bail!("--join-via requires --server-secret-file") };
         let advertised = config.advertise.first().cloned().unwrap_or_else(|| config.agent_listen.to_string());
@@ -46,9 +55,18 @@ impl Options {
         addresses.retain(|address| *address != own);
         let exchange = Exchange::new(addresses)?;
         // An unfinished join proves that a cluster exists, even if none of its servers responds now.
-        if is_first && !exists(record::PENDING)? && !exchange.finds_cluster().await {
-            tracing::info!("this server is the first entry of --join-via and no other entry responds, so it creates the cluster");
+        if is_first && !self.join_only && !exists(record::PENDING)? && !exchange.finds_cluster().await {
+            if !exchange.is_empty() {
+                tracing::warn!(
+                    "creating a NEW, empty cluster, because this server has no data, is the first entry of --join-via, and no other entry \
+                     responds; if the cluster already exists, stop this server, move {} away and start it with --join-only",
+                    config.data_dir.display()
+                );
+            }
             return Ok(());
+        }
+        if exchange.is_empty() && self.join_only {
+            return Err(cannot_join());
         }
         if exchange.is_empty() {
             bail!("{} holds an unfinished join, but --join-via lists no other server; add one", config.data_dir.display());

@@ -3,6 +3,9 @@
 use std::net::{IpAddr, SocketAddr};
 use std::str::FromStr;
 
+/// The default UDP port of a server.
+const SERVER_PORT: u16 = 7601;
+
 /// `HOST[:PORT]`, where the host is a name or an IP address.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Address {
@@ -65,6 +68,11 @@ pub fn parse_host_port(text: &str) -> Result<String, String> {
 /// Validates `HOST[:PORT]` and returns it unchanged.
 pub fn parse_host(text: &str) -> Result<String, String> {
     text.parse::<Address>().map(|_| text.to_owned())
+}
+
+/// Parses the `HOST[:PORT]` at which a server accepts agents and other servers, and returns `HOST:PORT`.
+pub fn parse_server(text: &str) -> Result<String, String> {
+    text.parse::<Address>().map(|address| address.with_default_port(SERVER_PORT))
 }
 
 #[cfg(test)]

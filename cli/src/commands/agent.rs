@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use optimus_agent::link::AgentIdentity;
 use optimus_common::Name;
 
-use crate::commands::address::parse_host;
+use crate::commands::address::{parse_host, parse_server};
 use crate::commands::config_file::CONFIG_ARG;
 use crate::commands::proxy::ListenAddresses;
 use crate::commands::token_file;
@@ -18,6 +18,7 @@ pub const EXAMPLES: &str = "Examples:
   optimus agent --join-file token.txt  # Join a cluster with a join token
   optimus agent                        # Start again after the first join
   OPTIMUS_JOIN_TOKEN=opt_join_... optimus agent
+  optimus agent --server 10.0.1.5      # Follow a server to a new address
   optimus agent --config /etc/optimus/agent.toml";
 
 #[derive(Debug, clap::Args)]
@@ -33,6 +34,10 @@ pub struct Args {
     /// Read the join token from a file, which may be deleted once the agent has joined
     #[arg(long, value_name = "FILE")]
     join_file: Option<PathBuf>,
+    /// Additional address at which to look for a server, for example after it has moved; the default port is 7601
+    /// (repeatable)
+    #[arg(long = "server", value_name = "HOST[:PORT]", value_parser = parse_server)]
+    servers: Vec<String>,
     /// Data directory [default: /var/lib/optimus/agent for root, else $XDG_DATA_HOME/optimus/agent]
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
@@ -74,6 +79,8 @@ pub struct Args {
 pub struct AgentConfig {
     /// The join token, trimmed but not validated.
     pub join: Option<String>,
+    /// Additional `host:port` addresses of servers.
+    pub servers: Vec<String>,
     /// Created if missing.
     pub data_dir: PathBuf,
     /// Dynamic ports, first to last; never empty, never below 1024.
@@ -92,11 +99,11 @@ pub struct AgentConfig {
 impl std::fmt::Debug for AgentConfig {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         // The token stays out of logs.
-        let AgentConfig { join: _, data_dir, ports, address, proxy, name, workload_user, mock, bootstrap } = self;
+        let AgentConfig { join: _, servers, data_dir, ports, address, proxy, name, workload_user, mock, bootstrap } = self;
         write!(
             f,
             "AgentConfig({data_dir:?}, ports {ports:?}, address {address:?}, {proxy:?}, name {name:?}, user {workload_user:?}, mock {mock}, \
-             {bootstrap:?})"
+             servers {servers:?}, {bootstrap:?})"
         )
     }
 }
@@ -106,11 +113,16 @@ impl Args {
     pub fn config(mut self) -> Result<AgentConfig, Failure> {
         let (join, join_file) = (self.join.take(), self.join_file.take());
         let config = self.without_secrets()?;
-        let join = match join_file {
-            // A command-line flag takes precedence over the environment. An unreadable identity is reported at startup.
+        let inline = join.map(|token| token.trim().to_owned()).filter(|token| !token.is_empty());
+        let from_file = match join_file {
+            // An unreadable identity is reported at startup.
             Some(file) => token_file::read_unless_used(&file, || !matches!(AgentIdentity::open(&config.data_dir), Ok(None)))?,
-            None => join.map(|token| token.trim().to_owned()).filter(|token| !token.is_empty()),
+            None => None,
         };
+        if from_file.is_some() && inline.is_some() && from_file != inline {
+            eprintln!("warning: the token in --join-file is used, and the different one in --join or OPTIMUS_JOIN_TOKEN is not");
+        }
+        let join = from_file.or(inline);
         Ok(AgentConfig { join, ..config })
     }
 
@@ -120,6 +132,7 @@ impl Args {
             _config: _,
             join: _,
             join_file: _,
+            servers,
             data_dir: dir,
             ports,
             address,
@@ -134,8 +147,8 @@ impl Args {
         } = self;
         let data_dir = dir.map_or_else(|| data_dir("agent", true), Ok)?;
         let proxy = ListenAddresses { http: http_listen, https: https_listen, tunnel: tunnel_listen };
-        let bootstrap = crate::bootstrap::Options { join_via, server_secret: None, agent_secret };
-        Ok(AgentConfig { join: None, data_dir, ports, address, proxy, name, workload_user, mock, bootstrap })
+        let bootstrap = crate::bootstrap::Options { join_via, join_only: false, server_secret: None, agent_secret };
+        Ok(AgentConfig { join: None, servers, data_dir, ports, address, proxy, name, workload_user, mock, bootstrap })
     }
 }
 

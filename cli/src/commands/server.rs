@@ -12,7 +12,7 @@ use optimus_control_plane::recovery::schedule::{EVERY_MIN, ScheduleOptions};
 use optimus_control_plane::recovery::{CryptError, EncryptionKey, RecoveryOptions};
 use optimus_server::HttpOptions;
 
-use crate::commands::address::{parse_host, parse_host_port};
+use crate::commands::address::{parse_host, parse_host_port, parse_server};
 use crate::commands::cluster::keys::RootKeyArgs;
 use crate::commands::config_file::CONFIG_ARG;
 use crate::commands::token_file;
@@ -47,6 +47,10 @@ pub struct Args {
     /// Address at which agents reach --agent-listen; included in join tokens [default: --agent-listen]
     #[arg(long, value_name = "HOST:PORT", value_parser = parse_host_port)]
     advertise: Option<String>,
+    /// Address at which to look for another server of this cluster after it has moved; the default port is 7601
+    /// (repeatable)
+    #[arg(long = "peer", value_name = "HOST[:PORT]", value_parser = parse_server)]
+    peers: Vec<String>,
     /// Additional host name that the API accepts (repeatable)
     #[arg(long = "allow-host", value_name = "HOST")]
     allow_hosts: Vec<String>,
@@ -56,6 +60,9 @@ pub struct Args {
     /// Read the join token from a file, which may be deleted once the server is a member
     #[arg(long, value_name = "FILE", conflicts_with = "join")]
     join_file: Option<PathBuf>,
+    /// Never create a new cluster, even with an empty data directory
+    #[arg(long)]
+    join_only: bool,
     /// API address of a server to join through with the server secret; the server that advertises the first host creates
     /// the cluster if no other responds (repeatable)
     #[arg(long, value_name = "HOST[:PORT]", value_parser = parse_host, requires = "server_secret_file", help_heading = "Shared secrets")]
@@ -184,6 +191,8 @@ pub struct ServerConfig {
     pub agent_listen: SocketAddr,
     /// `host:port` to put in join tokens. Defaults to `agent_listen`.
     pub advertise: Option<String>,
+    /// `host:port` addresses at which to look for servers that have moved.
+    pub peers: Vec<String>,
     /// Host names that requests may use, in addition to the listen address.
     pub allow_hosts: Vec<String>,
     /// Token of the cluster to join.
@@ -221,9 +230,11 @@ impl Args {
             api_listen,
             agent_listen,
             advertise,
+            peers,
             allow_hosts,
             join: _,
             join_file: _,
+            join_only,
             join_via,
             server_secret_file: server_secret,
             agent_secret_file: agent_secret,
@@ -242,9 +253,10 @@ impl Args {
             api_listen,
             agent_listen,
             advertise,
+            peers,
             allow_hosts,
             join: None,
-            bootstrap: crate::bootstrap::Options { join_via, server_secret, agent_secret },
+            bootstrap: crate::bootstrap::Options { join_via, join_only, server_secret, agent_secret },
             recovery: recovery_args.options()?,
             http: http_args.into_options(),
         })

@@ -54,6 +54,7 @@ pub async fn dev(config: DevConfig) -> anyhow::Result<()> {
         advertise: vec![],
         allow_hosts: vec![],
         join: None,
+        peers: vec![],
         recovery: Default::default(),
         // Allow webhooks to a program under development on the same machine.
         http: optimus_server::HttpOptions {

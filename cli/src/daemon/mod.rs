@@ -9,7 +9,7 @@ pub use dev::dev;
 pub use proxy::proxy;
 
 use std::collections::BTreeMap;
-use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
+use std::net::{IpAddr, SocketAddr};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -24,6 +24,7 @@ use optimus_common::protocol::NodeFingerprint;
 use optimus_control_plane::identity::admin_token::TOKEN_FILE;
 use optimus_host::env::HostEnv;
 use optimus_host::open_files;
+use optimus_host::resolve::resolve;
 use optimus_host::telemetry::{self, Format};
 use optimus_server::Server;
 use tokio_util::sync::CancellationToken;
@@ -58,11 +59,16 @@ pub async fn server(config: ServerConfig) -> anyhow::Result<()> {
     let (data_dir, agent_listen, bootstrap) = (config.data_dir.clone(), config.agent_listen, config.bootstrap);
     let socket = std::path::absolute(data_dir.join(SOCKET_FILE)).context("failed to find the data directory")?;
     dirs::create_parent(&data_dir)?;
+    let advertised = config.advertise.as_ref().and_then(|address| address.parse::<SocketAddr>().ok());
+    if let Some(advertised) = advertised.filter(|address| agent_listen.ip().is_loopback() && !address.ip().is_loopback()) {
+        tracing::warn!("this server advertises {advertised} but listens only on {agent_listen}; set --agent-listen, or forward the port");
+    }
     let mut config = optimus_server::ServerConfig {
         data_dir: config.data_dir,
         api_listen: config.api_listen,
         agent_listen: config.agent_listen,
         join: config.join,
+        peers: config.peers,
         advertise: config.advertise.into_iter().collect(),
         allow_hosts: config.allow_hosts,
         recovery: config.recovery,
@@ -73,6 +79,8 @@ pub async fn server(config: ServerConfig) -> anyhow::Result<()> {
     let server = signals.exit_during(status, Server::start(config, HostEnv::new())).await?;
     let credentials = write_server_context(&server, socket);
     println!("Optimus server {}", env!("CARGO_PKG_VERSION"));
+    let origin = if server.created_cluster { " (new: this server has just created it)" } else { "" };
+    println!("  cluster      {}{origin}", server.identity.cluster());
     println!("  API          https://{}", server.api_addr);
     println!("  agents       {agent_listen} (UDP)");
     println!("  data         {}", data_dir.display());
@@ -127,10 +135,13 @@ pub async fn agent(config: AgentConfig) -> anyhow::Result<()> {
             Some(token) => Some(token.clone()),
             None => config.bootstrap.agent_token(&config.data_dir).await?,
         };
-        anyhow::Ok(link::join_or_open(token.as_deref(), &name, &config.data_dir, &env).await?)
+        anyhow::Ok(link::join_or_update(token.as_deref(), &config.servers, &name, &config.data_dir, &env).await?)
     };
     let identity = signals.exit_during(JOINING, Box::pin(join)).await?;
-    let address = config.address.map_or_else(|| local_address_towards(&identity.servers), |ip| ip.to_string());
+    let address = match config.address {
+        Some(ip) => ip.to_string(),
+        None => signals.exit_during("resolving the servers' names", local_address_towards(&identity.servers)).await,
+    };
     let workload_user = config.workload_user.map(WorkloadUser::Named).or_else(|| is_root().then_some(WorkloadUser::Own));
     let starting = Agent::start(
         optimus_agent::agent::AgentConfig {
@@ -246,15 +257,22 @@ fn connectable_addr(addr: SocketAddr) -> SocketAddr {
 
 /// Returns the local address on the route to the first server. Other hosts most likely reach this one there. If no
 /// server's name resolves yet, as can happen at boot, the default route is used.
-fn local_address_towards(servers: &[String]) -> String {
+async fn local_address_towards(servers: &[String]) -> String {
     let source_towards = |target: SocketAddr| {
         // Connecting a UDP socket sends nothing; it only selects the local address.
         let socket = std::net::UdpSocket::bind("0.0.0.0:0").ok()?;
         socket.connect(target).ok()?;
         Some(socket.local_addr().ok()?.ip().to_string())
     };
-    let mut targets = servers.iter().filter_map(|server| server.to_socket_addrs().ok()).flatten().peekable();
-    let found = if targets.peek().is_some() { targets.find_map(source_towards) } else { source_towards(BEYOND_DEFAULT_ROUTE.into()) };
+    let mut is_any_resolved = false;
+    for server in servers {
+        let Ok(targets) = resolve(server).await else { continue };
+        is_any_resolved = true;
+        if let Some(found) = targets.into_iter().find_map(source_towards) {
+            return found;
+        }
+    }
+    let found = if is_any_resolved { None } else { source_towards(BEYOND_DEFAULT_ROUTE.into()) };
     found.unwrap_or_else(|| "127.0.0.1".into())
 }
 

@@ -92,7 +92,9 @@ pub async fn inspect(request: &Request) -> Result<Host, Failure> {
         // A restored server has a Raft log, but gets its identity only when it starts.
         None => server.data_dir.join("raft").exists().then_some(Membership { cluster: None, matches_token: false }),
     };
+    server.known_servers = record.iter().flat_map(|record| &record.servers).map(|row| row.address.clone()).collect();
     if let Some(identity) = agent_identity(&agent.data_dir)? {
+        agent.known_servers = identity.server_order();
         // For an agent that has joined, this only compares the token's CA with the known ones.
         let (text, env) = (token.map(JoinToken::encode), HostEnv::new());
         let matches_token = Box::pin(link::join_or_open(text.as_deref(), "", &agent.data_dir, &env)).await.is_ok();

@@ -6,6 +6,7 @@
 mod apply;
 mod checks;
 mod host;
+mod moving;
 mod paths;
 mod plan;
 mod summary;
@@ -23,7 +24,7 @@ use optimus_common::{Name, Span};
 use optimus_host::files::read_bounded;
 
 use self::plan::{Join, Request};
-use super::address::{Address, parse_host};
+use super::address::{Address, parse_host, parse_server};
 use super::token_file;
 use crate::ui::error::Failure;
 use crate::ui::output::{Terminal, now};
@@ -56,6 +57,9 @@ pub struct Args {
     /// route]
     #[arg(long, value_name = "HOST[:PORT]")]
     advertise: Option<Address>,
+    /// New address of a server, for a member whose servers have moved; the default port is 7601 (repeatable)
+    #[arg(long = "server", value_name = "HOST[:PORT]", value_parser = parse_server)]
+    servers: Vec<String>,
     /// Name of this node [default: its host name]
     #[arg(long, value_name = "NAME")]
     name: Option<Name>,
@@ -84,6 +88,11 @@ pub async fn run(args: &Args, terminal: Terminal) -> Result<(), Failure> {
     let _lock = host::check_and_lock()?;
     let host = Box::pin(host::inspect(&request)).await?;
     let services = plan::plan(&request, &host, now())?;
+    if let Some(token) = &request.token
+        && host.state(token.role).membership.is_some()
+    {
+        terminal.note(&format!("the {} on this host has already joined, so only the addresses in the join token are used", token.role));
+    }
     let uses_secrets = services.iter().any(|service| service.join == Join::SharedSecret);
     let timeout = args.timeout.map_or(if uses_secrets { TIMEOUT_SHARED_SECRETS } else { TIMEOUT_DEFAULT }, Span::as_duration);
     let summary = Box::pin(apply::apply(&request, &host, &services, timeout, terminal)).await?;
@@ -103,6 +112,7 @@ impl Args {
             token,
             no_agent: self.no_agent,
             advertise: self.advertise.clone(),
+            servers: self.servers.clone(),
             name: self.name.as_ref().map(Name::to_string),
             allow_hosts: self.allow_hosts.clone(),
             base_domain: self.base_domain.clone(),

@@ -8,7 +8,7 @@ use optimus_common::join_token::{JoinToken, Role};
 use toml::{Table, Value};
 
 use super::checks::{already_member, check_flags, check_membership};
-use super::paths;
+use super::{moving, paths};
 use crate::commands::address::Address;
 use crate::ui::error::{Exit, Failure};
 
@@ -21,6 +21,8 @@ pub struct Request {
     pub token: Option<JoinToken>,
     pub no_agent: bool,
     pub advertise: Option<Address>,
+    /// `host:port` of servers that have moved.
+    pub servers: Vec<String>,
     pub name: Option<String>,
     pub allow_hosts: Vec<String>,
     pub base_domain: Option<String>,
@@ -46,6 +48,8 @@ pub struct RoleState {
     pub other_keys: Table,
     pub data_dir: PathBuf,
     pub membership: Option<Membership>,
+    /// The server addresses that a member has stored.
+    pub known_servers: Vec<String>,
     /// Whether an interrupted setup left its copy of a join token.
     pub has_token_file: bool,
 }
@@ -84,7 +88,7 @@ impl Host {
 }
 
 impl RoleState {
-    fn get(&self, key: &str) -> Option<&Value> {
+    pub fn get(&self, key: &str) -> Option<&Value> {
         self.drop_in.as_ref().and_then(|table| table.get(key)).or_else(|| self.other_keys.get(key))
     }
 
@@ -122,7 +126,11 @@ pub fn plan(request: &Request, host: &Host, now: Timestamp) -> Result<Vec<Servic
     // Repeating setup on a server that was set up with --no-agent must not add an agent.
     let is_server_only = host.server.membership.is_some() && host.server.drop_in.is_some() && host.agent.drop_in.is_none();
     if !request.no_agent && (!is_server_only || request.joins() || request.name.is_some()) {
-        services.push(agent(request, host, has_server, now)?);
+        let mut agent = agent(request, host, has_server, now)?;
+        if let Some(server) = services.first() {
+            moving::follow_local_server(&mut agent, server, host);
+        }
+        services.push(agent);
     }
     Ok(services)
 }
@@ -143,6 +151,7 @@ fn service(role: Role, request: &Request, state: &RoleState, default: Join, now:
     if let Some(addresses) = &via {
         service.set("join_via", addresses.clone());
     }
+    moving::set_server_addresses(&mut service, request, state);
     if state.membership.is_some() {
         service.join = Join::AlreadyMember;
     } else if let Some(token) = request.token_for(role) {
@@ -173,7 +182,7 @@ fn service(role: Role, request: &Request, state: &RoleState, default: Join, now:
 }
 
 impl Service {
-    fn set(&mut self, key: &str, value: impl Into<Value>) {
+    pub fn set(&mut self, key: &str, value: impl Into<Value>) {
         self.drop_in.insert(key.to_owned(), value.into());
     }
 
@@ -194,6 +203,10 @@ impl Service {
 fn server(request: &Request, host: &Host, now: Timestamp) -> Result<Service, Failure> {
     let state = &host.server;
     let mut service = service(Role::Server, request, state, Join::NewCluster, now)?;
+    if service.join == Join::NewCluster && !request.servers.is_empty() {
+        return Err(Failure::usage("--server applies only to a host that has joined a cluster, or joins one now")
+            .hint("pass a join token with --join, or omit --server to create a new cluster"));
+    }
     if service.join == Join::NewCluster && host.agent.membership.is_some() {
         return Err(already_member(host, Role::Agent, "without --join or --join-via, a server creates a new cluster"));
     }
@@ -208,13 +221,9 @@ fn server(request: &Request, host: &Host, now: Timestamp) -> Result<Service, Fai
     let advertise = address.with_default_port(port);
     match configured {
         Some(current) if request.advertise.is_none() || current == advertise => {}
-        Some(current) if state.membership.as_ref().is_some_and(|membership| membership.cluster.is_some()) => {
-            return Err(Failure::new(Exit::Conflict, format!("this server already advertises {current}"))
-                .because("its agents and the other servers connect to that address")
-                .hint(format!(
-                    "omit --advertise; to move the server anyway, edit `advertise` in {}",
-                    paths::drop_in(Role::Server).display()
-                )));
+        Some(current) if state.membership.is_some() => {
+            moving::move_listeners(&mut service, current, &address, port);
+            service.set("advertise", advertise);
         }
         _ => service.set("advertise", advertise),
     }

@@ -147,13 +147,34 @@ fn replacement_machine_resumes_from_its_data_disk() {
 }
 
 #[test]
-fn member_can_add_the_other_role_but_keeps_its_address() {
+fn member_can_add_the_other_role() {
     let node = host_after(&token(Role::Agent), true);
     assert_eq!(joins(&planned(&token(Role::Server), &node)), [(Role::Server, Join::Token), (Role::Agent, Join::AlreadyMember)]);
     let server = host_after(&Request { no_agent: true, ..Request::default() }, true);
     assert_eq!(joins(&planned(&token(Role::Agent), &server)), [(Role::Server, Join::AlreadyMember), (Role::Agent, Join::Token)]);
-    let moved = Request { advertise: Some("10.0.0.6".parse().unwrap()), ..Request::default() };
-    assert_eq!(refusal(&moved, &server).summary, "this server already advertises 10.0.0.5:7601");
+}
+
+#[test]
+fn server_moves_to_a_new_address_and_its_agent_follows() {
+    let host = host_after(&Request::default(), true);
+    let servers = vec!["[fd00::7]:7601".to_owned()];
+    let moved = Request { advertise: Some("[fd00::6]:7000".parse().unwrap()), servers, ..Request::default() };
+    let services = planned(&moved, &host);
+    assert_eq!(joins(&services), [(Role::Server, Join::AlreadyMember), (Role::Agent, Join::AlreadyMember)]);
+    let expected = "advertise = '[fd00::6]:7000'\napi_listen = '[::]:7600'\nagent_listen = '[::]:7000'\npeer = ['[fd00::7]:7601']";
+    assert_eq!(services[0].drop_in, table(expected));
+    assert_eq!(services[1].drop_in["server"], toml::Value::from(vec!["[fd00::6]:7000", "[fd00::7]:7601"]));
+    assert!(refusal(&moved, &new_host()).summary.starts_with("--server applies only"));
+}
+
+#[test]
+fn member_uses_the_addresses_of_a_token_only_if_one_is_new() {
+    let request = token(Role::Agent);
+    let mut host = host_after(&request, true);
+    host.agent.known_servers = vec!["10.0.0.1:7601".into()];
+    assert!(!planned(&request, &host)[0].drop_in.contains_key("server"));
+    host.agent.known_servers = vec!["10.9.9.9:7601".into()];
+    assert_eq!(planned(&request, &host)[0].drop_in["server"], toml::Value::from(vec!["10.0.0.1:7601"]));
 }
 
 #[test]
