@@ -29,7 +29,9 @@ pub struct Problem {
 /// Returns the problem of a workload, if it has one. `failed` lists failed deployments, newest first.
 pub fn diagnose(workload: &Workload, failed: &[Deployment]) -> Option<Problem> {
     if workload.phase == WorkloadPhase::Stopped {
-        return None;
+        // A stopped workload has a reason only if its first release could not be built.
+        let reason = workload.reason.as_ref()?;
+        return Some(Problem { severity: Severity::Down, status: "build failed", reasons: vec![format_reason(reason)] });
     }
     let deployment = latest_deployment(workload, failed);
     let failure = deployment.and_then(|deployment| Some((failure_status(deployment)?, deployment)));

@@ -76,6 +76,7 @@ impl Applier<'_> {
             build: None,
             traffic: Default::default(),
             way: vec![],
+            crashes: Default::default(),
         };
         if self.records_phase_history() {
             deployment.record_phase(self.at);
@@ -133,7 +134,7 @@ impl Applier<'_> {
         }
     }
 
-    fn deployment_mut(&mut self, id: DeploymentId) -> Option<&mut Deployment> {
+    pub(super) fn deployment_mut(&mut self, id: DeploymentId) -> Option<&mut Deployment> {
         self.state.deployments.get_mut(&id).map(Arc::make_mut)
     }
 

@@ -63,6 +63,7 @@ impl Applier<'_> {
             self.block_port(node, *port);
         }
         self.status_events(&subject, old.as_deref(), &new);
+        self.watch_release(old.as_deref(), &new);
         true
     }
 

@@ -14,14 +14,18 @@
 //! been requested.
 //!
 //! The previous release keeps all its replicas until the new one is healthy (canary, blue-green), or as many as
-//! `max_unavailable` requires (rolling). A rollback is a phase of the same deployment and never a new release.
+//! `max_unavailable` requires (rolling). A rollback is a phase of the same deployment and never a new release. A
+//! deployment that is done can still be rolled back for a few minutes; see [`watch`].
 
 pub mod analysis;
+mod dependencies;
 pub(crate) mod gates;
 mod preflight;
 mod release_step;
 mod step;
+pub mod watch;
 
+pub(crate) use dependencies::{awaited_job, failed_dependency};
 pub use preflight::{LeaderObservations, PrefetchResult, PrefetchTask, preflight};
 pub(crate) use preflight::{PrefetchStatus, prefetch_status};
 pub use release_step::RELEASE_STEP_MARGIN;

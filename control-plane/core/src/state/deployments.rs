@@ -1,5 +1,7 @@
 //! Stored deployments, and the routers that they shift traffic through.
 
+use std::collections::BTreeMap;
+
 use optimus_common::api::v1::DeploymentPhase;
 use optimus_common::spec::Strategy;
 use optimus_common::{AllocId, DeploymentId, Reason, Span, Timestamp, WorkloadKey};
@@ -80,6 +82,9 @@ pub struct Deployment {
     /// The build that the deployment waits or waited for before starting.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub build: Option<optimus_common::BuildId>,
+    /// Number of crashes in each slot during the watch period that follows a successful deployment.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub crashes: BTreeMap<u32, u32>,
 }
 
 /// An entry in a deployment's history: a new phase or traffic weight.

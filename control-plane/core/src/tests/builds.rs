@@ -94,7 +94,7 @@ fn deployment_waits_for_build_and_reuses_its_output() {
     // So does another environment.
     let prod_key = WorkloadKey { environment: Name::new("prod").unwrap(), ..key("web") };
     let deployment = DeploymentId(world.next_id());
-    let items = vec![DeployItem { key: prod_key.clone(), spec: Arc::new(unbuilt_spec(SOURCE)), source: None, deployment }];
+    let items = vec![DeployItem { key: prod_key.clone(), spec: Arc::new(unbuilt_spec(SOURCE)), source: None, file: None, deployment }];
     world.apply(Command::Deploy { items });
     assert_eq!(world.state.builds.len(), 1);
     assert_eq!(world.state.release(&prod_key, 1).unwrap().spec.artifact, Some(BUILD_OUTPUT));
@@ -195,4 +195,18 @@ fn image_build_requires_dockerd() {
     let attributes = BTreeMap::from([("toolchain.dockerd".to_owned(), "20.10.24".to_owned())]);
     world.apply(Command::NodeUp { node: NodeId(id(101)), facts: containers("host-1", attributes) });
     assert_eq!(world.schedule_builds()[0].0, NodeId(id(101)));
+}
+
+#[test]
+fn failed_first_build_is_reported_in_the_status() {
+    let mut world = world(1);
+    world.deploy("web", unbuilt_spec(SOURCE));
+    world.schedule_builds();
+    let reason = Reason::BuildFailed { why: "step 1 failed".into(), last_lines: vec![] };
+    world.apply(Command::Build { id: world.newest_build().id, step: BuildStep::Fail { reason } });
+    world.run(3);
+    let shown = view::workload(&world.state, world.state.workload(&key("web")).unwrap(), world.now);
+    assert!(shown.reason.unwrap().message.contains("step 1 failed"));
+    let status = view::status(&world.state, Some(1), 1, 1, &view::SummaryCache::default(), |_| true).unwrap();
+    assert!(status.summary.ends_with("web has not started because its build failed"), "{}", status.summary);
 }

@@ -40,6 +40,7 @@ pub fn deployment(state: &State, row: &Deployment) -> api::Deployment {
         build,
         traffic,
         way,
+        crashes: _,
     } = row;
     let workload = state.workload(key);
     // During a rollback, count the replicas of the previous release.

@@ -3,6 +3,7 @@
 use optimus_common::api::v1::{self as api, DeploymentPhase};
 use optimus_common::{Reason, WorkloadKey};
 
+use super::workloads::why_never_started;
 use super::{SummaryCache, deployments};
 use crate::state::{Deployment, State, Workload};
 
@@ -39,6 +40,7 @@ pub fn status(
     let (mut wanted, mut ready) = (0, 0);
     let mut first_degraded: Option<(String, u32, u32)> = None;
     let mut pending_action = None;
+    let mut never_started = None;
     let mut workloads = 0;
     for (row, workload_summary) in summaries.all(state).filter(|(row, _)| is_visible(&row.key)) {
         workloads += 1;
@@ -49,6 +51,7 @@ pub fn status(
         if workload_ready < workload_wanted && first_degraded.is_none() {
             first_degraded = Some((row.key.to_string(), workload_ready, workload_wanted));
         }
+        never_started = never_started.or_else(|| why_never_started(state, row).map(|_| &row.key));
         if workload_summary.deployments > 0 {
             pending_action = pending_action.or_else(|| awaiting_user_action(state, row));
         }
@@ -56,12 +59,15 @@ pub fn status(
     let plural = |n: u32, one: &str, many: &str| if n == 1 { format!("{n} {one}") } else { format!("{n} {many}") };
     let mut summary = match first_degraded {
         None if workloads == 0 => "nothing is deployed yet".to_owned(),
-        None if wanted == 1 => format!("{}, 1/1 replicas ready", plural(workloads, "workload", "workloads")),
+        None if wanted == 1 || never_started.is_some() => format!("{}, {ready}/{wanted} replicas ready", plural(workloads, "workload", "workloads")),
         None => format!("all {} of {} are ready", plural(wanted, "replica", "replicas"), plural(workloads, "workload", "workloads")),
         Some((key, workload_ready, workload_wanted)) => {
             format!("{ready} of {} ready; {key} has {workload_ready} of {workload_wanted}", plural(wanted, "replica", "replicas"))
         }
     };
+    if let Some(key) = never_started {
+        summary.push_str(&format!("; {key} has not started because its build failed"));
+    }
     if let Some(pending_action) = pending_action {
         summary.push_str(&format!("; {pending_action}"));
     }

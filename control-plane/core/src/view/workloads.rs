@@ -11,6 +11,7 @@ use optimus_common::{Bytes, Millicores, Reason, Timestamp};
 use super::allocations::{allocation_reason, endpoint, is_on_live_node};
 use super::jobs::{job_problem, job_replica_counts};
 use super::{deployment, fleet};
+use crate::deployments::watch;
 use crate::state::{Alloc, Release, State, Workload};
 use crate::{reconciler, scheduler};
 
@@ -31,6 +32,7 @@ pub fn workload(state: &State, row: &Workload, now: Timestamp) -> api::Workload 
         revision,
         deployment: _,
         held: _,
+        file: _,
     } = row;
     let allocs = live_allocs(state, row);
     let current = state.release(key, *release);
@@ -39,8 +41,10 @@ pub fn workload(state: &State, row: &Workload, now: Timestamp) -> api::Workload 
     let all_placed = ready >= wanted && current.is_some_and(|r| r.spec.kind == Kind::Service);
     // Also report restarts, and problems of replicas that are still ready, such as a full log disk.
     let reason = why_not_ready(state, row, &allocs, all_placed, now)
+        .or_else(|| allocs.iter().find_map(|a| watch::slow_crash_loop(state, a, now)))
         .or_else(|| allocs.iter().find_map(|a| a.status.as_ref()?.reason.clone()).filter(|r| !r.is_benign()))
         .or_else(|| crate::backups::backup_problem(state, key));
+    let reason = if phase == WorkloadPhase::Stopped { why_never_started(state, row).cloned() } else { reason };
     api::Workload {
         id: Some(row.id()),
         key: key.clone(),
@@ -56,11 +60,19 @@ pub fn workload(state: &State, row: &Workload, now: Timestamp) -> api::Workload 
         // A workload always has its release, because one command writes both.
         spec: current.map_or_else(|| Arc::new(missing_spec()), |r| r.spec.clone()),
         deployment: state.newest_deployment(row).map(|d| deployment(state, d)),
-        reason: if phase == WorkloadPhase::Stopped { None } else { reason.as_ref().map(ReasonView::from) },
+        reason: reason.as_ref().map(ReasonView::from),
         endpoints: allocs.iter().filter(|a| a.run && a.is_ready()).filter_map(|a| endpoint(state, a)).take(ENDPOINTS_SHOWN).collect(),
         urls: crate::ingress::urls_of(state, key),
         usage: None,
     }
+}
+
+/// Returns the failure of a workload's first deployment, if it failed before it could start, as with a failed build.
+pub(super) fn why_never_started<'a>(state: &'a State, row: &'a Workload) -> Option<&'a Reason> {
+    if row.deployment.is_some() || row.removing {
+        return None;
+    }
+    state.newest_deployment(row).filter(|d| d.phase == api::DeploymentPhase::Failed)?.reason.as_ref()
 }
 
 /// Returns a placeholder spec for a missing release.
