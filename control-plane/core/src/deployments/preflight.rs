@@ -1,14 +1,14 @@
 //! Preflight checks: determine whether a release can run before any replica is changed.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
-use optimus_common::spec::{Kind, RunOn};
+use optimus_common::spec::Kind;
 use optimus_common::{Bytes, DeploymentId, NodeId, Reason, Timestamp, WorkloadKey};
 
-use super::{fetch_timeout, serving_replicas};
-use crate::scheduler::{self, daemon_nodes};
-use crate::state::{AllocatedResources, Deployment, JobRun, Release, RunPhase, State, VolumeKey, Workload};
+use super::dependencies::{failed_dependency, unready_dependency};
+use super::fetch_timeout;
+use crate::scheduler;
+use crate::state::{AllocatedResources, Deployment, Release, State, Workload};
 
 /// Facts that the leader holds in memory, outside the replicated state.
 #[derive(Debug, Clone, Default)]
@@ -61,8 +61,9 @@ pub(crate) fn prefetch_status(
     else {
         return PrefetchStatus::default();
     };
+    let can_fetch = |id: &NodeId| state.nodes.get(id).is_some_and(|n| n.up && scheduler::check_disk(state, n).is_ok());
     let runs = state.allocs_of(&release.key).filter(|a| a.run && a.is_ready());
-    let nodes: BTreeSet<NodeId> = runs.map(|a| a.node).filter(|id| state.nodes.get(id).is_some_and(|n| n.up)).collect();
+    let nodes: BTreeSet<NodeId> = runs.map(|a| a.node).filter(can_fetch).collect();
     let (mut pending, mut blocker, mut any_done) = (Vec::new(), None, false);
     for node in nodes {
         let name = || state.nodes.get(&node).map_or_else(|| node.to_string(), |n| n.facts.name.clone());
@@ -87,33 +88,21 @@ pub(crate) fn prefetch_status(
 }
 
 /// Reports the release's first missing secret.
-fn secret_missing(state: &State, release: &Release) -> Option<Reason> {
+pub(super) fn secret_missing(state: &State, release: &Release) -> Option<Reason> {
     let name = release.spec.all_secrets().into_iter().find(|name| state.secret_of(release, name).is_none())?;
     let WorkloadKey { project, environment, .. } = &release.key;
     let command = format!("optimus secret set {name} --project {project} --env {environment}");
     Some(Reason::Missing { what: format!("secret {name} does not exist in {project}/{environment}; create it: {command}") })
 }
 
-/// Reports the release's first missing volume. A volume has no node until a user creates it on one.
-fn volume_missing(state: &State, release: &Release) -> Option<Reason> {
-    let WorkloadKey { project, environment, .. } = &release.key;
-    let volumes = release.spec.placement.volumes.iter();
-    let mut volumes = volumes.map(|name| VolumeKey { project: project.clone(), environment: environment.clone(), name: name.clone() });
-    let volume = volumes.find(|volume| !state.volumes.contains_key(volume))?;
-    Some(Reason::Missing { what: format!("volume {volume} does not exist; create it: optimus volume create {volume} --node NODE") })
-}
-
 /// Returns the unmet precondition that keeps a release's deployment from starting, if any.
 pub fn preflight(state: &State, workload: &Workload, release: &Release, now: Timestamp) -> Option<Reason> {
     let key = &release.key;
-    if let Some(missing) = secret_missing(state, release).or_else(|| volume_missing(state, release)) {
+    if let Some(missing) = secret_missing(state, release).or_else(|| state.lost_volume_reason(key, &release.spec)) {
         return Some(missing);
     }
-    for name in &release.spec.update.after {
-        let dependency = WorkloadKey { workload: name.clone(), ..key.clone() };
-        if *name != key.workload && !is_ready(state, &dependency, now) {
-            return Some(Reason::WaitsFor { workload: name.to_string() });
-        }
+    if let Some(dependency) = failed_dependency(state, release).or_else(|| unready_dependency(state, release, now)) {
+        return Some(dependency);
     }
     match release.spec.kind {
         Kind::Service => {}
@@ -131,31 +120,4 @@ pub fn preflight(state: &State, workload: &Workload, release: &Release, now: Tim
         return scheduler::unschedulable_reason(state, &workload.key, &release.spec, now);
     }
     None
-}
-
-/// Returns whether all replicas of a dependency are ready. A job that runs once per release must have succeeded for
-/// this release.
-fn is_ready(state: &State, key: &WorkloadKey, now: Timestamp) -> bool {
-    let Some(workload) = state.workload(key).filter(|w| !w.stopped) else { return false };
-    let Some(release) = state.release(key, workload.release) else { return false };
-    match release.spec.kind {
-        Kind::Service => {
-            let up = |node| state.nodes.get(node).is_some_and(|n| n.up);
-            let mut ready: Vec<u32> = state.allocs_of(key).filter(|a| a.run && a.is_ready() && up(&a.node)).map(|a| a.index).collect();
-            ready.dedup(); // Allocations are ordered by slot.
-            ready.len() >= serving_replicas(state, workload) as usize
-        }
-        // A node without capacity for the daemon does not block dependents.
-        Kind::Daemon => daemon_nodes(state, workload, release).all(|node| {
-            let mut on_node = state.allocs_on(node.id).filter(|a| a.key == *key && !a.has_ended()).peekable();
-            match on_node.peek().is_some() {
-                true => on_node.any(|a| a.run && a.is_ready()),
-                false => scheduler::fits(state, node.id, key, &release.spec, None, now).is_err(),
-            }
-        }),
-        Kind::Job => {
-            let done = |run: &Arc<JobRun>| run.release == release.number && run.phase == RunPhase::Succeeded;
-            release.spec.job_runs().on == RunOn::Request || state.runs_of(key).any(done)
-        }
-    }
 }

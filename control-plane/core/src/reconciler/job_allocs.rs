@@ -33,7 +33,10 @@ impl<'a> ReconcilePass<'a> {
         if let Some(deployment) = newest.filter(|d| !d.phase.is_final()) {
             let id = deployment.id;
             match decision.blocked_by {
-                Some(blocker) => self.wait_for_precondition(deployment, blocker, false),
+                Some(blocker) => {
+                    let is_fatal = crate::deployments::failed_dependency(self.state, release).as_ref() == Some(&blocker);
+                    self.wait_for_precondition(deployment, blocker, is_fatal);
+                }
                 None if deployment.phase == DeploymentPhase::RollingBack => {
                     self.outcome.plan.deployments.push(DeploymentStep::RolledBack { id });
                 }

@@ -105,7 +105,7 @@ impl<'a> RolloutTarget<'a> {
         rollout.side_by_side = rollout.previous.is_some() && (deployment.keeps_old() || blocked_before_start);
         // Whatever the deployment's phase, no replica starts until the release command has succeeded.
         rollout.awaits_release_command = crate::deployments::awaits_release_command(state, workload, deployment);
-        rollout.hold |= rollout.awaits_release_command;
+        rollout.hold |= rollout.awaits_release_command || crate::deployments::awaited_job(state, deployment, target).is_some();
         rollout.keep_previous = rollout.side_by_side || rollout.hold;
         rollout.drop_unproven = failed && rollout.previous.is_some();
         if rollout.keep_previous {
