@@ -14,6 +14,7 @@ use crate::client::short_id::IdArg;
 use crate::client::upload::SourceDirs;
 use crate::client::{Session, follow, target, upload};
 use crate::commands::plan::PlanFile;
+use crate::commands::prune;
 use crate::flags::{GlobalArgs, ScopeArgs, WaitArgs};
 use crate::project::{ProjectFile, remote_source};
 use crate::ui::endpoints;
@@ -25,7 +26,9 @@ use crate::ui::progress::summary::summary_lines;
 pub const EXAMPLES: &str = "Examples:
   optimus deploy                     deploy this directory and wait
   optimus deploy shop --env prod     deploy another directory to prod
+  optimus deploy compose.yaml        deploy the services of a Compose file
   optimus deploy --dry-run           show what would change
+  optimus deploy --prune             also remove workloads that left the file
   optimus deploy --resume 7f0e4a11   follow a deployment in progress
   optimus deploy --git https://git.example/shop.git --ref v1.2
   optimus deploy --image nginx:1.27 --name web --port 80";
@@ -35,7 +38,7 @@ const DIFFERENCES_MAX: usize = 30;
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// Directory with an optimus.toml, or a project file
+    /// Project directory, project file or Compose file
     #[arg(value_name = "DIR|FILE", default_value = ".")]
     path: PathBuf,
     #[command(flatten)]
@@ -56,6 +59,12 @@ pub struct Args {
     /// Follow deployments that are in progress, by ID, instead of deploying
     #[arg(long, value_name = "DEPLOYMENT", value_delimiter = ',', conflicts_with_all = ["path", "dry_run", "no_wait", "project", "environment"])]
     resume: Vec<IdArg>,
+    /// After a successful deploy, remove the workloads that were dropped from the project file; volumes are kept
+    #[arg(long, conflicts_with_all = ["no_wait", "resume", "image"])]
+    prune: bool,
+    /// Do not prompt for confirmation of --prune
+    #[arg(long, short, requires = "prune")]
+    yes: bool,
 }
 
 pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result<(), Failure> {
@@ -81,22 +90,30 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
             (DeployRequest { if_revision: args.if_revision, ..request }, Some(sources))
         }
     };
+    if args.from.image().is_some() {
+        // Each image is its own source, so no other deploy drops its workload.
+        request.file = request.spec.workloads.keys().next().map(|name| format!("--image {name}"));
+    }
     let session = session?;
     if let Some(sources) = sources {
         upload::upload_sources(&session, &mut request.spec, &sources).await?;
+        if !args.dry_run {
+            crate::client::imported_secrets::store(&session, &request.spec, &sources.secrets).await?;
+        }
     }
     if args.dry_run {
         return dry_run(&session, &request).await;
     }
-    deploy(&session, &request, args.wait.limit()).await
+    let to_prune = if args.prune { prune::confirm(&session, &request, args.yes).await? } else { Vec::new() };
+    deploy(&session, &request, args.wait.limit(), &to_prune).await
 }
 
 /// Reads a file written by `optimus plan --out`.
 fn read_plan(path: &Path) -> Result<DeployRequest, Failure> {
     let failed = |cause: String| Failure::new(Exit::Usage, format!("cannot read the plan {}", path.display())).because(cause);
     let text = std::fs::read(path).map_err(|error| failed(error.to_string()))?;
-    let PlanFile { plan, source } = serde_json::from_slice(&text).map_err(|error| failed(error.to_string()))?;
-    Ok(DeployRequest { spec: plan.spec, source, if_revision: None, if_plan: Some(plan.digest), unsaid: BTreeMap::new() })
+    let PlanFile { plan, source, file } = serde_json::from_slice(&text).map_err(|error| failed(error.to_string()))?;
+    Ok(DeployRequest { spec: plan.spec, source, if_revision: None, if_plan: Some(plan.digest), unsaid: BTreeMap::new(), file })
 }
 
 /// Deploys `paths` in order and waits for each, as `optimus deploy PATH` would.
@@ -107,7 +124,8 @@ pub async fn deploy_paths(session: &Session, paths: &[PathBuf], limit: Option<Du
     for path in paths {
         let (mut request, sources) = build_request(path, &ScopeArgs::default(), Some(session), &session.terminal).await?;
         upload::upload_sources(session, &mut request.spec, &sources).await?;
-        deploy(session, &request, limit).await?;
+        crate::client::imported_secrets::store(session, &request.spec, &sources.secrets).await?;
+        deploy(session, &request, limit, &[]).await?;
     }
     Ok(())
 }
@@ -151,16 +169,17 @@ async fn build_request_from_source(
         terminal.note(&format!("{} {warning}", terminal.stderr_paint().busy("warning:")));
     }
     Ok((
-        DeployRequest { spec: parsed.spec, source: Some(source.text.clone()), if_revision: None, if_plan: None, unsaid: parsed.inherited },
-        SourceDirs { base: source.base_dir.clone(), built: parsed.sources },
+        DeployRequest { spec: parsed.spec, source: Some(source.text.clone()), if_revision: None, if_plan: None, unsaid: parsed.inherited, file: Some(source.identity()) },
+        SourceDirs { base: source.base_dir.clone(), built: parsed.sources, secrets: source.secrets.clone() },
     ))
 }
 
-async fn deploy(session: &Session, request: &DeployRequest, limit: Option<Duration>) -> Result<(), Failure> {
+async fn deploy(session: &Session, request: &DeployRequest, limit: Option<Duration>, to_prune: &[WorkloadKey]) -> Result<(), Failure> {
     let ProjectSpec { project, environment, workloads: _ } = &request.spec;
     let headline = format!("cannot deploy {project} to {environment}");
     let response = session.client.post::<DeployResponse>("/v1/deploy", request, &headline).await?;
-    follow_and_report(session, response.value, limit, response.request_id.as_deref()).await
+    follow_and_report(session, response.value.clone(), limit, response.request_id.as_deref()).await?;
+    prune::remove(session, &response.value, to_prune).await
 }
 
 /// Follows the deployments that a request started, then prints their endpoints. Without a `limit`, only prints what was
@@ -345,7 +364,7 @@ async fn dry_run(session: &Session, request: &DeployRequest) -> Result<(), Failu
                 serde_json::json!({"workload": key.to_string(), "verdict": verdict, "changes": changes})
             })
             .collect();
-        session.terminal.json_document(&serde_json::json!({ "items": items }))?;
+        session.terminal.json_document(&serde_json::json!({ "items": items, "dropped": response.dropped }))?;
         return Ok(());
     }
     let paint = session.terminal.stdout_paint();
@@ -358,6 +377,7 @@ async fn dry_run(session: &Session, request: &DeployRequest) -> Result<(), Failu
             session.terminal.line(&format!("  and {} more", changes.len() - DIFFERENCES_MAX))?;
         }
     }
+    prune::warn(&session.terminal, &response.dropped);
     session.terminal.note("dry run: nothing was deployed");
     Ok(())
 }

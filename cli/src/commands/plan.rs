@@ -7,7 +7,7 @@ use optimus_common::api::v1::{PlanResponse, PlannedWorkload};
 use serde::{Deserialize, Serialize};
 
 use crate::client::{Session, upload};
-use crate::commands::{deploy, env};
+use crate::commands::{deploy, env, prune};
 use crate::flags::{GlobalArgs, ScopeArgs};
 use crate::ui::error::{Exit, Failure, escape_control};
 use crate::ui::output::{Terminal, pluralize};
@@ -28,11 +28,14 @@ pub struct PlanFile {
     pub plan: PlanResponse,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub source: Option<String>,
+    /// The identity of the project file.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub file: Option<String>,
 }
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// Directory with an optimus.toml, or a project file
+    /// Project directory, project file or Compose file
     #[arg(value_name = "DIR|FILE", default_value = ".")]
     path: PathBuf,
     #[command(flatten)]
@@ -48,7 +51,7 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
     let session = session?;
     upload::upload_sources(&session, &mut request.spec, &sources).await?;
     let plan = session.client.post::<PlanResponse>("/v1/plan", &request, "cannot plan the deploy").await?.value;
-    let file = PlanFile { plan, source: request.source };
+    let file = PlanFile { plan, source: request.source, file: request.file };
     if let Some(path) = &args.out {
         let failed = |cause: String| Failure::new(Exit::Failed, format!("cannot write the plan to {}", path.display())).because(cause);
         let text = serde_json::to_vec_pretty(&file).map_err(|error| failed(error.to_string()))?;
@@ -62,6 +65,7 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
     for workload in &plan.workloads {
         print_workload_plan(workload, &terminal)?;
     }
+    prune::warn(&terminal, &plan.dropped);
     if plan.cut_short {
         terminal.note("the plan is truncated; the deploy will make more changes than shown");
     }

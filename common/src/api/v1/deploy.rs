@@ -27,6 +27,10 @@ pub struct DeployRequest {
     /// `spec`.
     #[serde(default, alias = "inherited", skip_serializing_if = "BTreeMap::is_empty")]
     pub unsaid: BTreeMap<Name, InheritedFields>,
+    /// Identifies the project file, for example by its repository and path. At most 1024 bytes. Workloads that were
+    /// last deployed with the same value and are missing from this request are reported as `dropped`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub file: Option<String>,
 }
 
 /// The body of `POST /v1/project-files:read`: a project file to parse, optionally with its directory.
@@ -70,5 +74,8 @@ pub struct DeployResponse {
     /// The changes from the previous release, for each changed workload.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub changes: BTreeMap<Name, Vec<SpecChange>>,
+    /// Workloads that the project file used to declare and no longer does. They keep running until they are removed.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub dropped: Vec<WorkloadKey>,
     pub index: u64,
 }

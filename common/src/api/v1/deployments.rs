@@ -230,6 +230,9 @@ pub struct PlanResponse {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub cut_short: bool,
     pub workloads: Vec<PlannedWorkload>,
+    /// Workloads that the project file used to declare and no longer does. They keep running until they are removed.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub dropped: Vec<WorkloadKey>,
     /// The planned spec, so that the plan can be deployed without the project file.
     pub spec: ProjectSpec,
 }

@@ -26,6 +26,8 @@ use crate::request::idempotency::RequestFingerprint;
 
 /// Maximum size of the project file text stored with a release.
 pub const SOURCE_MAX: usize = 256 * 1024;
+/// Maximum length of the identifier of a project file.
+const FILE_ID_MAX: usize = 1024;
 /// Maximum number of workloads in one deploy.
 pub const WORKLOADS_PER_DEPLOY_MAX: usize = 500;
 
@@ -43,7 +45,8 @@ pub(crate) async fn deploy(mut ctx: Ctx) -> Result<Response, ApiError> {
     validate_request(&request)?;
     ctx.require(Permission::Deploy, &Scope::Environment(request.spec.project.clone(), request.spec.environment.clone()))?;
     let fingerprint = RequestFingerprint::from_request(&ctx, &bytes)?;
-    let DeployRequest { spec, source, if_revision, if_plan, unsaid: inherited } = request;
+    let DeployRequest { spec, source, if_revision, if_plan, unsaid: inherited, file } = request;
+    let declared = DeclaredWorkloads::new(&spec, file.as_deref());
     let source: Option<Arc<str>> = source.map(Into::into);
     let env = ctx.store().env.clone();
     let now = env.clock.now();
@@ -56,11 +59,14 @@ pub(crate) async fn deploy(mut ctx: Ctx) -> Result<Response, ApiError> {
             check_planned(&build_plan(state, &spec, source.as_deref(), now)?, digest)?;
             revision = Some(revision.map_or(state.index, |requested| requested.min(state.index)));
         }
+        // Older servers cannot record the file, and a deploy must not wait for their upgrade.
+        let file = declared.file.clone().filter(|_| state.cluster.as_ref().is_some_and(|cluster| cluster.version >= 6));
         let ProjectSpec { project, environment, workloads } = spec;
         let items = workloads.into_iter().map(|(workload, spec)| DeployItem {
             key: WorkloadKey { project: project.clone(), environment: environment.clone(), workload },
             spec: Arc::new(spec),
             source: source.clone(),
+            file: file.clone(),
             deployment: DeploymentId(env.new_id()),
         });
         let items = items.collect();
@@ -81,13 +87,34 @@ pub(crate) async fn deploy(mut ctx: Ctx) -> Result<Response, ApiError> {
         Some((row.key.workload.clone(), differences(spec(row.release.checked_sub(1)?)?, spec(row.release)?)))
     });
     let deployments = rows.iter().map(|row| view::deployment(state, row)).collect();
-    let response = committed.respond(&ctx, &DeployResponse { deployments, unchanged, changes: changes.collect(), index })?;
+    let response = committed.respond(&ctx, &DeployResponse { deployments, unchanged, changes: changes.collect(), dropped: declared.dropped(state), index })?;
     // With several deployments there is no single operation to link to.
     let operation = match rows.as_slice() {
         [row] => Some(OperationRow::Deployment(row)),
         _ => None,
     };
     Ok(committed.with_operation_location(&ctx, response, operation))
+}
+
+/// The workloads that a project file declares for one environment.
+pub(super) struct DeclaredWorkloads {
+    file: Option<Arc<str>>,
+    environment: EnvironmentKey,
+    names: BTreeSet<Name>,
+}
+
+impl DeclaredWorkloads {
+    pub fn new(spec: &ProjectSpec, file: Option<&str>) -> Self {
+        let environment = EnvironmentKey { project: spec.project.clone(), environment: spec.environment.clone() };
+        DeclaredWorkloads { file: file.map(Into::into), environment, names: spec.workloads.keys().cloned().collect() }
+    }
+
+    /// Returns the workloads that came from the same file but are no longer in it.
+    pub fn dropped(&self, state: &State) -> Vec<WorkloadKey> {
+        let rows = state.workloads_in(&self.environment.project, &self.environment.environment);
+        let from_file = rows.filter(|row| self.file.is_some() && row.file == self.file && !row.removing);
+        from_file.filter(|row| !self.names.contains(&row.key.workload)).map(|row| row.key.clone()).collect()
+    }
 }
 
 /// The settable fields of a workload.
@@ -113,7 +140,7 @@ pub(crate) async fn patch_workload(mut ctx: Ctx) -> Result<Response, ApiError> {
     check_spec(&changed)?;
     let fingerprint = RequestFingerprint::from_request(&ctx, &bytes)?;
     let deployment = DeploymentId(ctx.store().env.new_id());
-    let item = DeployItem { key: key.clone(), spec: Arc::new(spec), source: None, deployment };
+    let item = DeployItem { key: key.clone(), spec: Arc::new(spec), source: None, file: None, deployment };
     let committed = commit(&ctx, fingerprint, &query, |state| {
         check_dependencies(state, &changed)?;
         Ok(Command::Deploy { items: vec![item] })
@@ -128,6 +155,10 @@ pub(crate) fn validate_request(request: &DeployRequest) -> Result<(), ApiError> 
     if request.source.as_ref().is_some_and(|source| source.len() > SOURCE_MAX) {
         let error = FieldError { pointer: "/source".into(), message: format!("longer than {SOURCE_MAX} bytes") };
         return Err(ApiError::invalid(code::INVALID_SPEC, "the project file is too long", vec![error]));
+    }
+    if request.file.as_ref().is_some_and(|file| file.len() > FILE_ID_MAX) {
+        let error = FieldError { pointer: "/file".into(), message: format!("longer than {FILE_ID_MAX} bytes") };
+        return Err(ApiError::invalid(code::INVALID_SPEC, "the identifier of the project file is too long", vec![error]));
     }
     let workloads = request.spec.workloads.len();
     if workloads == 0 || workloads > WORKLOADS_PER_DEPLOY_MAX {
@@ -156,6 +187,7 @@ pub(crate) fn check_dependencies(state: &State, spec: &ProjectSpec) -> Result<()
     let volume = |name: &Name| VolumeKey { project: project.clone(), environment: environment.clone(), name: name.clone() };
     let volumes =
         workloads.values().flat_map(|workload| &workload.placement.volumes).filter(|name| !state.volumes.contains_key(&volume(name)));
+    let volumes = volumes.filter(|_| !state.creates_volumes_on_use());
     reject_missing("volume", &volumes.map(Name::as_str).collect(), &vault, |name| {
         format!("create the volume first: `optimus volume create {project}/{environment}/{name} --node NODE`")
     })

@@ -13,7 +13,7 @@ use optimus_core::state::command::DeployItem;
 use serde::Serialize;
 use serde_json::Value;
 
-use super::deploy::{apply_environment_defaults, validate_request};
+use super::deploy::{DeclaredWorkloads, apply_environment_defaults, validate_request};
 use crate::auth::{Permission, Scope};
 use crate::json::{self, to_json};
 use crate::listing::paging::run_blocking;
@@ -39,7 +39,8 @@ pub(crate) async fn plan(mut ctx: Ctx) -> Result<Response, ApiError> {
     let state = ctx.read(Freshness::default()).await?;
     let now = ctx.store().env.clock.now();
     let spec = apply_environment_defaults(&state, request.spec, &request.unsaid)?;
-    let response = build_plan(&state, &spec, request.source.as_deref(), now)?;
+    let dropped = DeclaredWorkloads::new(&spec, request.file.as_deref()).dropped(&state);
+    let response = PlanResponse { dropped, ..build_plan(&state, &spec, request.source.as_deref(), now)? };
     ctx.json(state.index, &response)
 }
 
@@ -65,6 +66,7 @@ pub(crate) fn build_plan(state: &State, spec: &ProjectSpec, source: Option<&str>
         key: key(workload),
         spec: Arc::new(spec.clone()),
         source: source.clone(),
+        file: None,
         // Placeholder id, used only within the simulation.
         deployment: DeploymentId(uuid::Uuid::from_u128(n as u128)),
     });
@@ -76,7 +78,7 @@ pub(crate) fn build_plan(state: &State, spec: &ProjectSpec, source: Option<&str>
         planned.moves.truncate(LISTED_MOVES_MAX); // the digest covers all moves
         planned.moves.iter_mut().for_each(use_standard_terms);
     }
-    Ok(PlanResponse { index: plan.index, digest, cut_short: plan.truncated, workloads, spec: spec.clone() })
+    Ok(PlanResponse { index: plan.index, digest, cut_short: plan.truncated, workloads, dropped: vec![], spec: spec.clone() })
 }
 
 /// Adds `replica` to a move and rewords its reason. The digest covers the released form that [`to_api`] produces, so

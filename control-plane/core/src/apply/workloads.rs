@@ -59,13 +59,23 @@ impl Applier<'_> {
             for artifact in uploaded.into_iter().chain(item.spec.artifact) {
                 self.touch_artifact(artifact);
             }
-            if self.deploy_one(&item) {
+            let has_changed = self.deploy_one(&item);
+            self.record_file(&item);
+            if has_changed {
                 deployments.push(id);
             } else {
                 unchanged.push(item.key);
             }
         }
         ApplyResult::Deployed { index: self.index, deployments, unchanged }
+    }
+
+    /// Records the file that declares a workload. An unchanged workload may have moved to another file too.
+    fn record_file(&mut self, item: &DeployItem) {
+        if let Some(workload) = self.state.workloads.get(&item.key).filter(|w| item.file.is_some() && w.file != item.file) {
+            let workload = Workload { file: item.file.clone(), ..Workload::clone(workload) };
+            self.state.insert_workload(workload);
+        }
     }
 
     /// Returns a cycle of `after` dependencies that these specs would create, including through workloads that are
@@ -164,6 +174,7 @@ impl Applier<'_> {
                 revision: self.index,
                 deployment: None,
                 held: None,
+                file: None,
             },
             |w| Workload::clone(&w),
         );

@@ -40,6 +40,9 @@ pub struct Workload {
     /// A deployment that may not start yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub held: Option<DeploymentId>,
+    /// Identifies the project file that last declared the workload.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub file: Option<Arc<str>>,
 }
 
 impl Workload {

@@ -1,0 +1,50 @@
+//! Identifies a project file across deploys, so that the cluster knows which workloads it used to declare.
+
+use std::path::Path;
+
+use super::{FILE_NAME, ProjectFile};
+
+/// Maximum size of a git configuration file that is read.
+const GIT_CONFIG_MAX: usize = 256 * 1024;
+
+impl ProjectFile {
+    /// Returns `REPOSITORY:PATH` for a file in a git repository, which is the same in every clone. Otherwise returns
+    /// the absolute path.
+    pub fn identity(&self) -> String {
+        let name = Path::new(&self.display_name).file_name().filter(|_| self.detected.is_none());
+        identity_of(&self.base_dir.join(name.unwrap_or(FILE_NAME.as_ref())))
+    }
+}
+
+fn identity_of(file: &Path) -> String {
+    let in_repository = file.ancestors().skip(1).find(|dir| dir.join(".git").exists()).and_then(|root| {
+        let repository = origin_name(root).or_else(|| Some(root.file_name()?.to_string_lossy().into_owned()))?;
+        Some(format!("{repository}:{}", file.strip_prefix(root).ok()?.display()))
+    });
+    in_repository.unwrap_or_else(|| file.display().to_string())
+}
+
+/// Returns the last segment of the URL of the remote `origin`. The rest differs by protocol, and may hold credentials.
+fn origin_name(root: &Path) -> Option<String> {
+    let config = String::from_utf8(optimus_host::files::read_bounded(&root.join(".git/config"), GIT_CONFIG_MAX).ok()?).ok()?;
+    let section = config.lines().map(str::trim).skip_while(|line| *line != "[remote \"origin\"]").skip(1);
+    let url = section.take_while(|line| !line.starts_with('[')).find_map(|line| line.strip_prefix("url")?.trim_start().strip_prefix('='))?;
+    Some(url.trim().trim_end_matches('/').rsplit(['/', ':']).next()?.trim_end_matches(".git").to_owned())
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn clones_of_a_repository_agree_on_the_identity() {
+        for url in ["https://ci:token@git.example/team/shop.git", "git@git.example:shop"] {
+            let clone = tempfile::tempdir().unwrap();
+            std::fs::create_dir(clone.path().join(".git")).unwrap();
+            let config = format!("[remote \"fork\"]\n\turl = /other\n[remote \"origin\"]\n\turl = {url}\n");
+            std::fs::write(clone.path().join(".git/config"), config).unwrap();
+            assert_eq!(identity_of(&clone.path().join("api/optimus.toml")), "shop:api/optimus.toml");
+        }
+    }
+}
