@@ -1,4 +1,4 @@
-//! `optimus secret`: sets, rotates, lists and removes secrets.
+//! `optimus secret`: sets, imports, rotates, lists and removes secrets.
 
 use std::fmt::Write as _;
 use std::io::Read;
@@ -11,6 +11,7 @@ use optimus_host::env::HostEnv;
 use zeroize::Zeroizing;
 
 use crate::client::Session;
+use crate::commands::secret_import;
 use crate::flags::{GlobalArgs, ScopeArgs};
 use crate::ui::confirm::confirm_if_interactive;
 use crate::ui::error::{Failure, escape_control};
@@ -21,6 +22,7 @@ use crate::ui::password_prompt;
 pub const EXAMPLES: &str = "Examples:
   optimus secret                                # List secrets, without values
   optimus secret set DATABASE_URL               # Prompt for the value
+  optimus secret import .env                    # Set many secrets at once
   optimus secret rotate TLS_KEY --file key.pem  # Roll out a new value
   optimus secret rotate SESSION_KEY --random
   optimus secret rm DATABASE_URL
@@ -65,6 +67,17 @@ enum SecretCommand {
         #[command(flatten)]
         scope: ScopeArgs,
     },
+    /// Set a secret for each variable of an env file; nothing is set if any variable is invalid
+    #[command(after_help = "Examples:\n  optimus secret import .env --env prod\n  sops -d prod.env | optimus secret import - --restart")]
+    Import {
+        /// File of `NAME=value` lines, or `-` for standard input
+        file: PathBuf,
+        /// Start one rolling restart of each workload that uses a changed secret
+        #[arg(long)]
+        restart: bool,
+        #[command(flatten)]
+        scope: ScopeArgs,
+    },
     /// Set a new value and roll it out without downtime: replicas are signalled if their config file specifies it, and
     /// otherwise get a rolling restart
     #[command(
@@ -85,11 +98,14 @@ enum SecretCommand {
         #[command(flatten)]
         scope: ScopeArgs,
     },
-    /// Remove a secret that no workload uses
-    #[command(after_help = "Examples:\n  optimus secret rm DATABASE_URL")]
+    /// Remove a secret that no workload uses and no kept release needs
+    #[command(after_help = "Examples:\n  optimus secret rm DATABASE_URL\n  optimus secret rm OLD_TOKEN --force")]
     Rm {
         /// `NAME`, or `project/env/NAME`
         secret: String,
+        /// Remove it even if earlier releases need it; a rollback to one of them will then fail
+        #[arg(long)]
+        force: bool,
         /// Do not prompt for confirmation
         #[arg(long, short)]
         yes: bool,
@@ -106,6 +122,7 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
             SecretCommand::Ls { scope }
             | SecretCommand::Show { scope, .. }
             | SecretCommand::Set { scope, .. }
+            | SecretCommand::Import { scope, .. }
             | SecretCommand::Rotate { scope, .. }
             | SecretCommand::Rm { scope, .. },
         ) => scope,
@@ -123,6 +140,7 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
             let value = read_value(&name, file.as_ref(), &terminal)?;
             set(&session, &name, &path, value, *restart).await
         }
+        Some(SecretCommand::Import { file, restart, .. }) => secret_import::run(&session, file, *restart).await,
         Some(SecretCommand::Rotate { secret, file, random, yes, .. }) => {
             let (name, path) = resolve_secret(&session, secret)?;
             let warning = format!("This will replace the value of secret {name} and restart or signal the workloads that use it.");
@@ -130,11 +148,13 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
             let value = if *random { generate_random() } else { read_value(&name, file.as_ref(), &terminal)? };
             set(&session, &name, &path, value, true).await
         }
-        Some(SecretCommand::Rm { secret, yes, .. }) => {
+        Some(SecretCommand::Rm { secret, force, yes, .. }) => {
             let (name, path) = resolve_secret(&session, secret)?;
-            let warning = format!("This will permanently delete secret {name} and all its versions.");
+            let rollbacks = if *force { " A rollback to a release that needs it will fail." } else { "" };
+            let warning = format!("This will permanently delete secret {name} and all its versions.{rollbacks}");
             confirm_if_interactive(&terminal, *yes, &warning)?;
-            let response = session.client.delete::<RemoveResponse>(&path, &format!("cannot remove secret {name}")).await?.value;
+            let query = if *force { vec![("force", "true".to_owned())] } else { vec![] };
+            let response = session.client.delete_query::<RemoveResponse>(&path, &query, &format!("cannot remove secret {name}")).await?.value;
             if terminal.json {
                 terminal.json_document(&response)?;
                 return Ok(());

@@ -6,6 +6,8 @@ use optimus_common::secret::SecretValue;
 use optimus_common::{DeploymentId, Name};
 use optimus_core::state::{ApplyResult, Command, CommandError, SecretKey, SecretScope, State};
 use optimus_core::view;
+use serde::Deserialize;
+use utoipa::IntoParams;
 use zeroize::Zeroizing;
 
 use super::{ReadQuery, ScopedQuery, actions};
@@ -15,6 +17,9 @@ use crate::problem::ApiError;
 use crate::request::commit::{ChangeQuery, commit};
 use crate::request::context::Ctx;
 use crate::request::idempotency::RequestFingerprint;
+
+/// Maximum number of workloads that an error message names.
+const WORKLOADS_NAMED_MAX: usize = 10;
 
 fn secret_key(ctx: &Ctx) -> Result<SecretKey, ApiError> {
     let vault = SecretScope { project: ctx.name("project")?, environment: ctx.name("env")? };
@@ -131,13 +136,51 @@ pub(crate) async fn set_secret(mut ctx: Ctx) -> Result<Response, ApiError> {
     committed.respond(&ctx, &SecretResponse { index, changed, secret, restarted, refreshed })
 }
 
-/// Remove an unused secret and all its versions.
+#[derive(Debug, Default, Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+pub(crate) struct RemoveSecretQuery {
+    /// Validate the request and show the result without changing anything.
+    #[serde(default)]
+    dry_run: bool,
+    /// Remove the secret even if earlier releases need it. A rollback to one of them then fails.
+    #[serde(default)]
+    force: bool,
+}
+
+/// Remove a secret that no kept release needs, and all its versions.
 #[utoipa::path(delete, path = "/v1/projects/{project}/envs/{env}/secrets/{secret}", tag = "secrets", operation_id = "remove_secret",
-    params(ChangeQuery), responses((status = 200, body = RemoveResponse)))]
+    params(RemoveSecretQuery), responses((status = 200, body = RemoveResponse)))]
 pub(crate) async fn remove_secret(mut ctx: Ctx) -> Result<Response, ApiError> {
     let key = secret_key(&ctx)?;
     let bytes = actions::read_empty_body(&mut ctx).await?;
-    let query: ChangeQuery = ctx.query()?;
+    let RemoveSecretQuery { dry_run, force } = ctx.query()?;
     let fingerprint = RequestFingerprint::from_request(&ctx, &bytes)?;
-    commit(&ctx, fingerprint, &query, |_| Ok(Command::RemoveSecret { key })).await?.respond_removed(&ctx)
+    let committed = commit(&ctx, fingerprint, &ChangeQuery { dry_run }, |state| {
+        // The command itself rejects a secret that is missing or in use, with or without `force`.
+        if !force && state.secrets.contains_key(&key) && state.secret_user(&key).is_none() {
+            check_kept_releases(state, &key)?;
+        }
+        Ok(Command::RemoveSecret { key })
+    })
+    .await?;
+    committed.respond_removed(&ctx)
+}
+
+/// Rejects the removal of a secret that a rollback could need.
+fn check_kept_releases(state: &State, key: &SecretKey) -> Result<(), ApiError> {
+    let releases = state.secret_releases(key);
+    if releases.is_empty() {
+        return Ok(());
+    }
+    let describe = |(workload, numbers): (&Name, &Vec<u64>)| {
+        let noun = if numbers.len() == 1 { "release" } else { "releases" };
+        format!("{workload} {noun} {}", numbers.iter().map(u64::to_string).collect::<Vec<_>>().join(", "))
+    };
+    let mut named: Vec<String> = releases.iter().take(WORKLOADS_NAMED_MAX).map(describe).collect();
+    if releases.len() > WORKLOADS_NAMED_MAX {
+        named.push(format!("and {} more workloads", releases.len() - WORKLOADS_NAMED_MAX));
+    }
+    Err(ApiError::conflict(format!("secret {key} is needed to roll back to {}", named.join("; ")))
+        .hint(format!("to remove it and give up those rollbacks: `optimus secret rm {}/{} --force`", key.vault, key.name)))
 }

@@ -117,3 +117,20 @@ async fn restart_flag_restarts_workloads_with_an_older_version() {
     let idle = put(&server, SECRET, json!({ "value": "two", "restart": true })).await.json();
     assert_eq!(idle["restarted"], json!([]), "a workload with the newest version must not restart");
 }
+
+#[tokio::test]
+async fn secret_of_a_kept_release_is_removed_only_with_force() {
+    let server = upgraded().await;
+    set(&server, "hunter2").await;
+    deploy_reader(&server).await;
+    let forced = format!("{SECRET}?force=true");
+    TestResponse::read(server.request("DELETE", &forced).send().await.unwrap()).await.assert_problem(409, "OPT-1109");
+
+    // No replica of release 1 ever served, so only the release history refers to it after this deploy.
+    assert_eq!(server.deploy(&["web"]).await.status, 200);
+    let refused = TestResponse::read(server.request("DELETE", SECRET).send().await.unwrap()).await.assert_problem(409, "OPT-1109");
+    assert_eq!(refused["detail"], "secret DATABASE_URL of shop/prod is needed to roll back to web release 1");
+    assert!(refused["hint"].as_str().unwrap().contains("optimus secret rm shop/prod/DATABASE_URL --force"), "{refused}");
+    assert_eq!(TestResponse::read(server.request("DELETE", &forced).send().await.unwrap()).await.status, 200);
+    server.stop().await;
+}

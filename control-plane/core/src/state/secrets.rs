@@ -139,6 +139,17 @@ impl State {
         self.release(&row.key, release).is_some_and(|r| r.spec.all_secrets().contains(&key.name))
     }
 
+    /// Returns the kept releases that need the secret, by workload. A rollback may return to any of them.
+    pub fn secret_releases(&self, key: &SecretKey) -> BTreeMap<Name, Vec<u64>> {
+        let mut found: BTreeMap<Name, Vec<u64>> = BTreeMap::new();
+        for row in self.workloads_in(&key.vault.project, &key.vault.environment).filter(|row| !row.removing) {
+            for release in self.releases_of(&row.key).filter(|release| release.spec.all_secrets().contains(&key.name)) {
+                found.entry(row.key.workload.clone()).or_default().push(release.number);
+            }
+        }
+        found
+    }
+
     /// Returns a workload that may need the secret, through its target, stable, rollback or held release.
     pub fn secret_user<'s>(&'s self, key: &'s SecretKey) -> Option<&'s Arc<Workload>> {
         self.workloads_in(&key.vault.project, &key.vault.environment).filter(|row| !row.removing).find(|row| {
@@ -157,5 +168,5 @@ fn backup_credential_names(spec: &WorkloadSpec) -> BTreeSet<String> {
         Ok(BackupDestination::S3(bucket)) => Some(bucket.secret_names()),
         _ => None,
     });
-    keys.flat_map(|(id, key)| [id, key]).collect()
+    keys.flatten().collect()
 }
