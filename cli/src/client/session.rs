@@ -12,6 +12,7 @@ use crate::flags::{GlobalArgs, ScopeArgs, WaitArgs};
 use crate::project::{self, Scope};
 use crate::ui::error::{Exit, Failure};
 use crate::ui::output::Terminal;
+use crate::ui::progress::blocking_replica;
 use crate::ui::wait::WaitNotice;
 
 /// Interval between polls of the replicas.
@@ -132,8 +133,8 @@ impl Session {
     pub async fn wait_until_gone(&self, path: &str, limit: Duration, resume: &str) -> Result<(), Failure> {
         let pending = |replicas: &[Allocation]| {
             // Ignore replicas on unreachable nodes: waiting for them would never end.
-            let running = replicas.iter().filter(|replica| !replica.phase.is_terminal() && replica.current).count();
-            (running > 0).then(|| format!("{running} still running"))
+            let running = || replicas.iter().filter(|replica| !replica.phase.is_terminal() && replica.current);
+            blocking_replica(running()).map(|blocker| format!("{} still running; {blocker}", running().count()))
         };
         self.wait_for(path, limit, resume, pending).await
     }
@@ -142,8 +143,11 @@ impl Session {
     pub async fn wait_until_scaled(&self, path: &str, wanted: u32, limit: Duration, resume: &str) -> Result<(), Failure> {
         let pending = |replicas: &[Allocation]| {
             let ready = replicas.iter().filter(|replica| replica.desired_run && replica.ready).count();
-            let leaving = replicas.iter().filter(|replica| !replica.desired_run && !replica.phase.is_terminal() && replica.current).count();
-            (ready != wanted as usize || leaving > 0).then(|| format!("{ready} of {wanted} ready, {leaving} still stopping"))
+            let is_leaving = |replica: &&Allocation| !replica.desired_run && !replica.phase.is_terminal() && replica.current;
+            let leaving = replicas.iter().filter(is_leaving).count();
+            let awaited = replicas.iter().filter(|replica| (replica.desired_run && !replica.ready) || is_leaving(replica));
+            let blocker = blocking_replica(awaited).map(|blocker| format!("; {blocker}")).unwrap_or_default();
+            (ready != wanted as usize || leaving > 0).then(|| format!("{ready} of {wanted} ready, {leaving} still stopping{blocker}"))
         };
         self.wait_for(path, limit, resume, pending).await
     }

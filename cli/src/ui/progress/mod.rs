@@ -43,17 +43,27 @@ impl Progress {
     }
 
     /// Formats the deployment's status and the replica that it is waiting for, preferring one with a problem.
-    fn status_line(&self) -> String {
+    pub fn status_line(&self) -> String {
         let headline = headline(&self.deployment);
         let unready = self.visible_replicas().into_iter().filter(|replica| !replica.ready && !self.deployment.phase.is_final());
-        match unready.min_by_key(|replica| problem(replica).is_none()) {
-            Some(replica) => {
-                let state = replica.reason.as_ref().map_or_else(|| stage(replica).to_owned(), reason_text);
-                format!("{headline}; {}: {state}", replica.name)
-            }
+        // Once the new replicas are ready, a deployment waits for the replaced ones to exit.
+        let stopping = self.replicas.iter().filter(|replica| replica.phase == Phase::Stopping && !self.deployment.phase.is_final());
+        match blocking_replica(unready).or_else(|| blocking_replica(stopping)) {
+            Some(blocker) => format!("{headline}; {blocker}"),
             None => headline,
         }
     }
+}
+
+/// Names the replica that holds up a wait, with its state. A replica with a problem is preferred.
+pub fn blocking_replica<'a>(awaited: impl Iterator<Item = &'a Allocation>) -> Option<String> {
+    let replica = awaited.min_by_key(|replica| problem(replica).is_none())?;
+    let state = match &replica.reason {
+        _ if !replica.desired_run && problem(replica).is_none() => format!("release {} is stopping", replica.release),
+        Some(reason) => reason_text(reason),
+        None => stage(replica).to_owned(),
+    };
+    Some(format!("{}: {state}", replica.name))
 }
 
 /// Returns a one-word status of a replica.
@@ -341,6 +351,13 @@ mod tests {
         };
         assert_eq!(progress.status_line(), "shop/dev/web release 2: 1/2 ready; web-1: starting");
         assert_eq!(elapsed(&progress.deployment, Timestamp(5_400), Paint(false)), "    4s");
+    }
+
+    #[test]
+    fn status_line_names_an_old_replica_that_is_slow_to_stop() {
+        let old = Allocation { desired_run: false, ..allocation(0, 1, Phase::Stopping, false) };
+        let progress = Progress { deployment: deployment(DeploymentPhase::Health, 2), replicas: vec![allocation(0, 2, Phase::Running, true), old] };
+        assert_eq!(progress.status_line(), "shop/dev/web release 2: 2/2 ready; web-0: release 1 is stopping");
     }
 
     #[test]
