@@ -47,7 +47,7 @@ export function Tabs<T extends string>({ label, options, value, onChange, childr
   };
   return (
     <div className="min-w-0">
-      <div ref={list} role="tablist" aria-label={label} onKeyDown={onKeyDown} className="relative mb-4 flex overflow-x-auto shadow-[inset_0_-1px_var(--line)]">
+      <div ref={list} role="tablist" aria-label={label} onKeyDown={onKeyDown} className="scroll-fade relative mb-4 flex overflow-x-auto shadow-[inset_0_-1px_var(--line)]">
         {options.map((option, at) => (
           <button
             key={option.value}

@@ -27,7 +27,7 @@ function Value({ field, value, className }: { field: string; value?: string | nu
   // `wrap-anywhere` lets a column shrink to one character, so short values do not use it.
   const wrap = text.length > 16 ? "wrap-anywhere" : "";
   return (
-    <div className="min-w-16">
+    <div className={wrap ? "min-w-32" : "min-w-16"}>
       <code className={`rounded box-decoration-clone px-1 py-0.5 text-xs ${wrap} ${className}`}>{text}</code>
     </div>
   );

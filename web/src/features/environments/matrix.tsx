@@ -31,7 +31,7 @@ export function Matrix({ project, environments }: { project: string; environment
   return (
     <Card flush title={project} actions={environments.length > 1 && <CompareForm project={project} environments={environments} />} footer={truncated && "Only the first 100 workloads of each environment are shown."}>
       {/* biome-ignore lint/a11y/noNoninteractiveTabindex: A scrollable region must be reachable by keyboard. */}
-      <section className="relative overflow-x-auto -outline-offset-2" tabIndex={0} aria-label={`Environments of ${project}`}>
+      <section className="scroll-fade relative overflow-x-auto -outline-offset-2" tabIndex={0} aria-label={`Environments of ${project}`}>
         <table className="w-full table-fixed text-left text-sm" style={{ minWidth: `${6.5 + 8.5 * environments.length}rem` }}>
           <caption className="sr-only">Releases of {project} by environment</caption>
           <thead className="bg-subtle">

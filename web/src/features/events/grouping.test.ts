@@ -85,6 +85,7 @@ test("a successful backup does not hide an earlier failure", () => {
 test("the tone follows the outcome, not the kind alone", () => {
   const entries: Entry[] = [[0, "copy_exited", "a-0", "exited with status 0 after 1s"], [0, "run_ended", "a", "run 1 failed"], [0, "backup", "a", "backed up: failed.txt"], [0, "deployment_paused", "a", "deployment of release 1 resumed"]];
   expect(toEvents(entries).map(eventTone)).toEqual(["idle", "bad", "good", "busy"]);
+  expect(toEvents([[0, "certificate_failed", "a", "certificate order failed"]]).map(eventTone)).toEqual(["bad"]);
 });
 
 test("an environment's filter excludes environments with a longer name", () => {
