@@ -1,9 +1,10 @@
 //! The engine that builds images: a private `dockerd` that lives for one build.
 //!
 //! Its containers run in a user namespace, so every user in a Dockerfile step, including root, is unprivileged on the
-//! host. It has its own mounts, network and cgroups, and persists only images. It therefore needs no clean shutdown and
-//! is simply killed.
+//! host. It has its own mounts, network and cgroups, and persists only images and build caches. It therefore needs no
+//! clean shutdown and is simply killed.
 
+use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io;
 use std::os::fd::AsRawFd as _;
@@ -11,9 +12,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use optimus_common::BuildId;
 use optimus_common::env::Env;
 use optimus_common::protocol::BuildJob;
+use optimus_common::{BuildId, Name};
 use optimus_host::open_files;
 use optimus_runner::StartFile;
 use serde_json::json;
@@ -38,6 +39,9 @@ const IMAGES: &str = "/run/optimus/images";
 /// engine starts its own.
 const CONTAINERD: &str = "/run/containerd";
 const SOCKET: &str = "socket";
+/// Address and subnet of the bridge that connects the steps to the engine's network. Like [`RESOLVER`], it is from a
+/// range that no real host uses.
+const BRIDGE: &str = "198.18.1.1/24";
 /// Name of the engine's run directory, beside those of the build steps.
 const RUN: &str = "dockerd";
 const ATTEMPT: u32 = 1;
@@ -51,7 +55,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// A running image engine.
 pub struct ImageEngine {
     pub engine: Engine,
-    /// Egress for the engine's own downloads, such as those of `ADD`.
+    /// Egress for the steps and for the engine's own downloads, such as those of `ADD`.
     pub egress: Option<EgressSockets>,
     /// The engine's socket is reached through this descriptor, so it must stay open.
     pub dir: File,
@@ -75,8 +79,8 @@ pub(super) async fn start(builds: &Arc<Builds>, job: &BuildJob, log: &BuildLogWr
     };
     let (this, job_clone) = (builds.clone(), job.clone());
     let (isolation, engine_egress) = blocking(move || EngineIsolation::make(&this, &job_clone)).await?;
-    let (this, id, env) = (builds.clone(), job.id, log.env.clone());
-    let run = blocking(move || launch(&this, id, &isolation, images, images_guard, &env)).await?;
+    let (this, id, project, env) = (builds.clone(), job.id, job.key.project.clone(), log.env.clone());
+    let run = blocking(move || launch(&this, id, &isolation, project_dir(&images, &project)?, images_guard, &env)).await?;
 
     let dir = File::open(builds.dir_of(id).join(sandbox::ENGINE))?;
     let socket = PathBuf::from(format!("/proc/self/fd/{}/{SOCKET}", dir.as_raw_fd()));
@@ -97,6 +101,20 @@ pub(super) async fn start(builds: &Arc<Builds>, job: &BuildJob, log: &BuildLogWr
     let output = logs::last_lines(&builds.dir_of(id).join(RUN), ATTEMPT).unwrap_or_default();
     let output = output[output.len().saturating_sub(ERROR_LINES)..].join("; ");
     Err(ExecuteError::NodeFault(format!("the image build engine did not become ready: {reason}; output: {output}")))
+}
+
+/// Creates the directory for a project's images and layers. Projects must not share layers: BuildKit reuses a step's
+/// layer whatever its cache mounts contained, so one project could plant files in another's image. Blocking.
+fn project_dir(images: &Path, project: &Name) -> io::Result<PathBuf> {
+    // Earlier releases kept the layers of all projects here.
+    let first = dynamic_user::IMAGE_BUILD_UIDS.0;
+    match fs::remove_dir_all(images.join(format!("{first}.{first}"))) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+        _ => {}
+    }
+    let dir = images.join(format!("project.{project}"));
+    make_dir(&dir)?;
+    Ok(dir)
 }
 
 /// The engine's cgroups and network. They are created before it starts, so that killing the build finds everything.
@@ -145,7 +163,8 @@ fn launch(
     // Any non-root user works: it only selects the ID range in the subordinate ID files.
     let nobody = users::by_name("nobody")?.ok_or_else(|| ExecuteError::NodeFault("user `nobody` does not exist on this node".into()))?;
     let (first, count) = dynamic_user::IMAGE_BUILD_UIDS;
-    // Without a bridge, dockerd deletes `docker0`. The host's is safe, because this is another network namespace.
+    // The bridge exists only in the engine's network namespace, where every address is local. The steps' connections
+    // therefore end at the egress proxy without any forwarding or firewall rules.
     let config = json!({
         "hosts": [format!("unix://{ENGINE_MOUNT}/{SOCKET}")],
         "data-root": IMAGES,
@@ -154,7 +173,8 @@ fn launch(
         "userns-remap": format!("{}:{}", nobody.uid, nobody.gid),
         "cgroup-parent": format!("/{}", isolation.steps.path().trim_start_matches('/')),
         "exec-opts": ["native.cgroupdriver=cgroupfs"],
-        "bridge": "none",
+        "bip": BRIDGE,
+        "dns": [RESOLVER.to_string()],
         "iptables": false,
         "ip6tables": false,
         "ip-forward": false,
@@ -177,12 +197,20 @@ fn launch(
     if let Ok(target) = fs::canonicalize("/etc/resolv.conf") {
         binds.push((engine_dir.join("resolv.conf"), target));
     }
-    let path = ("PATH".to_owned(), default_path().to_owned());
+    let dockerd = builds.config.settings.dockerd.as_deref().unwrap_or(Path::new("dockerd"));
+    let path = match dockerd.parent().filter(|dir| dir.is_absolute()) {
+        Some(dir) => format!("{}:{}", dir.display(), default_path()),
+        None => default_path().to_owned(),
+    };
+    // For `ADD` of a repository, BuildKit would run Git as the host's root, outside the build's limits.
+    fs::write(engine_dir.join("empty"), "")?;
+    let git_programs: BTreeSet<PathBuf> = path.split(':').filter_map(|dir| fs::canonicalize(Path::new(dir).join("git")).ok()).collect();
+    binds.extend(git_programs.into_iter().map(|git| (engine_dir.join("empty"), git)));
     let start = StartFile {
         alloc: id.to_string(),
         attempt: ATTEMPT,
-        argv: ["dockerd", "--config-file", &format!("{ENGINE_MOUNT}/config")].map(str::to_owned).to_vec(),
-        env: builds.config.settings.env.clone().into_iter().chain([path]).collect(),
+        argv: vec![dockerd.display().to_string(), "--config-file".to_owned(), format!("{ENGINE_MOUNT}/config")],
+        env: builds.config.settings.env.clone().into_iter().chain([("PATH".to_owned(), path)]).collect(),
         cwd: "/".into(),
         cgroup_procs: isolation.group.procs_files(),
         cgroup_kill: isolation.group.kill_file(),

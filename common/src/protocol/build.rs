@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 use super::Blob;
 use crate::artifact::Digest;
 use crate::ids::{BuildId, WorkloadKey};
+use crate::secret::SecretValue;
 use crate::spec::build::BuildPlan;
 use crate::units::Bytes;
 
@@ -73,6 +74,21 @@ pub struct BuildJob {
     /// The addresses (`host:port`) of the control plane's servers, which the steps must not reach.
     #[serde(default)]
     pub servers: Vec<String>,
+    #[serde(default)]
+    pub base_images: BaseImagePull,
+}
+
+/// How the base images of a Dockerfile are pulled, from the workload's `container` settings.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct BaseImagePull {
+    /// Whether to pull images that the node already has.
+    pub always: bool,
+    /// The name of a registry login on the node.
+    pub auth: Option<String>,
+    /// The value of the secret in `container.auth_secret`.
+    #[serde(serialize_with = "crate::secret::sent")]
+    pub secret: Option<SecretValue>,
 }
 
 /// A progress update from a build. The last update is the result.

@@ -8,14 +8,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use optimus_common::api::v1::BuildPhase;
-use optimus_common::protocol::{BuildFailure, BuildJob, BuildProduct, BuildRequest, BuildUpdate};
+use optimus_common::protocol::{BaseImagePull, BuildFailure, BuildJob, BuildProduct, BuildRequest, BuildUpdate};
+use optimus_common::spec::PullPolicy;
 use optimus_common::{BuildId, NodeId, Reason};
 use optimus_core::builds;
-use optimus_core::state::{ApplyResult, Build, BuildStep, Command};
+use optimus_core::state::{ApplyResult, Build, BuildStep, Command, State};
 use tokio::task::{JoinError, JoinSet};
 
 use super::driver::{LeaderTask, NextPass, Wake};
 use crate::agent_calls::{AgentCallError, AgentCalls};
+use crate::identity::SecretBox;
 use crate::store::Store;
 
 /// Maximum and minimum time between passes. Every state change triggers a pass.
@@ -27,14 +29,15 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Commits the build decisions and runs one job for each build in progress.
 pub struct BuildTask {
     agents: Arc<dyn AgentCalls>,
+    secrets: Arc<dyn SecretBox>,
     jobs: JoinSet<(BuildId, NodeId)>,
     /// The builds that a job is following.
     requested: BTreeSet<(BuildId, NodeId)>,
 }
 
 impl BuildTask {
-    pub fn new(agents: Arc<dyn AgentCalls>) -> Self {
-        BuildTask { agents, jobs: JoinSet::new(), requested: BTreeSet::new() }
+    pub fn new(agents: Arc<dyn AgentCalls>, secrets: Arc<dyn SecretBox>) -> Self {
+        BuildTask { agents, secrets, jobs: JoinSet::new(), requested: BTreeSet::new() }
     }
 }
 
@@ -53,7 +56,7 @@ impl LeaderTask for BuildTask {
         }
         for (node, build) in decision.work {
             if self.requested.insert((build.id, node)) {
-                self.jobs.spawn(drive_build(store.clone(), self.agents.clone(), node, build));
+                self.jobs.spawn(drive_build(store.clone(), self.agents.clone(), self.secrets.clone(), node, build));
             }
         }
         NextPass::by_deadline(decision.wake_at, store.env.clock.now(), MIN_POLL_INTERVAL, MAX_POLL_INTERVAL)
@@ -84,7 +87,13 @@ impl LeaderTask for BuildTask {
 }
 
 /// Follows a build until it ends or is no longer assigned to `node`, and commits everything the agent reports.
-async fn drive_build(store: Store, agents: Arc<dyn AgentCalls>, node: NodeId, build: Arc<Build>) -> (BuildId, NodeId) {
+async fn drive_build(
+    store: Store,
+    agents: Arc<dyn AgentCalls>,
+    secrets: Arc<dyn SecretBox>,
+    node: NodeId,
+    build: Arc<Build>,
+) -> (BuildId, NodeId) {
     let id = build.id;
     let mut applied = store.applied();
     let unassigned = async {
@@ -100,14 +109,14 @@ async fn drive_build(store: Store, agents: Arc<dyn AgentCalls>, node: NodeId, bu
             // An agent that misses this message stops automatically once no server requests the build.
             let _ = agents.build(node, BuildRequest::Stop(id)).await;
         }
-        () = request_until_done(&store, &*agents, node, &build) => {}
+        () = request_until_done(&store, &*agents, &*secrets, node, &build) => {}
     }
     (id, node)
 }
 
-async fn request_until_done(store: &Store, agents: &dyn AgentCalls, node: NodeId, build: &Build) {
+async fn request_until_done(store: &Store, agents: &dyn AgentCalls, secrets: &dyn SecretBox, node: NodeId, build: &Build) {
     loop {
-        let step = match stream_updates(store, agents, node, build).await {
+        let step = match stream_updates(store, agents, secrets, node, build).await {
             Ok(BuildUpdate::Done(BuildProduct { artifact, image })) => BuildStep::Succeed { node, artifact, image },
             Ok(BuildUpdate::Failed(BuildFailure { why, last_lines })) => {
                 BuildStep::Fail { reason: Reason::BuildFailed { why, last_lines } }
@@ -127,11 +136,35 @@ async fn request_until_done(store: &Store, agents: &dyn AgentCalls, node: NodeId
     }
 }
 
+/// Returns the pull settings of the first workload that waits for a Dockerfile build. The secret is decrypted for each
+/// request, so that it is never stored with the build.
+fn base_image_pull(state: &State, secrets: &dyn SecretBox, build: &Build) -> Result<BaseImagePull, String> {
+    let release = build.wanted_by.iter().find_map(|key| {
+        let held = state.held_deployment(state.workload(key)?).filter(|held| held.build == Some(build.id))?;
+        state.release(key, held.release)
+    });
+    let container = release.and_then(|release| release.spec.container()).filter(|_| build.plan.dockerfile.is_some());
+    let (Some(release), Some(container)) = (release, container) else { return Ok(BaseImagePull::default()) };
+    let open = |name: &String| {
+        let (key, version) = state.secret_of(release, name).ok_or_else(|| format!("secret {name} in `container.auth_secret` is not set"))?;
+        secrets.open(state, &key, version).map_err(|error| format!("failed to decrypt secret {name}: {error}"))
+    };
+    let secret = container.auth_secret.as_ref().map(open).transpose()?;
+    Ok(BaseImagePull { always: container.pull == PullPolicy::Always, auth: container.auth.clone(), secret })
+}
+
 /// Requests the build and commits its progress. Returns the last update received before the stream ended.
-async fn stream_updates(store: &Store, agents: &dyn AgentCalls, node: NodeId, build: &Build) -> Result<BuildUpdate, AgentCallError> {
+async fn stream_updates(
+    store: &Store,
+    agents: &dyn AgentCalls,
+    secrets: &dyn SecretBox,
+    node: NodeId,
+    build: &Build,
+) -> Result<BuildUpdate, AgentCallError> {
     let Build { id, key, source, dir, plan, .. } = build;
     let servers = store.state().servers.values().flat_map(|server| [server.address.clone(), server.api.clone()]).collect();
-    let job = BuildJob { id: *id, key: key.clone(), source: *source, dir: dir.clone(), plan: (**plan).clone(), servers };
+    let base_images = base_image_pull(&store.state(), secrets, build).map_err(AgentCallError::Refused)?;
+    let job = BuildJob { id: *id, key: key.clone(), source: *source, dir: dir.clone(), plan: (**plan).clone(), servers, base_images };
     let mut updates = agents.build(node, BuildRequest::Make(Box::new(job))).await?;
     let mut last = BuildUpdate::Step(0);
     while let Some(update) = updates.recv().await {

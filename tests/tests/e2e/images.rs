@@ -3,16 +3,21 @@
 
 use std::fs;
 use std::net::TcpListener;
+use std::path::Path;
 use std::process::Command;
 
 use optimus_tests::harness::{Sandbox, http_get, port_of, wait_for};
 use serde_json::Value;
 
-use crate::engine::{Engine, IMAGE};
+use crate::engine::{Engine, IMAGE, Registry};
 use crate::support::host_address;
 
 /// The agent's index among the sandbox's processes.
 const AGENT: usize = 1;
+/// A `dockerd` that is new enough to build with BuildKit, which the system's may not be.
+const NEW_DOCKERD: &str = "/opt/optimus-test/dockerd";
+/// The end of a Dockerfile whose image serves its own files.
+const SERVE: &str = "CMD [\"httpd\", \"-f\", \"-p\", \"8080\", \"-h\", \"/\"]\n";
 
 /// Starts or restarts the agent with the given engine.
 fn start_agent(sandbox: &mut Sandbox, engine: &Engine, ports: u16) {
@@ -26,16 +31,42 @@ fn start_agent(sandbox: &mut Sandbox, engine: &Engine, ports: u16) {
     sandbox.start_command("agent", agent);
 }
 
-/// Starts a single-node cluster and waits until the node has detected the engine.
 fn cluster(engine: &Engine, ports: u16) -> Sandbox {
+    cluster_with_config(engine, ports, "")
+}
+
+/// Returns the node configuration that selects [`NEW_DOCKERD`].
+fn buildkit_config() -> String {
+    assert!(Path::new(NEW_DOCKERD).exists(), "{NEW_DOCKERD} is missing; run scripts/setup languages to install it");
+    format!("[build]\ndockerd = {NEW_DOCKERD:?}\n")
+}
+
+/// Starts a single-node cluster with the given `node.toml` and waits until the node has detected the engine.
+fn cluster_with_config(engine: &Engine, ports: u16, config: &str) -> Sandbox {
     let mut sandbox = Sandbox::new();
     sandbox.server();
+    fs::create_dir_all(sandbox.path("agent")).unwrap();
+    fs::write(sandbox.path("agent").join("node.toml"), config).unwrap();
     start_agent(&mut sandbox, engine, ports);
     wait_for("the node to know its engine", || {
         let nodes = sandbox.run(&["nodes", "--json"]).json();
         nodes["items"][0]["attributes"].as_object()?.keys().any(|key| key.contains("docker")).then_some(())
     });
     sandbox
+}
+
+/// Deploys a directory whose image serves HTTP on port 8080. `settings` are further lines of its project file.
+fn deploy_image(sandbox: &Sandbox, name: &str, settings: &str, files: &[(&str, &str)]) {
+    let file = format!("name = \"{name}\"\nport = \"auto\"\ncontainer.ports.http = 8080\n{settings}\n");
+    let dir = sandbox.project(name, &[files, &[("optimus.toml", file.as_str())]].concat());
+    sandbox.run(&["deploy", dir.to_str().unwrap()]).expect(0);
+}
+
+/// Returns a file of the image that a service runs, or `None` if the image has no such file.
+fn served_file(sandbox: &Sandbox, name: &str, path: &str) -> Option<String> {
+    let (status, body) = http_get(port_of(&sandbox.ready_replicas(name, 1)[0]), path).unwrap();
+    assert!(matches!(status, 200 | 404), "{path}: {status}");
+    (status == 200).then_some(body)
 }
 
 /// The newest build's id.
@@ -95,16 +126,133 @@ fn directory_with_a_dockerfile_is_built_and_serves_requests() {
     assert_eq!(http_get(port_of(&sandbox.ready_replicas("plain", 1)[0]), "/index.html").unwrap().1, "built\n");
 }
 
+#[test]
+fn dockerfile_gets_its_arguments_target_and_context() {
+    check_arguments_target_and_context("");
+}
+
+#[test]
+fn buildkit_gets_the_arguments_target_and_context() {
+    check_arguments_target_and_context(&buildkit_config());
+}
+
+fn check_arguments_target_and_context(config: &str) {
+    let engine = Engine::new();
+    let sandbox = cluster_with_config(&engine, 50, &format!("{config}[build.env]\nMIRROR = \"node\"\nFLAVOUR = \"node\"\n"));
+    let text = format!(
+        "# syntax=docker/dockerfile:1\nARG BASE=missing\nFROM --platform=$BUILDPLATFORM $BASE AS runtime\n\
+         ARG MIRROR\nARG FLAVOUR=default\nARG TARGETPLATFORM\nRUN echo $MIRROR $FLAVOUR $TARGETPLATFORM > /args\nCOPY . /app\n{SERVE}\
+         FROM runtime\nRUN false\n"
+    );
+    let build = |file: &str| {
+        format!("build = {{ dockerfile = \"{file}\", target = \"runtime\", args = {{ BASE = \"{IMAGE}\", FLAVOUR = \"a b\" }} }}")
+    };
+    let files = [
+        ("Dockerfile", text.as_str()),
+        (".dockerignore", "*.key\n!public.key\n"),
+        ("other.Dockerfile", text.as_str()),
+        ("other.Dockerfile.dockerignore", "public.key\n"),
+        ("secret.key", "secret"),
+        ("public.key", "public"),
+    ];
+    deploy_image(&sandbox, "web", &build("Dockerfile"), &files);
+    let platform = engine.docker(&["version", "--format", "{{.Server.Os}}/{{.Server.Arch}}"]);
+    assert_eq!(served_file(&sandbox, "web", "/args"), Some(format!("node a b {platform}\n")));
+    let keys = |name: &str| ["/app/secret.key", "/app/public.key"].map(|path| served_file(&sandbox, name, path));
+    assert_eq!(keys("web"), [None, Some("public".to_owned())]);
+    deploy_image(&sandbox, "other", &build("other.Dockerfile"), &files);
+    assert_eq!(keys("other"), [Some("secret".to_owned()), None]);
+}
+
+#[test]
+fn buildkit_builds_mounts_heredocs_and_links() {
+    let engine = Engine::new();
+    let sandbox = cluster_with_config(&engine, 50, &buildkit_config());
+    let text = format!(
+        "# syntax=docker/dockerfile:1\nFROM {IMAGE}\nCOPY --link --chmod=750 x /www/x\n\
+         RUN --mount=type=cache,target=/cache --mount=type=bind,target=/src --mount=type=tmpfs,target=/scratch <<EOF\n\
+         cat /src/x >> /cache/seen\ncat /cache/seen > /seen\ntouch /scratch/file\n\
+         cat /proc/self/uid_map > /who\nls -ln /www/x >> /who\nprintf 'step %s\\n' output\nEOF\n{SERVE}"
+    );
+    let deploy = |name: &str, x: &str| {
+        deploy_image(&sandbox, name, "build = { dockerfile = \"Dockerfile\" }", &[("Dockerfile", text.as_str()), ("x", x)]);
+    };
+    let seen = |name: &str| served_file(&sandbox, name, "/seen").unwrap();
+    deploy("web", "1");
+    assert_eq!(served_file(&sandbox, "web", "/www/x").as_deref(), Some("1"));
+    let who = served_file(&sandbox, "web", "/who").unwrap();
+    let words: Vec<&str> = who.split_whitespace().collect();
+    assert_eq!((words[1], words[3], words[5]), ("2013265920", "-rwxr-x---", "0"), "{who}");
+    assert_eq!(served_file(&sandbox, "web", "/scratch/file"), None);
+    let log = sandbox.run(&["builds", "web"]).expect(0).all();
+    assert!(["BuildKit", "COPY --link", " step output", " DONE "].iter().all(|part| log.contains(part)), "{log}");
+    let id = newest_build_id(&sandbox);
+    wait_for("the build to be cleaned up", || leftovers(&sandbox, &id).is_empty().then_some(()));
+
+    // A cache mount is kept between the builds of one workload, and hidden from other workloads.
+    deploy("other", "2");
+    assert_eq!(seen("other"), "2");
+    deploy("web", "3");
+    wait_for("the release that was built from the cache", || {
+        let replicas = sandbox.ready_replicas("web", 1);
+        (http_get(port_of(&replicas[0]), "/seen").ok()?.1 == "13").then_some(())
+    });
+}
+
+#[test]
+fn buildkit_failures_name_their_cause() {
+    let engine = Engine::new();
+    let sandbox = cluster_with_config(&engine, 50, &buildkit_config());
+    for (name, instruction, expected) in [
+        ("step", "RUN printf 'last %s' words; exit 3", "last words"),
+        ("git", "ADD http://127.0.0.1:9/x.git /x", "Git repository is not supported"),
+        ("host", "RUN --network=host true", "cannot use the host's network"),
+        ("secret", "RUN --mount=type=secret,id=a true", "Dockerfile line 2"),
+    ] {
+        let dir = sandbox.project(name, &[("Dockerfile", &format!("FROM {IMAGE}\n{instruction}\n"))]);
+        let output = sandbox.run(&["deploy", dir.to_str().unwrap()]).expect(6).all();
+        assert!(output.contains(expected), "{output}");
+    }
+}
+
+#[test]
+fn private_base_image_is_pulled_with_the_secret() {
+    let mut engine = Engine::new();
+    let registry = Registry::new(&engine.bridge_ip);
+    engine.stop();
+    engine.trust = Some(registry.ca.clone());
+    engine.start();
+    let base = registry.push(&engine, "shop/base:1", "current");
+    engine.import_with(&base, "outdated");
+    let sandbox = cluster(&engine, 50);
+    let login = sandbox.path("login");
+    fs::write(&login, format!("{}:{}", Registry::USER, Registry::PASSWORD)).unwrap();
+    sandbox.run(&["secret", "set", "shop/prod/LOGIN", "--file", login.to_str().unwrap()]).expect(0);
+    let settings = "project = \"shop\"\nbuild = { dockerfile = \"Dockerfile\" }\ncontainer.pull = \"always\"\ncontainer.auth_secret = \"LOGIN\"";
+    deploy_image(&sandbox, "web", settings, &[("Dockerfile", &format!("FROM {base}\n{SERVE}"))]);
+    assert_eq!(served_file(&sandbox, "web", "/mark").as_deref(), Some("current"));
+    assert!(!sandbox.run(&["builds", "web"]).expect(0).all().contains(Registry::PASSWORD));
+}
+
 /// A build step that tries to exceed the process limit and records whether it could.
 const LIMITED: &str =
     "RUN (n=0; while test $n -lt 1100; do sleep 60 & n=$((n + 1)); done; echo free > /processes) || echo limited > /processes\n";
 
-/// Dials only this test's own listener, at two addresses of the host. The unit test of the egress proxy covers the
-/// metadata addresses.
 #[test]
 fn the_steps_of_a_dockerfile_are_limited_and_do_not_reach_the_host() {
+    check_step_isolation("");
+}
+
+#[test]
+fn buildkit_steps_are_limited_and_do_not_reach_the_host() {
+    check_step_isolation(&buildkit_config());
+}
+
+/// Dials only this test's own listener, at two addresses of the host. The unit test of the egress proxy covers the
+/// metadata addresses.
+fn check_step_isolation(config: &str) {
     let engine = Engine::new();
-    let sandbox = cluster(&engine, 50);
+    let sandbox = cluster_with_config(&engine, 50, config);
     let host = TcpListener::bind("0.0.0.0:0").unwrap();
     host.set_nonblocking(true).unwrap();
     let port = host.local_addr().unwrap().port();
@@ -130,7 +278,7 @@ fn the_steps_of_a_dockerfile_are_limited_and_do_not_reach_the_host() {
     // The builder itself cannot fetch from the host either.
     let dir = sandbox.project("thief", &[("Dockerfile", &format!("FROM {IMAGE}\nADD http://{host_ip}:{port}/x /x\n"))]);
     let out = sandbox.run(&["deploy", dir.to_str().unwrap()]);
-    assert!(out.code != 0 && out.all().contains("ADD failed"), "{}", out.all());
+    assert!(out.code != 0 && out.all().contains(&format!("Get \"http://{host_ip}:{port}/x\"")), "{}", out.all());
     assert!(host.accept().is_err(), "the builder must not connect to the host");
 }
 

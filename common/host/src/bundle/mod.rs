@@ -5,11 +5,12 @@
 //! accepts only this format.
 
 mod contents;
+mod edit;
 mod pack;
 mod tar;
 mod unpack;
 
-use std::io::{self, Read as _};
+use std::io;
 use std::path::PathBuf;
 
 use optimus_common::artifact::Digest;
@@ -17,11 +18,9 @@ use optimus_common::units::Bytes;
 use sha2::Digest as _;
 
 pub use contents::read_contents;
+pub use edit::{FoundFile, find_file, write_tar_with_edit};
 pub use pack::{FileSelection, PackOptions, PackedBundle, pack};
 pub use unpack::{DEPTH_MAX, RATIO_MAX, UnpackLimits, unpack};
-
-/// Maximum size of a file that [`write_tar_with_edit`] edits.
-const EDITED_FILE_MAX: u64 = 1 << 20;
 
 /// The targets that symbolic links in a bundle may have.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -98,38 +97,6 @@ pub fn compute_digest(mut reader: impl io::Read) -> io::Result<(Digest, Bytes)> 
 /// Decompresses a bundle to a plain tar, for tools that cannot read zstd. Blocking.
 pub fn write_tar(bundle: impl io::Read, out: &mut impl io::Write) -> io::Result<()> {
     io::copy(&mut zstd::Decoder::new(bundle)?, out).map(drop)
-}
-
-/// Like [`write_tar`], but applies `change` to the text of the file at `path`. A file that is not UTF-8 or is larger
-/// than 1 MiB is left unchanged. Blocking.
-pub fn write_tar_with_edit(
-    bundle: impl io::Read,
-    out: &mut impl io::Write,
-    path: &str,
-    mut change: impl FnMut(String) -> String,
-) -> io::Result<()> {
-    let mut reader = zstd::Decoder::new(bundle)?;
-    while let Some(mut entry) = tar::read_header(&mut reader)? {
-        let tar::Kind::File { size, executable } = entry.kind else {
-            tar::write_header(out, &entry)?;
-            continue;
-        };
-        let written = if entry.path == path && size <= EDITED_FILE_MAX {
-            let mut bytes = Vec::new();
-            (&mut reader).take(size).read_to_end(&mut bytes)?;
-            let bytes = String::from_utf8(bytes).map_or_else(|other| other.into_bytes(), |text| change(text).into_bytes());
-            entry.kind = tar::Kind::File { size: bytes.len() as u64, executable };
-            tar::write_header(out, &entry)?;
-            out.write_all(&bytes)?;
-            bytes.len() as u64
-        } else {
-            tar::write_header(out, &entry)?;
-            io::copy(&mut (&mut reader).take(size), out)?
-        };
-        tar::skip_padding(&mut reader, size)?;
-        tar::pad(out, written)?;
-    }
-    tar::finish(out)
 }
 
 /// Compresses an externally produced tar into an artifact file and returns its digest and size. Blocking.

@@ -1,10 +1,13 @@
 //! Builds an image from a Dockerfile.
 //!
 //! ```text
-//! source ─► context ─► private engine (user, network, cgroups) ─► base images ─► steps ─► an archive that nodes load
+//! source ─► private engine (user, network, cgroups) ─► context ─► base images ─► steps ─► an archive that nodes load
 //! ```
-//! The steps share the network of an idle container, which has the same egress as any other build. Base images come
-//! from the node's own engine, which pulls them as usual.
+//! The engine and its steps have the same egress as any other build. Base images come from the node's own engine, which
+//! pulls them as usual.
+
+mod context;
+mod dockerignore;
 
 use std::fs::{self, File};
 use std::net::IpAddr;
@@ -13,18 +16,19 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use optimus_common::artifact::ARTIFACT_MAX;
 use optimus_common::protocol::{BuildFailure, BuildJob, BuildProduct, BuildUpdate, LAST_LINES_MAX, TEXT_MAX};
-use optimus_common::spec::build::{BuildNetwork, PLACEHOLDER_IMAGE};
+use optimus_common::spec::build::PLACEHOLDER_IMAGE;
 use optimus_common::units::Bytes;
 use optimus_host::bundle::{self, PackedBundle};
 use tokio::sync::watch;
 
+use self::context::BuildContext;
 use super::engine::{self, ImageEngine};
 use super::execute::{BuildLogWriter, ExecuteError, blocking, disk_is_full, upload_artifact};
-use super::{Builds, dockerfile, egress_proxy, sandbox};
+use super::{Builds, egress_proxy, sandbox};
 use crate::data_dir::make_dir;
-use crate::driver::container::build::{BuildError, build_image, save_image, start_network_holder};
+use crate::driver::container::build::{BuildError, Builder, ImageBuild, save_image};
+use crate::driver::container::engine::CALL_TIMEOUT;
 use crate::logs;
-use optimus_host::net::namespace::{EgressSockets, NetworkNamespace, RESOLVER};
 
 /// Limit on the engine's output. The rest is dropped, with a notice in the log.
 const OUTPUT_MAX: u64 = 8 << 20;
@@ -54,41 +58,39 @@ pub(super) async fn build(
     make_dir(&dir)?;
     sandbox::clear(&dir);
     let source = builds.config.artifacts.file(job.source).await.map_err(|error| ExecuteError::NodeFault(error.to_string()))?;
-    let context = dir.join(sandbox::CONTEXT);
-    let (this, to, path) = (builds.clone(), context.clone(), file.trim_start_matches("./").to_owned());
-    let bases = blocking(move || {
+    let this = builds.clone();
+    blocking(move || {
         this.sweep_caches();
-        let mut bases = Vec::new();
-        let change = |text: String| {
-            let (found, text) = dockerfile::bases(&text);
-            bases = found;
-            text
-        };
-        bundle::write_tar_with_edit(File::open(source.path())?, &mut File::create(to)?, &path, change)?;
-        Ok(bases)
-    });
-    let bases = bases.await?;
+        Ok(())
+    })
+    .await?;
 
-    let ImageEngine { engine, egress: egress_sockets, dir: _engine_dir } = Box::pin(engine::start(builds, job, log)).await?;
-    updates.send_replace(BuildUpdate::Step(1));
-    log.log_message(ATTEMPT - 1, &format!("$ docker build -f {file}"));
-    // The steps join this container's network even if they get no egress. It starts out empty.
-    let (holder, pid) = Box::pin(start_network_holder(&engine, &RESOLVER.to_string(), hosts())).await?;
-    let steps_egress = match plan.network {
-        BuildNetwork::None => None,
-        BuildNetwork::Internet => Some(blocking(move || Ok(NetworkNamespace::egress_for_pid(pid)?)).await?),
+    let ImageEngine { engine, egress, dir: _engine_dir } = Box::pin(engine::start(builds, job, log)).await?;
+    // An engine that was killed during a step leaves that step's container behind.
+    engine.call(CALL_TIMEOUT, |docker| async move { docker.prune_containers(None).await }).await.map_err(BuildError::from)?;
+    let version = engine.connection().map_err(BuildError::from)?.facts.version.clone();
+    let context_tar = dir.join(sandbox::CONTEXT);
+    let write_context = {
+        let (this, job, to, file, version) = (builds.clone(), job.clone(), context_tar.clone(), file.to_owned(), version.clone());
+        move || context::write(source.path(), &to, &file, &job, &this.config.settings.env, &version)
     };
+    let BuildContext { builder, dockerfile, bases, args, has_ignored_dockerfile } = blocking(write_context).await?;
+
+    updates.send_replace(BuildUpdate::Step(1));
+    let target = plan.target.as_ref().map(|target| format!(" --target {target}")).unwrap_or_default();
+    let builder_name = if builder == Builder::BuildKit { "BuildKit" } else { "classic builder" };
+    log.log_message(ATTEMPT - 1, &format!("$ docker build -f {file}{target}\nDocker Engine {version}, {builder_name}"));
+    if has_ignored_dockerfile {
+        log.log_message(ATTEMPT - 1, &format!("{dockerfile} is ignored but stays in the build context, so `COPY .` includes it"));
+    }
     let servers = job.servers.clone();
     let servers = blocking(move || Ok(sandbox::addresses(&servers))).await?;
     let (remark_dir, env) = (dir.clone(), log.env.clone());
     let remark = move |text: String| BuildLogWriter { dir: remark_dir.clone(), env: env.clone() }.log_message(u32::MAX - 1, &text);
-    let run_proxy = |egress_sockets: Option<EgressSockets>| {
-        let (servers, remark) = (servers.clone(), remark.clone());
-        async move {
-            match egress_sockets {
-                Some(egress_sockets) => egress_proxy::serve(egress_sockets, servers, remark).await.map_err(ExecuteError::from),
-                None => std::future::pending().await,
-            }
+    let run_proxy = async move {
+        match egress {
+            Some(egress) => egress_proxy::serve(egress, servers, remark).await.map_err(ExecuteError::from),
+            None => std::future::pending().await,
         }
     };
 
@@ -102,18 +104,21 @@ pub(super) async fn build(
             _ => {}
         }
     };
-    let network = format!("container:{holder}");
+    let hosts = hosts();
     let building = async {
+        let (node, all_images) = (&builds.config.container, bases.iter().map(|base| base.image.as_str()).collect::<Vec<_>>());
         for base in &bases {
-            write_log(&format!("{}: using the node's image, or pulling it if missing", base.image));
-            Box::pin(builds.config.container.copy_image_to(&base.image, &base.name, &engine)).await?;
+            let action = if job.base_images.always { "pulling" } else { "using the node's image, or pulling it if missing" };
+            write_log(&format!("{}: {action}", base.image));
+            Box::pin(node.pull_base_image(&base.image, &all_images, &job.base_images)).await?;
+            Box::pin(node.copy_image_to(&base.image, &base.name, &engine)).await?;
         }
-        build_image(&engine, &context, file, plan, &image, &network, write_log).await
+        let build = ImageBuild { builder, context: &context_tar, dockerfile: &dockerfile, args: &args, hosts: &hosts, plan, tag: &image };
+        Box::pin(build.run(&engine, write_log)).await
     };
     let built = tokio::select! {
         built = tokio::time::timeout(plan.timeout.as_duration(), building) => built,
-        Err(proxy_error) = run_proxy(egress_sockets) => return Err(proxy_error),
-        Err(proxy_error) = run_proxy(steps_egress) => return Err(proxy_error),
+        Err(proxy_error) = run_proxy => return Err(proxy_error),
         full = disk_is_full(log) => return Err(ExecuteError::NodeFault(full)),
     };
     let failed = |why: String| {

@@ -1,0 +1,213 @@
+//! Renders BuildKit's status messages as plain text, similar to `docker build --progress=plain`.
+//!
+//! A message is a `StatusResponse` of BuildKit's `control.proto`. Only the few fields named below are decoded.
+
+use std::collections::BTreeMap;
+
+// Fields of `StatusResponse`.
+const VERTEX: u64 = 1;
+const LOG: u64 = 3;
+const WARNING: u64 = 4;
+// Fields of `Vertex`, which is one build step. `DIGEST` is also the step's field in `VertexLog`.
+const DIGEST: u64 = 1;
+const NAME: u64 = 3;
+const CACHED: u64 = 4;
+const STARTED: u64 = 5;
+const COMPLETED: u64 = 6;
+const ERROR: u64 = 7;
+const LOG_TEXT: u64 = 4;
+const WARNING_TEXT: u64 = 3;
+// Fields of `Timestamp`.
+const SECONDS: u64 = 1;
+const NANOS: u64 = 2;
+
+/// Maximum number of steps that are shown.
+const STEPS_MAX: usize = 2000;
+/// Output without a line break is shown once it reaches this length.
+const LINE_MAX: usize = 8 << 10;
+
+/// The state of the steps that have been shown.
+#[derive(Default)]
+pub struct Progress {
+    steps: BTreeMap<Vec<u8>, Step>,
+}
+
+struct Step {
+    number: usize,
+    /// Output after the last line break.
+    partial: Vec<u8>,
+    /// BuildKit may report a step as completed several times, and as failed after that.
+    completed: bool,
+    failed: bool,
+}
+
+impl Progress {
+    /// Returns the lines to show for one status message.
+    pub fn render(&mut self, status: &[u8]) -> Vec<String> {
+        let (mut lines, status) = (Vec::new(), Message(status));
+        // A message may hold the start, the output and the end of one step, in any order.
+        status.all(VERTEX).for_each(|vertex| self.start(vertex, &mut lines));
+        status.all(LOG).for_each(|log| self.output(log, &mut lines));
+        status.all(VERTEX).for_each(|vertex| self.finish(vertex, &mut lines));
+        lines.extend(status.all(WARNING).map(|warning| format!("WARNING: {}", warning.text(WARNING_TEXT))));
+        lines
+    }
+
+    fn start(&mut self, vertex: Message<'_>, lines: &mut Vec<String>) {
+        let (digest, name) = (vertex.bytes(DIGEST), vertex.text(NAME));
+        let is_internal = name.starts_with("[internal]") || name == "copy /context /";
+        let is_shown = vertex.all(STARTED).next().is_some() && (!is_internal || !vertex.bytes(ERROR).is_empty());
+        if is_shown && self.steps.len() < STEPS_MAX && !self.steps.contains_key(digest) {
+            let number = self.steps.len() + 1;
+            lines.push(format!("#{number} {name}"));
+            self.steps.insert(digest.to_vec(), Step { number, partial: Vec::new(), completed: false, failed: false });
+        }
+    }
+
+    fn output(&mut self, log: Message<'_>, lines: &mut Vec<String>) {
+        let Some(step) = self.steps.get_mut(log.bytes(DIGEST)) else { return };
+        for piece in log.bytes(LOG_TEXT).split_inclusive(|byte| *byte == b'\n') {
+            step.partial.extend_from_slice(piece);
+            if piece.ends_with(b"\n") || step.partial.len() >= LINE_MAX {
+                lines.extend(step.take_line());
+            }
+        }
+    }
+
+    fn finish(&mut self, vertex: Message<'_>, lines: &mut Vec<String>) {
+        let (Some(step), Some(end)) = (self.steps.get_mut(vertex.bytes(DIGEST)), vertex.time(COMPLETED)) else { return };
+        lines.extend(step.take_line());
+        let error = vertex.text(ERROR);
+        if step.failed || (step.completed && error.is_empty()) {
+            return;
+        }
+        (step.completed, step.failed) = (true, !error.is_empty());
+        let result = match error.as_str() {
+            "" if vertex.number(CACHED) != 0 => "CACHED".to_owned(),
+            "" => format!("DONE {:.1}s", end - vertex.time(STARTED).unwrap_or(end)),
+            error if error.ends_with("context canceled") => "CANCELED".to_owned(),
+            error => format!("ERROR: {error}"),
+        };
+        lines.push(format!("#{} {result}", step.number));
+    }
+}
+
+impl Step {
+    fn take_line(&mut self) -> Option<String> {
+        let line = std::mem::take(&mut self.partial);
+        (!line.is_empty()).then(|| format!("#{} {}", self.number, String::from_utf8_lossy(&line).trim_end()))
+    }
+}
+
+/// An encoded protobuf message. Decoding stops at malformed data.
+#[derive(Clone, Copy)]
+struct Message<'m>(&'m [u8]);
+
+enum Value<'m> {
+    Number(u64),
+    Bytes(&'m [u8]),
+}
+
+impl<'m> Message<'m> {
+    fn values(self, field: u64) -> impl Iterator<Item = Value<'m>> {
+        let mut rest = self.0;
+        let fields = std::iter::from_fn(move || {
+            let key = read_varint(&mut rest)?;
+            let length = match key & 7 {
+                0 => return Some((key >> 3, Value::Number(read_varint(&mut rest)?))),
+                1 => 8,
+                2 => usize::try_from(read_varint(&mut rest)?).ok()?,
+                5 => 4,
+                _ => return None,
+            };
+            let (bytes, after) = rest.split_at_checked(length)?;
+            rest = after;
+            Some((key >> 3, Value::Bytes(bytes)))
+        });
+        fields.filter_map(move |(number, value)| (number == field).then_some(value))
+    }
+
+    fn all(self, field: u64) -> impl Iterator<Item = Message<'m>> {
+        self.values(field).filter_map(|value| if let Value::Bytes(bytes) = value { Some(Message(bytes)) } else { None })
+    }
+
+    fn bytes(self, field: u64) -> &'m [u8] {
+        self.all(field).next().map(|message| message.0).unwrap_or_default()
+    }
+
+    fn text(self, field: u64) -> String {
+        String::from_utf8_lossy(self.bytes(field)).into_owned()
+    }
+
+    fn number(self, field: u64) -> u64 {
+        if let Some(Value::Number(number)) = self.values(field).next() { number } else { 0 }
+    }
+
+    /// Returns a timestamp in seconds.
+    fn time(self, field: u64) -> Option<f64> {
+        self.all(field).next().map(|time| time.number(SECONDS) as f64 + time.number(NANOS) as f64 / 1e9)
+    }
+}
+
+fn read_varint(bytes: &mut &[u8]) -> Option<u64> {
+    let mut value = 0;
+    for shift in (0..64).step_by(7) {
+        let (byte, rest) = bytes.split_first()?;
+        *bytes = rest;
+        value |= u64::from(byte & 0x7f) << shift;
+        if byte & 0x80 == 0 {
+            return Some(value);
+        }
+    }
+    None
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use base64::Engine as _;
+    use base64::engine::general_purpose::STANDARD;
+
+    use super::*;
+
+    fn field(number: u64, bytes: &[u8]) -> Vec<u8> {
+        [&[((number << 3) | 2) as u8, bytes.len() as u8][..], bytes].concat()
+    }
+
+    fn vertex(name: &str, more: &[Vec<u8>]) -> Vec<u8> {
+        field(VERTEX, &[field(DIGEST, name.as_bytes()), field(NAME, name.as_bytes()), field(STARTED, b""), more.concat()].concat())
+    }
+
+    fn log(name: &str, text: &str) -> Vec<u8> {
+        field(LOG, &[field(DIGEST, name.as_bytes()), field(LOG_TEXT, text.as_bytes())].concat())
+    }
+
+    #[test]
+    fn messages_recorded_from_docker_26_are_rendered() {
+        let output = "Gl4KR3NoYTI1Njo3ZjQxY2M0ODA5NzEyNzQwNDU5NjM4OWQ3NjlhNjIwNTEzZmE4MmZkNWUyMTY1MWM3NGQ2YWViMDhlNGU0M2VkEgwIzMvA2QYQu4aXrgEYASIDaGkK";
+        let step = "CsEBCkdzaGEyNTY6N2Y0MWNjNDgwOTcxMjc0MDQ1OTYzODlkNzY5YTYyMDUxM2ZhODJmZDVlMjE2NTFjNzRkNmFlYjA4ZTRlNDNlZBJHc2hhMjU2OmNiNmVjNmE5\
+                    ZmEzZDQ5ZGUwYjhkOTAzMGNlMjUwOGRhMGI5OTlhZjRjYzlkOGI3Y2U5ODE3ZWRhNGIzZjQzMDIaEVsyLzJdIFJVTiBlY2hvIGhpKgwIy8vA2QYQ2ceIxQMyDAjM\
+                    y8DZBhCsvobUAQ==";
+        let status = [STANDARD.decode(output).unwrap(), STANDARD.decode(step).unwrap()].concat();
+        assert_eq!(Progress::default().render(&status), ["#1 [2/2] RUN echo hi", "#1 hi", "#1 DONE 0.5s"]);
+        for length in 0..status.len() {
+            assert!(Progress::default().render(&status[..length]).is_empty(), "a truncated message must be ignored");
+        }
+    }
+
+    #[test]
+    fn parallel_steps_keep_their_own_lines_and_results() {
+        let completed = || field(COMPLETED, b"");
+        let messages = [
+            [vertex("[internal] load", &[completed()]), vertex("a", &[]), vertex("b", &[])].concat(),
+            [log("a", "one\ntw"), log("b", "no line break"), log("a", "o\n")].concat(),
+            vertex("b", &[completed(), field(ERROR, b"exit code: 1")]),
+            vertex("a", &[completed(), field(ERROR, b"context canceled")]),
+            vertex("c", &[completed(), vec![(CACHED << 3) as u8, 1]]),
+            vertex("c", &[completed()]),
+        ];
+        let mut progress = Progress::default();
+        let lines: Vec<String> = messages.iter().flat_map(|message| progress.render(message)).collect();
+        assert_eq!(lines.join("|"), "#1 a|#2 b|#1 one|#1 two|#2 no line break|#2 ERROR: exit code: 1|#1 CANCELED|#3 c|#3 CACHED");
+    }
+}
