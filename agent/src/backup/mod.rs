@@ -44,7 +44,8 @@ use crate::driver::registry::RunRegistry;
 use crate::driver::{Run, exec_captured};
 use crate::isolation::CgroupRoot;
 use crate::network::ServerLink;
-use crate::node::config::AllowedDirectories;
+use crate::node::config::{AllowedDirectories, BackupSection};
+use crate::node::instance_role::InstanceRole;
 use crate::proxy::RunNetworks;
 use crate::runtime::Runtime;
 use crate::storage::config_files::ConfigFileRenderer;
@@ -69,6 +70,7 @@ pub struct Backups {
     hosted_dir: PathBuf,
     data_dir: PathBuf,
     directories: AllowedDirectories,
+    instance_role: Option<InstanceRole>,
     cgroups: Option<CgroupRoot>,
     requests: Mutex<BTreeMap<RunId, TrackedRequest>>,
     link: watch::Sender<Option<ServerLink>>,
@@ -131,7 +133,8 @@ async fn blocking<T: Send + 'static>(staging: &Staging, work: fn(&Staging) -> io
 }
 
 impl Backups {
-    pub fn new(data_dir: &Path, volumes_dir: &Path, cgroup_owner: &str, directories: AllowedDirectories) -> Arc<Self> {
+    pub fn new(data_dir: &Path, volumes_dir: &Path, cgroup_owner: &str, config: BackupSection) -> Arc<Self> {
+        let BackupSection { directories, instance_role } = config;
         // The driver has already warned if there are no cgroups.
         let cgroups = CgroupRoot::open(cgroup_owner).ok();
         if let Some(root) = &cgroups {
@@ -147,6 +150,7 @@ impl Backups {
             hosted_dir: data_dir.join("kept-backups"),
             data_dir: data_dir.to_owned(),
             directories,
+            instance_role,
             cgroups,
             requests: Mutex::default(),
             link: watch::Sender::new(None),

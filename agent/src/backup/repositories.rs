@@ -5,9 +5,10 @@ use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use optimus_common::backup::{BackupRequest, RepositoryAccess, RepositoryConfig, RepositoryStorage, S3Location};
+use optimus_common::WorkloadKey;
+use optimus_common::backup::{BackupRequest, RepositoryAccess, RepositoryConfig, RepositoryStorage, S3Credentials, S3Location};
 use optimus_common::protocol::RepositoryOpen;
-use optimus_common::spec::backup::destination::BackupDestination;
+use optimus_common::spec::backup::destination::{BackupDestination, Bucket};
 use tokio::task::JoinSet;
 
 use super::Backups;
@@ -68,17 +69,11 @@ impl Backups {
                 tunnels.spawn(tunnel.serve(self.link.subscribe(), request));
                 return Ok(RepositoryStorage::Node { name, socket });
             }
-            (Some(BackupDestination::S3(bucket)), Some(RepositoryAccess::Key { id, secret })) => {
-                let prefix = if bucket.prefix.is_empty() { String::new() } else { format!("{}/", bucket.prefix) };
-                return Ok(RepositoryStorage::S3(S3Location {
-                    endpoint: bucket.endpoint(),
-                    region: bucket.region,
-                    bucket: bucket.name,
-                    prefix: format!("{prefix}{project}/{environment}/"),
-                    key_id: id.clone(),
-                    secret: secret.clone(),
-                }));
+            (Some(BackupDestination::S3(bucket)), Some(RepositoryAccess::Key { id, secret, token, region })) => {
+                let credentials = S3Credentials::Key { id: id.clone(), secret: secret.clone(), token: token.clone() };
+                return Ok(bucket_storage(&backup_request.workload, bucket, region.as_deref(), credentials));
             }
+            (Some(BackupDestination::S3(bucket)), None) => return self.storage_with_instance_role(&backup_request.workload, bucket),
             (Some(destination), _) => return Err(format!("the server sent no connection details for {destination}")),
         };
         let dir = base_dir.join(project).join(environment);
@@ -88,6 +83,28 @@ impl Backups {
         }
         Ok(RepositoryStorage::Directory(dir))
     }
+
+    /// Resolves a bucket for which the environment has no access key.
+    fn storage_with_instance_role(&self, key: &WorkloadKey, bucket: Bucket) -> Result<RepositoryStorage, String> {
+        let allowed = self.instance_role.as_ref().and_then(|role| Some((role, role.allowed_entry(&key.project, &bucket)?)));
+        let Some((role, entry)) = allowed else {
+            let [id, secret, _] = bucket.secret_names();
+            return Err(format!(
+                "no credentials for bucket {}; set the secrets {id} and {secret} in {}/{}, or allow this destination in \
+                 [backup.instance_role] of the node's node.toml",
+                bucket.name, key.project, key.environment
+            ));
+        };
+        let endpoint = role.credentials_endpoint(|name| std::env::var(name).ok())?;
+        Ok(bucket_storage(key, bucket, entry.region.as_deref(), S3Credentials::Role(endpoint)))
+    }
+}
+
+fn bucket_storage(key: &WorkloadKey, bucket: Bucket, fallback_region: Option<&str>, credentials: S3Credentials) -> RepositoryStorage {
+    let (endpoint, region) = bucket.locate(fallback_region);
+    let prefix = if bucket.prefix.is_empty() { String::new() } else { format!("{}/", bucket.prefix) };
+    let prefix = format!("{prefix}{}/{}/", key.project, key.environment);
+    RepositoryStorage::S3(S3Location { endpoint, region, bucket: bucket.name, prefix, credentials })
 }
 
 /// Checks that a policy's directory exists. It is never created, because the mount point of an unmounted disk would
@@ -121,5 +138,20 @@ mod tests {
         // Each destination of a WAL archive has its own worker.
         let (mut may_create, mut second) = (Tunnels::new(), Tunnels::new());
         assert_ne!(socket_for("node:host-a", &mut may_create), socket_for("node:host-b", &mut second));
+    }
+
+    #[tokio::test]
+    async fn instance_role_needs_the_consent_of_the_node() {
+        let (dir, request) = (tempfile::tempdir().unwrap(), test_request(1));
+        let resolve = |config: &str| {
+            let backups = Backups::new(dir.path(), &dir.path().join("volumes"), "\0", toml::from_str(config).unwrap());
+            backups.resolve_storage(&request, Some("s3://acme/optimus"), None, false, &mut Tunnels::new())
+        };
+        let refused = resolve("").unwrap_err();
+        assert!(refused.contains("AWS_ACCESS_KEY_ID") && refused.contains("[backup.instance_role]"), "{refused}");
+        let role = "[instance_role]\nsource = 'ec2'\nendpoint = 'http://127.0.0.1:1'";
+        let allowed = resolve(&format!("{role}\ndestinations.{} = ['s3://acme?region=eu-west-1']", request.workload.project));
+        let Ok(RepositoryStorage::S3(location)) = allowed else { panic!("{allowed:?}") };
+        assert!(location.region == "eu-west-1" && matches!(location.credentials, S3Credentials::Role(_)), "{location:?}");
     }
 }

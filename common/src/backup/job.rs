@@ -74,10 +74,38 @@ pub struct S3Location {
     pub bucket: String,
     /// The key prefix, including the trailing slash.
     pub prefix: String,
-    #[serde(serialize_with = "crate::secret::sent")]
-    pub key_id: SecretValue,
-    #[serde(serialize_with = "crate::secret::sent")]
-    pub secret: SecretValue,
+    pub credentials: S3Credentials,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum S3Credentials {
+    /// An access key, with a session token if it is temporary.
+    Key {
+        #[serde(serialize_with = "crate::secret::sent")]
+        id: SecretValue,
+        #[serde(serialize_with = "crate::secret::sent")]
+        secret: SecretValue,
+        #[serde(serialize_with = "crate::secret::sent")]
+        token: Option<SecretValue>,
+    },
+    /// The temporary credentials of the host's role.
+    Role(RoleEndpoint),
+}
+
+/// The service that issues the credentials of a host's role.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum RoleEndpoint {
+    /// The base URL of the EC2 instance metadata service (IMDSv2).
+    Ec2 { url: String },
+    /// A container credentials endpoint and its authorization token. The file takes precedence.
+    Container {
+        url: String,
+        #[serde(serialize_with = "crate::secret::sent")]
+        token: Option<SecretValue>,
+        token_file: Option<PathBuf>,
+    },
 }
 
 /// The scrypt hash of the recovery key. It is enough to grant the key's holder access, but does not reveal the key.

@@ -65,7 +65,8 @@ pub struct BackupLimits {
     pub io: Io,
 }
 
-/// The means by which a node accesses a repository that is not in one of its local directories.
+/// The means by which a node accesses a repository that is not in one of its local directories. A bucket without one
+/// is accessed with the instance role, if the node allows that.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum RepositoryAccess {
@@ -75,6 +76,12 @@ pub enum RepositoryAccess {
         id: SecretValue,
         #[serde(serialize_with = "crate::secret::sent")]
         secret: SecretValue,
+        /// The session token, if the key is temporary.
+        #[serde(default, skip_serializing_if = "Option::is_none", serialize_with = "crate::secret::sent")]
+        token: Option<SecretValue>,
+        /// The region to use if the destination names none.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        region: Option<String>,
     },
     /// Relayed through the servers to the node that hosts the repository.
     Servers,

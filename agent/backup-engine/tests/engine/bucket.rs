@@ -8,13 +8,17 @@ use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use optimus_common::backup::{RepositoryConfig, RepositoryStorage, S3Location};
+use optimus_common::backup::{RepositoryConfig, RepositoryStorage, S3Credentials, S3Location};
 
 use crate::support::{PASSWORD, secret};
 
 pub const KEY_ID: &str = "AKIDOPTIMUS";
 pub const KEY: &str = "wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY";
 pub const BUCKET: &str = "backups";
+
+pub fn access_key(id: &str, key: &str) -> S3Credentials {
+    S3Credentials::Key { id: secret(id), secret: secret(key), token: None }
+}
 
 pub struct Server {
     child: Child,
@@ -53,8 +57,7 @@ impl Server {
             region: "us-east-1".into(),
             bucket: BUCKET.into(),
             prefix: "optimus/shop/prod/".into(),
-            key_id: secret(KEY_ID),
-            secret: secret(KEY),
+            credentials: access_key(KEY_ID, KEY),
         };
         RepositoryConfig::new(RepositoryStorage::S3(location), secret(PASSWORD))
     }
@@ -63,7 +66,7 @@ impl Server {
     pub fn config_with_expiring_keys(&self, name: &str) -> RepositoryConfig {
         let mut config = self.config(self.endpoint());
         if let RepositoryStorage::S3(location) = &mut config.site {
-            location.key_id = secret(&format!("{KEY_ID}-LEAVING-{name}"));
+            location.credentials = access_key(&format!("{KEY_ID}-LEAVING-{name}"), KEY);
         }
         config
     }

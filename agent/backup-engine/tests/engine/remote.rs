@@ -75,7 +75,7 @@ fn wrong_key_or_bucket_fails_fast_and_config_is_not_overwritten() {
         }
         Restic::open_at(&repo_config, true, Arc::default()).err().unwrap()
     };
-    let wrong = failed(&|site| site.secret = secret("another"));
+    let wrong = failed(&|site| site.credentials = crate::bucket::access_key(crate::bucket::KEY_ID, "another"));
     assert_eq!(wrong.kind, FailureKind::Storage);
     assert!(wrong.message.contains("SignatureDoesNotMatch") && wrong.message.contains("check that the access keys are correct"), "{wrong}");
     assert!(!wrong.message.contains("X-Amz-Signature"), "{wrong}");

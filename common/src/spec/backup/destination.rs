@@ -31,19 +31,31 @@ pub struct Bucket {
     pub prefix: String,
     /// If unset, the AWS endpoint for the region is used.
     pub endpoint: Option<String>,
-    pub region: String,
+    pub region: Option<String>,
     credentials: String,
 }
 
 impl Bucket {
-    pub fn endpoint(&self) -> String {
-        self.endpoint.clone().unwrap_or_else(|| format!("https://s3.{}.amazonaws.com", self.region))
+    /// Returns the endpoint and the region. `fallback_region` applies if the destination names no region.
+    pub fn locate(&self, fallback_region: Option<&str>) -> (String, String) {
+        let region = self.region.as_deref().or(fallback_region).unwrap_or(DEFAULT_REGION);
+        (self.endpoint.clone().unwrap_or_else(|| format!("https://s3.{region}.amazonaws.com")), region.to_owned())
     }
 
-    /// Returns the names of the secrets that hold the access key ID and the secret access key.
-    pub fn secret_names(&self) -> (String, String) {
-        (format!("{}_ACCESS_KEY_ID", self.credentials), format!("{}_SECRET_ACCESS_KEY", self.credentials))
+    /// Returns the names of the secrets that hold the access key ID, the secret access key and the session token.
+    pub fn secret_names(&self) -> [String; 3] {
+        ["ACCESS_KEY_ID", "SECRET_ACCESS_KEY", "SESSION_TOKEN"].map(|name| format!("{}_{name}", self.credentials))
     }
+
+    /// Returns the name of the secret that holds the region if the destination names none.
+    pub fn region_secret_name(&self) -> String {
+        format!("{}_REGION", self.credentials)
+    }
+}
+
+/// Returns whether `region` can be part of a host name.
+pub fn is_valid_region(region: &str) -> bool {
+    !region.is_empty() && region.chars().all(|c| c.is_ascii_alphanumeric() || "-_".contains(c))
 }
 
 impl BackupDestination {
@@ -91,7 +103,7 @@ fn parse_bucket(text: &str) -> Result<Bucket, String> {
         name: name.to_owned(),
         prefix: prefix.to_owned(),
         endpoint: None,
-        region: DEFAULT_REGION.to_owned(),
+        region: None,
         credentials: DEFAULT_CREDENTIALS_PREFIX.to_owned(),
     };
     for option in options.split('&').filter(|option| !option.is_empty()) {
@@ -103,7 +115,7 @@ fn parse_bucket(text: &str) -> Result<Bucket, String> {
                 }
                 bucket.endpoint = Some(url.trim_end_matches('/').to_owned());
             }
-            Some(("region", region)) if !region.is_empty() && plain(region, "-_") => bucket.region = region.to_owned(),
+            Some(("region", region)) if is_valid_region(region) => bucket.region = Some(region.to_owned()),
             Some(("credentials", name)) if !name.is_empty() && plain(name, "_") => bucket.credentials = name.to_owned(),
             _ => return Err(format!("`{option}` is not a valid bucket option: expected endpoint, region or credentials")),
         }
@@ -136,11 +148,13 @@ mod tests {
             panic!("expected an S3 destination")
         };
         assert_eq!((aws.name.as_str(), aws.prefix.as_str()), ("acme", "optimus"));
-        assert_eq!(aws.endpoint(), "https://s3.eu-central-1.amazonaws.com");
-        assert_eq!(aws.secret_names(), ("AWS_ACCESS_KEY_ID".into(), "AWS_SECRET_ACCESS_KEY".into()));
+        assert_eq!(aws.locate(Some("us-west-2")).0, "https://s3.eu-central-1.amazonaws.com");
+        assert_eq!(aws.secret_names(), ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN"]);
         let custom = BackupDestination::parse("s3://acme?endpoint=http://10.0.0.7:9000/&credentials=OFFSITE").unwrap();
         let BackupDestination::S3(bucket) = &custom else { panic!("expected an S3 destination") };
-        assert_eq!((bucket.endpoint(), bucket.secret_names().0), ("http://10.0.0.7:9000".into(), "OFFSITE_ACCESS_KEY_ID".into()));
+        assert_eq!(bucket.locate(None), ("http://10.0.0.7:9000".into(), "us-east-1".into()));
+        assert_eq!(bucket.locate(Some("eu-1")).1, "eu-1");
+        assert_eq!((&*bucket.secret_names()[0], &*bucket.region_secret_name()), ("OFFSITE_ACCESS_KEY_ID", "OFFSITE_REGION"));
         assert_eq!(custom.to_string(), "s3://acme");
     }
 

@@ -6,7 +6,7 @@ use optimus_common::backup::{BackupLimits, BackupOperation, BackupRequest, Deriv
 use optimus_common::env::Entropy;
 use optimus_common::secret::SecretValue;
 use optimus_common::spec::BackupPolicy;
-use optimus_common::spec::backup::destination::{self, Bucket};
+use optimus_common::spec::backup::destination;
 use optimus_common::{NodeId, RunId, Timestamp, WorkloadKey};
 use optimus_core::backups;
 use optimus_core::state::{BackupRow, Command, SecretKey, SecretScope, SecretVersion, State};
@@ -53,14 +53,25 @@ impl BackupKeys {
             return Ok(Some(if host? == node { RepositoryAccess::Here } else { RepositoryAccess::Servers }));
         }
         let Some(Ok(destination::BackupDestination::S3(bucket))) = to.map(destination::BackupDestination::parse) else { return Ok(None) };
-        let secret = |name: String| {
-            let key = SecretKey { vault: environment.clone(), name };
+        let secret = |name: &str| {
+            let key = SecretKey { vault: environment.clone(), name: name.to_owned() };
             let version = state.secrets.get(&key).and_then(|secret| secret.versions.last());
-            let version = version.ok_or_else(|| format!("secret {key} not found; it is required to access bucket {}", bucket.name))?;
-            self.0.open(state, &key, version).map_err(|error| error.to_string())
+            version.map(|version| self.0.open(state, &key, version).map_err(|error| error.to_string())).transpose()
         };
-        let (id, key) = Bucket::secret_names(&bucket);
-        Ok(Some(RepositoryAccess::Key { id: secret(id)?, secret: secret(key)? }))
+        let [id_name, key_name, token_name] = bucket.secret_names();
+        let missing = |name: &str| format!("secret {name} not found in {environment}; it is required to access bucket {}", bucket.name);
+        let (id, key) = match (secret(&id_name)?, secret(&key_name)?) {
+            (Some(id), Some(key)) => (id, key),
+            (None, None) => return Ok(None), // the node decides whether its instance role may be used
+            (None, Some(_)) => return Err(missing(&id_name)),
+            (Some(_), None) => return Err(missing(&key_name)),
+        };
+        let region_name = bucket.region_secret_name();
+        let region = if bucket.region.is_none() { secret(&region_name)?.map(|region| region.reveal().trim().to_owned()) } else { None };
+        if region.as_deref().is_some_and(|region| !destination::is_valid_region(region)) {
+            return Err(format!("secret {region_name} of {environment} is not a region name such as eu-central-1"));
+        }
+        Ok(Some(RepositoryAccess::Key { id, secret: key, token: secret(&token_name)?, region }))
     }
 
     /// Builds the command that rotates the password of an environment's repositories.

@@ -2,6 +2,11 @@
 //!
 //! Each upload carries a checksum of its content, so the server stores it completely or not at all.
 
+mod credentials;
+mod response;
+#[cfg(test)]
+mod tests;
+
 use std::error::Error;
 use std::io;
 use std::time::Duration;
@@ -16,37 +21,24 @@ use optimus_common::time::Timestamp;
 use optimus_common::wal::is_valid_path;
 use reqwest::{Client, Method, RequestBuilder, StatusCode, header};
 use rustic_core::Id;
-use rusty_s3::actions::{ListObjectsV2, S3Action};
+use rusty_s3::actions::S3Action;
 use rusty_s3::{Bucket, Credentials, UrlStyle};
 use tokio::runtime::Runtime;
 
+use self::credentials::CredentialProvider;
+use self::response::{MIN_RATE, S3Response, describe_error, element, parse_listing};
 use super::throttle::{Throttle, split_into_chunks};
 use super::{Kind, Storage, WalFile, retry_delays};
+use crate::clock::wall_time;
 
 /// Validity of a presigned URL. Each attempt is signed separately.
 const SIGNATURE_TTL: Duration = Duration::from_secs(3600);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-/// Request timeout, in addition to the transfer time at [`MIN_RATE`].
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
-/// Lowest supported transfer rate in bytes per second. Network backups are impractical below it.
-const MIN_RATE: u64 = 64 << 10;
-/// Longest `Retry-After` delay that is honoured.
-const RETRY_AFTER_MAX: Duration = Duration::from_secs(60);
-/// Error codes of 4xx responses that are transient.
-const RETRYABLE_CODES: [&str; 7] = [
-    "RequestTimeout",
-    "BadDigest",
-    "IncompleteBody",
-    "XAmzContentSHA256Mismatch",
-    "OperationAborted",
-    "ConditionalRequestConflict",
-    "SlowDown",
-];
 
 #[derive(Debug)]
 pub struct S3Storage {
     bucket: Bucket,
-    credentials: Credentials,
+    credentials: CredentialProvider,
     /// Key prefix, including the trailing slash.
     prefix: String,
     client: Client,
@@ -54,43 +46,22 @@ pub struct S3Storage {
     runtime: Runtime,
 }
 
-/// A response that is not retried.
-struct S3Response {
-    status: StatusCode,
-    code: String,
-    body: Bytes,
-}
-
 fn invalid_input(error: impl Into<Box<dyn Error + Send + Sync>>) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidInput, error)
 }
 
-/// Formats an error with its causes, as the innermost one is most useful. Omits the URL, which contains the signature.
-fn describe_error(error: reqwest::Error) -> String {
-    let error = error.without_url();
-    let (mut text, mut cause) = (error.to_string(), error.source());
-    while let Some(next) = cause {
-        text = format!("{text}: {next}");
-        cause = next.source();
-    }
-    text
-}
-
-/// Returns the text of an XML element. The elements read here are never nested.
-fn element<'a>(xml: &'a str, name: &str) -> &'a str {
-    let rest = xml.split_once(&format!("<{name}>")).map_or("", |(_, rest)| rest);
-    rest.split_once("</").map_or("", |(text, _)| text)
-}
+/// Builds one attempt of a request, signed with the current credentials.
+type BuildRequest<'a> = &'a dyn Fn(&Credentials) -> RequestBuilder;
 
 impl S3Storage {
     pub fn new(destination: &S3Location, upload_throttle: Throttle) -> io::Result<Self> {
-        let S3Location { endpoint, region, bucket, prefix, key_id, secret } = destination;
+        let S3Location { endpoint, region, bucket, prefix, credentials } = destination;
         // The `optimus` binary installs the provider, but this crate's tests do not.
         let _ = rustls::crypto::ring::default_provider().install_default();
         let endpoint: reqwest::Url = endpoint.parse().map_err(invalid_input)?;
         Ok(S3Storage {
             bucket: Bucket::new(endpoint, UrlStyle::Path, bucket.clone(), region.clone()).map_err(invalid_input)?,
-            credentials: Credentials::new(key_id.reveal(), secret.reveal()),
+            credentials: CredentialProvider::new(credentials)?,
             prefix: prefix.clone(),
             client: Client::builder()
                 .http1_only()
@@ -106,29 +77,23 @@ impl S3Storage {
         format!("{}{path}: {error}", self.location())
     }
 
-    /// Sends a request, retrying transient failures.
-    fn send(&self, path: &str, size: u64, request: &dyn Fn() -> RequestBuilder) -> io::Result<S3Response> {
-        let mut delays = retry_delays();
+    /// Sends a request with a body of `size` bytes, retrying transient failures.
+    fn send(&self, path: &str, size: u64, request: BuildRequest<'_>) -> io::Result<S3Response> {
+        let (mut delays, upload_time) = (retry_delays(), Duration::from_secs(size / self.throttle.min_rate(MIN_RATE)));
         loop {
-            let timeout = REQUEST_TIMEOUT + Duration::from_secs(size / self.throttle.min_rate(MIN_RATE));
-            let result = self.runtime.block_on(async {
-                let response = request().timeout(timeout).send().await?;
-                let (status, retry_after) = (response.status(), response.headers().get(header::RETRY_AFTER).cloned());
-                Ok::<_, reqwest::Error>((status, retry_after, response.bytes().await?))
-            });
-            let (reason, retry_after) = match result {
-                Ok((status, _, body)) if status.is_success() => return Ok(S3Response { status, code: String::new(), body }),
-                Ok((status, retry_after, body)) => {
-                    let code = element(&String::from_utf8_lossy(&body), "Code").to_owned();
-                    let is_transient =
-                        status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS || RETRYABLE_CODES.contains(&&*code);
-                    if !is_transient {
-                        return Ok(S3Response { status, code, body });
-                    }
-                    let seconds = retry_after.and_then(|retry_after| retry_after.to_str().ok()?.parse().ok()).map(Duration::from_secs);
-                    (format!("{status} {code}"), seconds.map(|retry_after| retry_after.min(RETRY_AFTER_MAX)))
+            let result = match self.credentials.get(&self.runtime, wall_time()) {
+                Ok(credentials) => self.runtime.block_on(S3Response::receive(request(&credentials), upload_time)),
+                Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
+                    return Err(io::Error::new(error.kind(), self.error_message(path, &error)));
                 }
-                Err(error) => (describe_error(error), None),
+                Err(error) => Err(error.to_string()),
+            };
+            let (reason, retry_after) = match result {
+                Ok(response) if response.is_transient() || (response.has_expired_token() && self.credentials.discard()) => {
+                    (format!("{} {}", response.status, response.code), response.retry_after)
+                }
+                Ok(response) => return Ok(response),
+                Err(reason) => (reason, None),
             };
             match delays.next() {
                 Some(delay) => std::thread::sleep(retry_after.unwrap_or_default().max(delay)),
@@ -137,13 +102,14 @@ impl S3Storage {
         }
     }
 
-    /// Like `send`, but treats any status other than success as an error.
-    fn send_ok(&self, path: &str, size: u64, request: &dyn Fn() -> RequestBuilder) -> io::Result<S3Response> {
-        let response = self.send(path, size, request)?;
+    /// Like `send` without a body, but treats any status other than success as an error.
+    fn send_ok(&self, path: &str, request: BuildRequest<'_>) -> io::Result<S3Response> {
+        let response = self.send(path, 0, request)?;
         if response.status.is_success() { Ok(response) } else { Err(self.status_error(path, &response)) }
     }
 
-    fn status_error(&self, path: &str, S3Response { status, code, body }: &S3Response) -> io::Error {
+    fn status_error(&self, path: &str, response: &S3Response) -> io::Error {
+        let S3Response { status, code, body, retry_after: _ } = response;
         let kind = match *status {
             StatusCode::NOT_FOUND => io::ErrorKind::NotFound,
             StatusCode::FORBIDDEN | StatusCode::UNAUTHORIZED => io::ErrorKind::PermissionDenied,
@@ -151,7 +117,11 @@ impl S3Storage {
         };
         let text = String::from_utf8_lossy(body);
         let message = element(&text, "Message").chars().take(200).collect::<String>();
-        let hint = if kind == io::ErrorKind::PermissionDenied {
+        let hint = if response.has_expired_token() {
+            "; the session token has expired, so update the secrets that hold the credentials"
+        } else if matches!(code.as_str(), "PermanentRedirect" | "AuthorizationQueryParametersError") {
+            "; set the bucket's region in the destination, as in s3://BUCKET/PREFIX?region=eu-central-1"
+        } else if kind == io::ErrorKind::PermissionDenied {
             "; check that the access keys are correct and have access to this bucket"
         } else {
             ""
@@ -166,15 +136,14 @@ impl S3Storage {
     /// Downloads a file, or a byte range of it, by its path in the repository.
     fn get(&self, path: &str, range: Option<(u64, u64)>) -> io::Result<Bytes> {
         let object = format!("{}{path}", self.prefix);
-        let size = range.map_or(0, |(from, to)| to - from);
-        let request = || {
-            let request = self.request(Method::GET, &self.bucket.get_object(Some(&self.credentials), &object));
+        let request = |credentials: &Credentials| {
+            let request = self.request(Method::GET, &self.bucket.get_object(Some(credentials), &object));
             match range {
                 Some((from, to)) => request.header(header::RANGE, format!("bytes={from}-{}", to - 1)),
                 None => request,
             }
         };
-        let response = self.send_ok(path, size, &request)?;
+        let response = self.send_ok(path, &request)?;
         match range {
             // A server may ignore the range and return the whole file.
             Some((from, to)) if response.status == StatusCode::OK && response.body.len() as u64 >= to => {
@@ -194,8 +163,8 @@ impl S3Storage {
         content.iter().for_each(|part| digest.update(part));
         let digest = STANDARD.encode(digest.finalize());
         let length: u64 = content.iter().map(|part| part.len() as u64).sum();
-        let request = || {
-            let mut put = self.bucket.put_object(Some(&self.credentials), &object);
+        let request = |credentials: &Credentials| {
+            let mut put = self.bucket.put_object(Some(credentials), &object);
             put.headers_mut().insert("content-md5", digest.as_str());
             let throttle = self.throttle.clone();
             let body = futures_util::stream::iter(split_into_chunks(content)).then(move |chunk| {
@@ -215,18 +184,30 @@ impl S3Storage {
         match response.status {
             status if status.is_success() => Ok(()),
             // An earlier attempt may have succeeded, with its response lost.
-            StatusCode::PRECONDITION_FAILED if self.get(path, None)? == content.concat() => Ok(()),
-            StatusCode::PRECONDITION_FAILED => Err(io::Error::new(
-                io::ErrorKind::AlreadyExists,
-                self.error_message(path, "the object already exists with different content"),
-            )),
+            StatusCode::PRECONDITION_FAILED => self.check_content(path, content),
+            // Backblaze B2 has no conditional writes. Reading the file back detects most concurrent writers.
+            StatusCode::NOT_IMPLEMENTED if create_only => match self.check_content(path, content) {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                    self.put(path, content, false)?;
+                    self.check_content(path, content)
+                }
+                checked => checked,
+            },
             _ => Err(self.status_error(path, &response)),
         }
     }
 
+    /// Fails unless the file exists with exactly this content.
+    fn check_content(&self, path: &str, content: &[Bytes]) -> io::Result<()> {
+        if self.get(path, None)? == content.concat() {
+            return Ok(());
+        }
+        Err(io::Error::new(io::ErrorKind::AlreadyExists, self.error_message(path, "the object already exists with different content")))
+    }
+
     fn delete(&self, path: &str) -> io::Result<()> {
         let object = format!("{}{path}", self.prefix);
-        let request = || self.request(Method::DELETE, &self.bucket.delete_object(Some(&self.credentials), &object));
+        let request = |credentials: &Credentials| self.request(Method::DELETE, &self.bucket.delete_object(Some(credentials), &object));
         let response = self.send(path, 0, &request)?;
         let gone = response.status.is_success() || response.status == StatusCode::NOT_FOUND;
         if gone { Ok(()) } else { Err(self.status_error(path, &response)) }
@@ -237,18 +218,16 @@ impl S3Storage {
         let full_prefix = format!("{}{path}", self.prefix);
         let (mut found, mut next) = (Vec::new(), None::<String>);
         loop {
-            let request = || {
-                let mut list = self.bucket.list_objects_v2(Some(&self.credentials));
+            let request = |credentials: &Credentials| {
+                let mut list = self.bucket.list_objects_v2(Some(credentials));
                 list.with_prefix(full_prefix.as_str());
                 if let Some(next) = &next {
                     list.with_continuation_token(next.as_str());
                 }
                 self.request(Method::GET, &list)
             };
-            let body = self.send_ok(path, 0, &request)?.body;
-            let page = std::str::from_utf8(&body).map_err(|error| error.to_string());
-            let page = page.and_then(|text| ListObjectsV2::parse_response(text).map_err(|error| error.to_string()));
-            let page = page.map_err(|error| io::Error::new(io::ErrorKind::InvalidData, self.error_message(path, error)))?;
+            let body = self.send_ok(path, &request)?.body;
+            let page = parse_listing(&body).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, self.error_message(path, error)))?;
             for object in page.contents {
                 let Some(rest) = object.key.strip_prefix(&full_prefix) else { continue };
                 let size =
@@ -324,7 +303,7 @@ impl Storage for S3Storage {
     }
 
     fn read_wal(&self, name: &str, file: &WalFile) -> io::Result<Bytes> {
-        // Request a range, so that the timeout scales with the size.
+        // Request a range, so that a truncated file is detected.
         self.get(&wal_path(name, file), (file.size > 0).then_some((0, file.size)))
     }
 
