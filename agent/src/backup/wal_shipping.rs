@@ -1,9 +1,10 @@
 //! Ships WAL archives from this node to the backup destinations, and checks that they hold all changes.
 //!
-//! A server requests this every 30 seconds. From then on, one worker per destination ships new files as they appear,
-//! until no server has repeated the request for a while. No state is stored: the directories show what is present and
-//! what is missing.
+//! A server requests this every 30 seconds and when the destinations change. From then on, one worker per destination
+//! ships new files as they appear, until no server has repeated the request for a while. No state is stored: the
+//! directories show what is present and what is missing.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
@@ -12,7 +13,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use optimus_common::backup::{
     BackupEvent, BackupRequest, BackupTaskOutput, CollectWalParams, ContinuousTask, FailureKind, RepositoryConfig, UnarchivedChanges,
-    WalDestination, WalShippingParams, WorkerJob, WorkerTask,
+    WalBacklog, WalDestination, WalShippingParams, WorkerJob, WorkerTask,
 };
 use optimus_common::env::Clock;
 use optimus_common::spec::backup::destination::BackupDestination;
@@ -98,23 +99,25 @@ impl Backups {
         };
         let (lagging_since, begins) = match status.await.map_err(io::Error::other).flatten() {
             Ok((Some(_), lagging_since, begins)) => (lagging_since, begins),
-            Ok((None, ..)) => return BackupEvent::Done(BackupTaskOutput::Logged { unsaved: None, begins: None }), // archiving starts with the next backup
+            Ok((None, ..)) => {
+                let not_started = UnarchivedChanges { since: Timestamp(0), why: "WAL archiving starts with the next backup".into() };
+                let backlog = Some(WalBacklog { unarchived: Some(not_started), ..WalBacklog::default() });
+                return BackupEvent::Done(BackupTaskOutput::Logged { unsaved: None, begins: None, backlog });
+            }
             Err(error) => return failed(FailureKind::Storage, format!("{}: {error}", log.display())),
         };
         let local_lag = lagging_since.map(|since| UnarchivedChanges {
             since: timestamp(since),
             why: "the database has not archived its WAL; check archive_mode, archive_command and archive_timeout".into(),
         });
-        let unshipped: Vec<UnarchivedChanges> =
-            destinations.iter().filter_map(|destination| self.ship(request, destination, runtime)).collect();
+        let ship = |destination: &WalDestination| Some((destination.to.clone(), self.ship(request, destination, runtime)?));
+        let unshipped: BTreeMap<String, UnarchivedChanges> = destinations.iter().filter_map(ship).collect();
         if unshipped.is_empty() && !destinations.is_empty() && !BackupDestination::is_local(request.log_to.as_deref()) {
             self.trim_shipped(request, &log).await;
         }
-        let local_lag = local_lag.or_else(|| self.follower_problem(&request.workload));
-        BackupEvent::Done(BackupTaskOutput::Logged {
-            unsaved: local_lag.into_iter().chain(unshipped).min_by_key(|unsaved| unsaved.since),
-            begins,
-        })
+        let unarchived = local_lag.or_else(|| self.follower_problem(&request.workload));
+        let unsaved = unarchived.iter().chain(unshipped.values()).min_by_key(|unsaved| unsaved.since).cloned();
+        BackupEvent::Done(BackupTaskOutput::Logged { unsaved, begins, backlog: Some(WalBacklog { unarchived, unshipped }) })
     }
 
     /// Removes old local files. Call it only when all destinations have them.

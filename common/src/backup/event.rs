@@ -1,5 +1,7 @@
 //! The progress, results and failures that a backup worker reports.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
 use crate::time::{Span, Timestamp};
@@ -70,7 +72,19 @@ pub enum BackupTaskOutput {
         /// can.
         #[serde(default)]
         begins: Option<Timestamp>,
+        /// The details behind `unsaved`. Older agents do not send them.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        backlog: Option<WalBacklog>,
     },
+}
+
+/// The changes of a database that its backup destinations lack.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WalBacklog {
+    /// Changes that are not in the node's own archive, and therefore at no destination.
+    pub unarchived: Option<UnarchivedChanges>,
+    /// Archived changes that have not reached a destination, by destination.
+    pub unshipped: BTreeMap<String, UnarchivedChanges>,
 }
 
 /// Database changes that exist only on the database's own disk.

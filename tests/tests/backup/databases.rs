@@ -235,6 +235,62 @@ fn wal_is_replicated_to_all_copy_destinations() {
     });
 }
 
+#[test]
+fn added_destination_gets_the_wal_and_reports_its_recovery_point() {
+    let (db, disk) = (Postgres::new(), tempfile::tempdir().unwrap());
+    db.sql("create table orders (what text)");
+    db.sandbox.run(&["backup", "run", "db"]).expect(0);
+    let file = db.sandbox.project("example", &[]).join("optimus.toml");
+    fs::write(&file, format!("{}copies_to = [\"{}\"]\n", fs::read_to_string(&file).unwrap(), disk.path().display())).unwrap();
+    db.sandbox.run(&["deploy", file.parent().unwrap().to_str().unwrap(), "--project", "shop", "--env", "prod"]).expect(0);
+    let status_with = |up_to_date: bool| {
+        let status = db.sandbox.run(&["backup", "--json"]).expect(0).json()["items"][0].clone();
+        (status["wal_destinations"][1]["up_to_date"] == up_to_date).then_some(status)
+    };
+    wait_for("the new destination to be up to date", || status_with(true));
+
+    // The preview counts a change that is only in an incomplete segment.
+    let before = db.recovery_target();
+    db.sql("insert into orders values ('after the backup')");
+    wait_for("a preview that includes the change", || {
+        let preview = db.sandbox.run(&["backup", "restore", "db", "--at", "0s", "--dry-run", "--json"]).expect(0).json();
+        (preview["reached"]["last"].as_str()? >= before.as_str()).then_some(())
+    });
+
+    // The disk looks unmounted from now on. A backup makes the leader check the destinations without delay.
+    fs::remove_file(disk.path().join("shop/prod/config")).unwrap();
+    let status = wait_for("the new destination to be behind", || {
+        db.sql("insert into orders values ('lost')");
+        db.sandbox.run(&["backup", "run", "db"]).expect(0);
+        status_with(false)
+    });
+    assert!(status["wal_destinations"][1]["recovery_point"].is_string() && status["concern"].is_string(), "{status}");
+}
+
+#[test]
+fn restored_database_accepts_a_standby() {
+    let db = Postgres::new();
+    db.sql("create table orders (what text)");
+    db.sandbox.run(&["backup", "run", "db"]).expect(0);
+    db.sql("insert into orders values ('restored')");
+    db.restore(&["--at", "0s", "--yes"]);
+    wait_for("the recovery to end", || (db.sql("select pg_is_in_recovery()") == "f").then_some(()));
+    db.sql("insert into orders values ('on the new timeline')");
+
+    let dir = tempfile::tempdir().unwrap();
+    let (path, port) = (dir.path().display(), port_of(&db.ready()));
+    let bin = shell("ls -d /usr/lib/postgresql/*/bin | tail -n 1");
+    let rows = shell(&format!(
+        "chown postgres {path}; cd {path}
+         run() {{ runuser -u postgres -- \"$@\"; }}
+         run {bin}/pg_basebackup -h 127.0.0.1 -p {port} -U postgres -D standby --write-recovery-conf --checkpoint=fast --no-sync
+         trap 'run {bin}/pg_ctl -s -D standby -m immediate stop' EXIT
+         run {bin}/pg_ctl -s -D standby -l log -o '-c listen_addresses= -c unix_socket_directories={path} -p 5432' start
+         run psql -h {path} -p 5432 -U postgres -qAtc 'select pg_is_in_recovery(), count(*) from orders'"
+    ));
+    assert_eq!(rows, "t|2");
+}
+
 /// A script that builds a PostgreSQL image from the locally installed Debian packages.
 const IMAGE: &str = r#"
 root=$1; mkdir -p $root/usr/bin $root/usr/lib $root/usr/lib64 $root/usr/share/postgresql $root/tmp $root/etc

@@ -9,7 +9,7 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::mpsc::{self, Receiver, TryRecvError};
+use std::sync::mpsc::{self, Receiver, RecvTimeoutError, TryRecvError};
 use std::time::{Duration, SystemTime};
 
 use optimus_common::backup::{RepositoryStorage, UnarchivedChanges, WalShippingParams};
@@ -29,9 +29,19 @@ const MAX_REMOVALS_PER_POLL: usize = 5;
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Delay after a failure. The storage has already retried for a while by then.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
+/// The destination is reported as behind once a poll takes this long. The storage retries for minutes before it fails.
+const SLOW_POLL: Duration = Duration::from_secs(5);
 /// File system timestamps are coarse, so a file added just after a poll may not change the directory's mtime. An
 /// archive modified less than this long ago is therefore scanned again.
 const MTIME_GRANULARITY: Duration = Duration::from_secs(2);
+
+/// The status that was last reported for a destination.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Reported {
+    UpToDate,
+    Slow,
+    Failing,
+}
 
 /// Shipping state for one destination.
 struct Shipper<'a> {
@@ -123,16 +133,41 @@ fn last_modified(archive_dir: &Path) -> io::Result<SystemTime> {
     Ok(newest)
 }
 
+/// Runs `work`, and calls `on_slow` meanwhile if it takes longer than `limit`.
+fn with_watchdog<T: Send>(limit: Duration, work: impl FnOnce() -> T + Send, on_slow: impl FnOnce()) -> T {
+    let (running, finished) = mpsc::channel::<()>();
+    std::thread::scope(|scope| {
+        let worker = scope.spawn(move || {
+            let _running = running;
+            work()
+        });
+        if finished.recv_timeout(limit) == Err(RecvTimeoutError::Timeout) {
+            on_slow();
+        }
+        worker.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+    })
+}
+
 /// Keeps the destination's copy of the archive complete until `stop` is set. Calls `report` with the first status and
 /// on every change.
 pub fn ship(request: &WalShippingParams, stop: &AtomicBool, clock: &dyn Clock, report: &mut dyn FnMut(Option<&UnarchivedChanges>)) {
     let mut shipper = Shipper::new(request);
-    let (mut complete_until, mut shipped_mtime, mut reported_failing, mut idle_deadline) = (wall_time(), None, None, Duration::ZERO);
+    let (mut complete_until, mut shipped_mtime, mut reported, mut idle_deadline) = (wall_time(), None, None, Duration::ZERO);
     loop {
         let (is_stopping, poll_start, archive_mtime) = (stop.load(Ordering::Relaxed), wall_time(), last_modified(&request.log).ok());
-        let may_have_new_files =
-            archive_mtime.is_none_or(|at| shipped_mtime != archive_mtime || at + MTIME_GRANULARITY > SystemTime::now());
-        let shipped = if may_have_new_files { shipper.ship_new_files(clock.now()) } else { Ok(()) };
+        let now = clock.now();
+        // An idle database needs the listings too, because the destination may have lost files.
+        let has_work = now >= shipper.next_listing
+            || archive_mtime.is_none_or(|at| shipped_mtime != archive_mtime || at + MTIME_GRANULARITY > SystemTime::now());
+        let mut was_slow = false;
+        let report_slow = || {
+            was_slow = true;
+            if reported != Some(Reported::Failing) {
+                reported = Some(Reported::Slow);
+                report(Some(&UnarchivedChanges { since: complete_until, why: "the destination is slow or not responding".into() }));
+            }
+        };
+        let shipped = if has_work { with_watchdog(SLOW_POLL, || shipper.ship_new_files(now), report_slow) } else { Ok(()) };
         let unshipped = match shipped {
             Ok(()) => {
                 (complete_until, shipped_mtime) = (poll_start, archive_mtime);
@@ -143,14 +178,16 @@ pub fn ship(request: &WalShippingParams, stop: &AtomicBool, clock: &dyn Clock, r
                 Some(UnarchivedChanges { since: complete_until, why: format!("failed to ship the WAL to its destination: {error}") })
             }
         };
-        if reported_failing != Some(unshipped.is_some()) {
-            reported_failing = Some(unshipped.is_some());
+        // Files have piled up during a slow poll, so only a quick one shows that the destination has caught up.
+        let status = if unshipped.is_some() { Reported::Failing } else { Reported::UpToDate };
+        if reported != Some(status) && !(was_slow && status == Reported::UpToDate) {
+            reported = Some(status);
             report(unshipped.as_ref());
         }
         if is_stopping {
             return;
         }
-        if may_have_new_files {
+        if has_work {
             idle_deadline = clock.now() + IDLE_TIMEOUT;
         } else if clock.now() >= idle_deadline {
             shipper.storage = None;
@@ -310,5 +347,33 @@ mod tests {
             shipper.ship_new_files(LIST_INTERVAL).unwrap();
             std::thread::sleep(Duration::from_millis(1));
         }
+    }
+
+    #[test]
+    fn file_lost_at_the_destination_is_shipped_again_while_the_database_is_idle() {
+        let (local, remote) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let (request, stop) = (shipping_request(local.path(), remote.path(), 0), AtomicBool::new(false));
+        put(local.path(), &WalFile { at: Timestamp(1), path: "7/1.zst.age".into(), size: 1 }, b"x").unwrap();
+        for dir in [local.path().to_owned(), local.path().join("7")] {
+            fs::File::open(dir).unwrap().set_modified(SystemTime::UNIX_EPOCH).unwrap();
+        }
+        let (shipped, deadline) = (remote.path().join("wal/db/7/1.zst.age"), Instant::now() + Duration::from_secs(60));
+        let mut is_removed = false;
+        let clock = FakeClock::new(|_| {
+            if !std::mem::replace(&mut is_removed, true) {
+                fs::remove_file(&shipped).unwrap();
+            }
+            assert!(Instant::now() < deadline, "the file was not shipped again");
+            stop.store(shipped.exists(), Ordering::Relaxed);
+        });
+        ship(&request, &stop, &clock, &mut |_| ());
+        assert!(shipped.exists());
+    }
+
+    #[test]
+    fn slow_work_is_reported_before_it_ends() {
+        let (unblock, unblocked) = mpsc::channel();
+        assert_eq!(with_watchdog(Duration::ZERO, move || unblocked.recv(), || unblock.send(7).unwrap()), Ok(7));
+        assert_eq!(with_watchdog(Duration::from_secs(3600), || 1, || panic!("quick work must not be reported")), 1);
     }
 }

@@ -27,6 +27,9 @@ pub(super) async fn list(session: &Session) -> Result<(), Failure> {
             (None, _) => ("-".to_owned(), String::new()),
             (Some(run), concern) => match (run.phase, concern) {
                 (BackupPhase::Succeeded, Some(concern)) => (paint.bad("warning"), concern.clone()),
+                (BackupPhase::Succeeded, None) if backups.copies.iter().any(|secondary| secondary.missing > 0) => {
+                    (paint.busy("behind"), "a secondary destination lacks backups".to_owned())
+                }
                 (BackupPhase::Succeeded, None) => (paint.good("ok"), String::new()),
                 (BackupPhase::Failed, _) => (paint.bad("failed"), format!("{} failed: {}", task_label(run.task), run.message)),
                 (BackupPhase::Cancelled, _) => (paint.dim("cancelled"), format!("{} cancelled", task_label(run.task))),
@@ -44,6 +47,7 @@ pub(super) async fn list(session: &Session) -> Result<(), Failure> {
             backups.next_at.map_or_else(|| "-".into(), |at| ago(at, now)),
             match backups.copies.iter().map(|secondary| secondary.missing).max() {
                 None => "-".into(),
+                Some(0) if backups.wal_destinations.iter().skip(1).any(|secondary| !secondary.up_to_date) => paint.bad("WAL behind"),
                 Some(0) => paint.good("in sync"),
                 Some(missing) if backups.copies.iter().any(|secondary| secondary.failed.is_some()) => {
                     paint.bad(&format!("{missing} missing"))
@@ -57,6 +61,29 @@ pub(super) async fn list(session: &Session) -> Result<(), Failure> {
         &["WORKLOAD", "STATUS", "BACKUPS", "LATEST", "SIZE", "TESTED", "NEXT", "SECONDARY", "MESSAGE"],
         page.items.iter().map(row).collect(),
     )?;
+    list_wal_destinations(session, &page.items)
+}
+
+/// Prints the recovery point of each destination of the continuous backups.
+fn list_wal_destinations(session: &Session, workloads: &[WorkloadBackups]) -> Result<(), Failure> {
+    let (terminal, now) = (session.terminal, now());
+    let (paint, mut rows) = (terminal.stdout_paint(), Vec::new());
+    for backups in workloads {
+        let node = backups.newest.as_ref().map_or("local", |point| point.node_name.as_str());
+        for destination in &backups.wal_destinations {
+            let (status, recovery_point) = match destination.recovery_point {
+                _ if destination.up_to_date => (paint.good("ok"), "now".to_owned()),
+                Some(at) => (paint.bad("behind"), format!("{} ({})", local_time(at), ago(at, now))),
+                None => (paint.bad("no backup"), "-".to_owned()),
+            };
+            let name = escape_control(&format_destination(Some(node), destination.to.as_deref()));
+            rows.push(vec![backups.key.to_string(), name, status, recovery_point, escape_control(destination.message.as_deref().unwrap_or(""))]);
+        }
+    }
+    if !rows.is_empty() {
+        terminal.note("");
+        terminal.table(&["WORKLOAD", "WAL DESTINATION", "STATUS", "RECOVERY POINT", "MESSAGE"], rows)?;
+    }
     Ok(())
 }
 

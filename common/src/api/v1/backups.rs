@@ -30,6 +30,9 @@ pub struct WorkloadBackups {
     /// The status of each additional destination in the policy.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub copies: Vec<BackupCopies>,
+    /// For a continuous backup, the recovery point of each destination, starting with the primary one.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub wal_destinations: Vec<WalDestinationStatus>,
     /// The newest backup that passed a restore drill, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub proved: Option<VerifiedBackup>,
@@ -51,6 +54,22 @@ pub struct BackupCopies {
     /// The error from the last copy attempt.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failed: Option<String>,
+}
+
+/// How far a database can be recovered from one destination.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct WalDestinationStatus {
+    /// The destination, as written in the policy. Unset for the agent's default directory.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub to: Option<String>,
+    /// Whether changes arrive within seconds, so that the recovery point is the present. Checked every 30 seconds.
+    pub up_to_date: bool,
+    /// For a destination that is behind, the latest time that it is known to cover. Unset if it has no backup.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub recovery_point: Option<Timestamp>,
+    /// Why the destination is behind.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub message: Option<String>,
 }
 
 /// A backup repository, as of its last write. The workloads of an environment share one repository per destination.

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use optimus_common::RunId;
-use optimus_common::backup::{RepositoryUsage, UnarchivedChanges};
+use optimus_common::backup::{RepositoryUsage, UnarchivedChanges, WalBacklog};
 use optimus_common::spec::{BackupPolicy, ContinuousDatabase, DrillPolicy, RetentionPolicy, Schedule};
 
 use super::*;
@@ -257,6 +257,39 @@ fn wal_follows_base_backups_and_lag_is_reported_once() {
     assert!(concern.contains("may be lost: the disk is full"), "{concern}");
     world.apply(Command::Backup { key: key("db"), step: BackupStep::Log { unsaved: None } });
     assert_eq!((wal_events(&world), backups::backup_problem(&world.state, &key("db"))), (2, None));
+}
+
+#[test]
+fn each_wal_destination_shows_its_own_recovery_point() {
+    let mut world = world_with(None, &[BUCKET], |policy| policy.continuous = Some(ContinuousDatabase::Postgres));
+    world.request_backup();
+    let shown = |world: &World| {
+        let view = crate::view::backups(&world.state, &key("db"), &world.row());
+        (view.wal_destinations.iter().map(|status| (status.up_to_date, status.recovery_point)).collect::<Vec<_>>(), view.concern.is_some())
+    };
+    assert_eq!(shown(&world), (vec![(false, None); 2], false));
+    let base = world.now;
+    world.settle_backups(|_| false);
+    assert_eq!(shown(&world), (vec![(false, Some(base)); 2], true), "a destination is behind until its agent reports otherwise");
+
+    let at = |seconds| base + Span::secs(seconds);
+    let behind = |seconds| UnarchivedChanges { since: at(seconds), why: "no route".into() };
+    let bucket_behind = |seconds| WalBacklog { unarchived: None, unshipped: [(BUCKET.to_owned(), behind(seconds))].into() };
+    let report = |world: &mut World, backlog: WalBacklog, previous_report: u64| {
+        let targets = backups::wal_targets(&world.state, &key("db"), &world.row());
+        let step = backups::update_wal_status(&world.row(), &targets, &backlog, Some(at(previous_report)));
+        step.map(|step| world.apply(Command::Backup { key: key("db"), step })).is_some()
+    };
+    assert!(report(&mut world, bucket_behind(100), 90));
+    assert_eq!(shown(&world), (vec![(true, None), (false, Some(base))], true), "a new destination has only its backup");
+    assert!(report(&mut world, WalBacklog::default(), 100));
+    assert_eq!(shown(&world), (vec![(true, None); 2], false));
+    assert!(!report(&mut world, WalBacklog::default(), 130), "a healthy database must cause no writes");
+    assert!(report(&mut world, bucket_behind(170), 160));
+    assert!(!report(&mut world, bucket_behind(500), 490), "a restarted agent must not advance the recovery point");
+    assert_eq!(shown(&world), (vec![(true, None), (false, Some(at(150)))], true));
+    assert!(report(&mut world, WalBacklog { unarchived: Some(behind(510)), ..WalBacklog::default() }, 520));
+    assert_eq!(shown(&world).0, [(false, Some(at(500))), (false, Some(at(150)))]);
 }
 
 #[test]

@@ -9,7 +9,7 @@ use optimus_common::spec::backup::destination::BackupDestination;
 use optimus_common::{Reason, Timestamp, WorkloadKey};
 
 use super::whole_seconds;
-use crate::backups::{self, ReplicationStatus, backup_problem, policy};
+use crate::backups::{self, ReplicationStatus, WalTarget, backup_problem, policy};
 use crate::state::{BackupPhase, BackupRow, BackupRun, DrillRecord, RecoveryPoint, RepositoryUsageRecord, State, Trigger};
 
 fn node_name(state: &State, node: optimus_common::NodeId) -> String {
@@ -59,6 +59,25 @@ fn replication_statuses(row: &BackupRow, policy: Option<&BackupPolicy>) -> Vec<a
         api::BackupCopies { to: to.clone(), newest, missing: missing as u32, failed } // Bounded by `POINTS_MAX`.
     };
     destinations.iter().map(to_api).collect()
+}
+
+/// Returns the recovery point of a destination. Only an agent's report makes a destination count as up to date.
+fn wal_destination(row: &BackupRow, WalTarget { to, base_backup }: WalTarget) -> api::WalDestinationStatus {
+    let recorded = row.wal.iter().find(|status| status.to == to).map(|status| status.lag.as_ref());
+    let (recovery_point, message) = match (base_backup, recorded) {
+        (None, _) => (None, Some("the destination has no backup yet")),
+        (Some(at), None) => (Some(at), Some("WAL archiving is starting")),
+        (Some(at), Some(Some(lag))) => (Some(at.max(lag.complete_until)), Some(lag.why.as_str())),
+        (Some(_), Some(None)) => (None, None),
+    };
+    api::WalDestinationStatus { to, up_to_date: message.is_none(), recovery_point, message: message.map(str::to_owned) }
+}
+
+/// Describes the first destination that is behind.
+fn describe_wal_lag(destinations: &[api::WalDestinationStatus]) -> Option<String> {
+    let (to, message) = destinations.iter().find_map(|status| Some((status.to.as_deref(), status.message.as_ref()?)))?;
+    let name = to.map_or("the node's backup directory", |to| to.split_once('?').map_or(to, |(bucket, _)| bucket));
+    Some(format!("the WAL in {name} is behind: {message}"))
 }
 
 /// Lists the repositories of all environments, each with its usage at its last write.
@@ -149,6 +168,11 @@ pub(super) fn describe_backups(state: &State, key: &WorkloadKey, now: Timestamp)
 
 pub fn backups(state: &State, key: &WorkloadKey, row: &BackupRow) -> api::WorkloadBackups {
     let policy = policy(state, key).map(|(_, policy)| policy);
+    let wal_destinations: Vec<_> = backups::wal_targets(state, key, row).into_iter().map(|target| wal_destination(row, target)).collect();
+    let problem = backup_problem(state, key).map(|reason| match reason {
+        Reason::Backups { what } => what,
+        other => other.to_string(),
+    });
     api::WorkloadBackups {
         key: key.clone(),
         policy: policy.cloned(),
@@ -161,9 +185,7 @@ pub fn backups(state: &State, key: &WorkloadKey, row: &BackupRow) -> api::Worklo
             let DrillRecord { snapshot, of, at, took, checked } = proof;
             api::VerifiedBackup { id: snapshot.clone(), of: *of, at: *at, took: *took, checked: *checked }
         }),
-        concern: backup_problem(state, key).map(|reason| match reason {
-            Reason::Backups { what } => what,
-            other => other.to_string(),
-        }),
+        concern: problem.or_else(|| describe_wal_lag(&wal_destinations).filter(|_| !row.points.is_empty())),
+        wal_destinations,
     }
 }

@@ -1,13 +1,15 @@
-//! Periodically asks agents to ship the WAL of their databases. The state is updated only when shipping has failed for
-//! too long and when it recovers.
+//! Asks agents to ship the WAL of their databases: periodically, and as soon as the destinations change. The state is
+//! updated only when a destination falls behind or catches up.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use optimus_common::backup::{BackupEvent, BackupOperation, BackupTaskOutput, UnarchivedChanges, WalDestination};
+use optimus_common::backup::{BackupEvent, BackupOperation, BackupTaskOutput, UnarchivedChanges, WalBacklog, WalDestination};
 use optimus_common::{RunId, Timestamp, WorkloadKey};
-use optimus_core::backups::{WalArchiveConfig, has_wal_gap, policy, request_base_backup, volumes_of, wal_archive_config};
+use optimus_core::backups::{
+    WalArchiveConfig, WalTarget, has_wal_gap, policy, request_base_backup, update_wal_status, volumes_of, wal_archive_config, wal_targets,
+};
 use optimus_core::state::{BackupStep, Command, SecretScope, State};
 use tokio::task::{JoinError, JoinSet};
 
@@ -20,72 +22,113 @@ use crate::store::Store;
 /// Interval between requests for one workload. After a request, the agent keeps shipping new WAL for much longer than
 /// this.
 const REQUEST_INTERVAL: Duration = Duration::from_secs(30);
+/// Delay before a destination that is behind is checked again. It doubles up to `REQUEST_INTERVAL`.
+const RECHECK_DELAY: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
+/// Minimum interval between passes, however often the state changes.
+const PASS_PAUSE: Duration = Duration::from_millis(500);
 /// Maximum number of concurrent requests. The rest wait for the next pass.
 const MAX_CONCURRENT: usize = 64;
 
-/// An agent's report on a WAL: the changes at risk, and the time since which the WAL has no gap. `None` if the agent
-/// did not respond.
-type WalReport = Option<Result<(Option<UnarchivedChanges>, Option<Timestamp>), String>>;
+/// The result of a shipping request.
+pub enum WalReport {
+    Received {
+        /// The oldest changes at risk.
+        unsaved: Option<UnarchivedChanges>,
+        /// The time since which the WAL has no gap.
+        wal_start: Option<Timestamp>,
+        backlog: WalBacklog,
+    },
+    Failed(String),
+    NoResponse,
+}
+
+/// The requests for one workload.
+#[derive(Default)]
+struct Tracker {
+    next_request: Duration,
+    /// The number of reports in a row with a destination that was behind.
+    rechecks: u32,
+    /// The destinations of the last request, and whether the workload was running then.
+    targets: Vec<WalTarget>,
+    was_running: bool,
+    /// When the agent last reported.
+    reported_at: Option<Timestamp>,
+    /// When shipping first failed, for failures in which the agent cannot report that time itself.
+    failing_since: Option<Timestamp>,
+}
 
 /// Runs one job for each WAL request in progress.
 pub struct WalTask {
     agents: Arc<dyn AgentCalls>,
     keys: BackupKeys,
-    jobs: JoinSet<(WorkloadKey, WalReport)>,
-    /// The time of the last request, and whether the workload was running then.
-    last_request: BTreeMap<WorkloadKey, (Duration, bool)>,
-    /// When shipping first failed, for failures in which the agent cannot report that time itself.
-    failing: BTreeMap<WorkloadKey, Timestamp>,
+    jobs: JoinSet<(WorkloadKey, Vec<WalTarget>, WalReport)>,
+    trackers: BTreeMap<WorkloadKey, Tracker>,
 }
 
 impl WalTask {
     pub fn new(agents: Arc<dyn AgentCalls>, keys: BackupKeys) -> Self {
-        WalTask { agents, keys, jobs: JoinSet::new(), last_request: BTreeMap::new(), failing: BTreeMap::new() }
+        WalTask { agents, keys, jobs: JoinSet::new(), trackers: BTreeMap::new() }
     }
 }
 
 impl LeaderTask for WalTask {
     const NAME: &'static str = "database logs";
-    const WAKE: Wake = Wake::Timer;
+    const WAKE: Wake = Wake::StateChange { coalesce: Duration::ZERO };
     const PERIOD: Duration = POLL_INTERVAL;
-    type Job = (WorkloadKey, WalReport);
+    type Job = (WorkloadKey, Vec<WalTarget>, WalReport);
 
     fn is_active(&self, store: &Store) -> bool {
         store.status().is_leader && !store.state().is_in_recovery_hold()
     }
 
     async fn pass(&mut self, store: &Store) -> NextPass {
+        // The driver hands over one job per pass, and passes are spaced out.
+        while let Some(ended) = self.jobs.try_join_next() {
+            self.on_job_end(store, ended).await;
+        }
         let (state, now) = (store.state(), store.env.clock.monotonic());
-        self.last_request.retain(|key, _| state.backups.contains_key(key));
+        self.trackers.retain(|key, _| state.backups.contains_key(key));
+        let mut next_pass = POLL_INTERVAL;
         for (key, row) in &state.backups {
+            let targets = wal_targets(&state, key, row);
             let Some(log) = wal_archive_config(&state, key, row) else {
                 if row.unsaved.is_some() {
                     record_unsaved(store, key, None).await; // the workload has no WAL now
                 }
+                if !row.wal.is_empty() {
+                    let reported_at = self.trackers.get(key).and_then(|tracker| tracker.reported_at);
+                    let backlog = unknown_backlog(reported_at, "the database's volumes are not on any node");
+                    if let Some(step) = update_wal_status(row, &targets, &backlog, reported_at) {
+                        propose(store, key, step).await;
+                    }
+                }
                 continue;
             };
             let is_running = state.allocs_of(key).any(|alloc| !alloc.has_ended());
+            let tracker = self.trackers.entry(key.clone()).or_default();
             // Ship a stopped workload's remaining WAL immediately, because its host may be shut down next.
-            let is_due =
-                |(at, was_running): &(Duration, bool)| now.saturating_sub(*at) >= REQUEST_INTERVAL || (*was_running && !is_running);
-            if self.jobs.len() < MAX_CONCURRENT && self.last_request.get(key).is_none_or(is_due) {
-                self.last_request.insert(key.clone(), (now, is_running));
+            let has_changed = tracker.targets != targets || (tracker.was_running && !is_running);
+            if self.jobs.len() < MAX_CONCURRENT && (has_changed || now >= tracker.next_request) {
+                (tracker.next_request, tracker.targets, tracker.was_running) = (now + REQUEST_INTERVAL, targets.clone(), is_running);
+                if has_changed {
+                    tracker.rechecks = 0;
+                }
                 let (state, agents, keys, key, id) =
                     (state.clone(), self.agents.clone(), self.keys.clone(), key.clone(), RunId(store.env.new_id()));
                 self.jobs.spawn(async move {
                     let report = request_shipping(&state, &*agents, &keys, &key, log, id).await;
-                    (key, report)
+                    (key, targets, report)
                 });
             }
+            next_pass = next_pass.min(tracker.next_request.saturating_sub(now));
         }
-        NextPass::within(POLL_INTERVAL)
+        NextPass { pause: PASS_PAUSE, timeout: next_pass.saturating_sub(PASS_PAUSE) }
     }
 
     fn reset(&mut self) {
         self.jobs.abort_all();
-        self.last_request.clear();
-        self.failing.clear();
+        self.trackers.clear();
     }
 
     fn jobs(&mut self) -> Option<&mut JoinSet<Self::Job>> {
@@ -93,16 +136,42 @@ impl LeaderTask for WalTask {
     }
 
     async fn on_job_end(&mut self, store: &Store, ended: Result<Self::Job, JoinError>) {
-        let Ok((key, Some(report))) = ended else { return };
-        let (unsaved, wal_start) = report.unwrap_or_else(|why| {
-            let since = *self.failing.entry(key.clone()).or_insert_with(|| store.env.clock.now());
-            (Some(UnarchivedChanges { since, why }), None)
-        });
-        if unsaved.is_none() {
-            self.failing.remove(&key);
+        let Ok((key, targets, report)) = ended else { return };
+        // A report on other destinations has been overtaken by a newer request.
+        let Some(tracker) = self.trackers.get_mut(&key).filter(|tracker| tracker.targets == targets) else { return };
+        let (now, previous_report) = (store.env.clock.now(), tracker.reported_at);
+        let backlog = match report {
+            WalReport::Received { unsaved, wal_start, mut backlog } => {
+                (tracker.reported_at, tracker.failing_since) = (Some(now), None);
+                let gap = handle_gap(store, &key, wal_start).await;
+                backlog.unarchived = backlog.unarchived.or_else(|| gap.clone());
+                check_rpo(store, &key, unsaved.or(gap)).await;
+                backlog
+            }
+            WalReport::Failed(why) => {
+                let backlog = unknown_backlog(previous_report, &why);
+                check_rpo(store, &key, Some(UnarchivedChanges { since: *tracker.failing_since.get_or_insert(now), why })).await;
+                backlog
+            }
+            WalReport::NoResponse => unknown_backlog(previous_report, "the database's node is not responding"),
+        };
+        if backlog == WalBacklog::default() {
+            tracker.rechecks = 0;
+        } else {
+            let delay = RECHECK_DELAY.saturating_mul(2u32.saturating_pow(tracker.rechecks)).min(REQUEST_INTERVAL);
+            (tracker.next_request, tracker.rechecks) = (store.env.clock.monotonic() + delay, tracker.rechecks.saturating_add(1));
         }
-        handle_report(store, &key, unsaved, wal_start).await;
+        let step = store.state().backups.get(&key).and_then(|row| update_wal_status(row, &targets, &backlog, previous_report));
+        if let Some(step) = step {
+            propose(store, &key, step).await;
+        }
     }
+}
+
+/// Returns the backlog to assume without a report: no change since the previous report has arrived anywhere.
+fn unknown_backlog(previous_report: Option<Timestamp>, why: &str) -> WalBacklog {
+    let unarchived = UnarchivedChanges { since: previous_report.unwrap_or_default(), why: why.to_owned() };
+    WalBacklog { unarchived: Some(unarchived), ..WalBacklog::default() }
 }
 
 async fn request_shipping(
@@ -124,29 +193,35 @@ async fn request_shipping(
     });
     let request = match request {
         Ok(request) => request,
-        Err(why) => return Some(Err(why)),
+        Err(why) => return WalReport::Failed(why),
     };
     match wait_for_result(agents, log.node, request).await {
-        Ok(BackupEvent::Done(BackupTaskOutput::Logged { unsaved, begins: wal_start })) => Some(Ok((unsaved, wal_start))),
-        Ok(BackupEvent::Failed(failure)) => Some(Err(failure.message)),
-        Err(AgentCallError::Refused(why)) => Some(Err(why)),
-        _ => None,
+        Ok(BackupEvent::Done(BackupTaskOutput::Logged { unsaved, begins: wal_start, backlog })) => {
+            // An older agent does not report which destination is behind, so all count as behind.
+            let backlog = backlog.unwrap_or_else(|| WalBacklog { unarchived: unsaved.clone(), ..WalBacklog::default() });
+            WalReport::Received { unsaved, wal_start, backlog }
+        }
+        Ok(BackupEvent::Failed(failure)) => WalReport::Failed(failure.message),
+        Err(AgentCallError::Refused(why)) => WalReport::Failed(why),
+        _ => WalReport::NoResponse,
     }
 }
 
-/// Requests a new base backup if the WAL needs one. Updates the state when the unshipped changes start or stop
-/// exceeding the permitted data loss.
-async fn handle_report(store: &Store, key: &WorkloadKey, unsaved: Option<UnarchivedChanges>, wal_start: Option<Timestamp>) {
-    let (state, now) = (store.state(), store.env.clock.now());
-    let Some(row) = state.backups.get(key) else { return };
-    if let Some(step) = wal_start.and_then(|wal_start| request_base_backup(key, row, wal_start, now)) {
+/// Requests a new base backup if the WAL has a gap. Returns the changes that are at risk until it is made.
+async fn handle_gap(store: &Store, key: &WorkloadKey, wal_start: Option<Timestamp>) -> Option<UnarchivedChanges> {
+    let (state, wal_start) = (store.state(), wal_start?);
+    let row = state.backups.get(key)?;
+    if let Some(step) = request_base_backup(key, row, wal_start, store.env.clock.now()) {
         propose(store, key, step).await;
     }
-    let wal_gap = || {
-        let since = wal_start.filter(|wal_start| has_wal_gap(row, *wal_start))?;
-        Some(UnarchivedChanges { since, why: "the WAL has a gap, and no backup has been created since".into() })
-    };
-    let unsaved = unsaved.or_else(wal_gap);
+    has_wal_gap(row, wal_start)
+        .then(|| UnarchivedChanges { since: wal_start, why: "the WAL has a gap, and no backup has been created since".into() })
+}
+
+/// Updates the state when the changes at risk start or stop exceeding the permitted data loss.
+async fn check_rpo(store: &Store, key: &WorkloadKey, unsaved: Option<UnarchivedChanges>) {
+    let (state, now) = (store.state(), store.env.clock.now());
+    let Some(row) = state.backups.get(key) else { return };
     let max_loss = wal_archive_config(&state, key, row).map(|log| log.rpo).unwrap_or_default();
     let unsaved = unsaved.filter(|unsaved| now.since(unsaved.since) > max_loss && policy(&state, key).is_some());
     if unsaved.is_some() != row.unsaved.is_some() {

@@ -33,7 +33,7 @@ const localInput = (time: number) => new Date(time - new Date(time).getTimezoneO
 
 /** Describes how far the WAL is replayed. */
 function describeReplay({ last, next, missing }: NonNullable<RestorePreview["reached"]>) {
-  const start = last ? `The last restored change is from ${absolute(last)}.` : "There are no changes since the backup.";
+  const start = last ? `The last restored change is from ${absolute(last)}.` : "No changes were archived since the backup.";
   if (next) return `${start} The first excluded change is from ${absolute(next)}.`;
   return missing ? `${start} Later changes are lost, because the WAL file ${missing} is missing.` : `${start} The WAL ends there.`;
 }

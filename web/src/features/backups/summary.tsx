@@ -29,7 +29,7 @@ export function BackupStats({ backups }: { backups: Backups }) {
   );
 }
 
-export function BackupSettings({ backups: { policy, newest, copies = [] } }: { backups: Backups }) {
+export function BackupSettings({ backups: { policy, newest, copies = [], wal_destinations: wal = [] } }: { backups: Backups }) {
   const secondary = copies.map(({ to, newest: latest, missing, failed }): ReactNode => (
     <div key={to}>
       <Code>{to}</Code> <span className="text-soft">{latest ? <>latest copy from <Time at={latest} /></> : "no copies yet"}{missing > 0 && `, ${missing} pending`}</span>
@@ -38,6 +38,11 @@ export function BackupSettings({ backups: { policy, newest, copies = [] } }: { b
           <Message>{failed}</Message>
         </p>
       )}
+    </div>
+  ));
+  const recoveryPoints = wal.map(({ to, up_to_date, recovery_point, message }): ReactNode => (
+    <div key={to ?? ""}>
+      {to ? <Code>{to}</Code> : "Same node as the data"} <span className={up_to_date ? "text-soft" : "text-bad"}>{up_to_date ? "up to date" : message}{recovery_point && <>; recoverable to <Time at={recovery_point} /></>}</span>
     </div>
   ));
   return (
@@ -51,6 +56,7 @@ export function BackupSettings({ backups: { policy, newest, copies = [] } }: { b
         ["Destination", policy && (policy.to ? <Code key="to">{policy.to}</Code> : "Same node as the data")],
         ["Secondary destinations", secondary.length > 0 && secondary],
         ["Point-in-time recovery", policy?.continuous && "Enabled (WAL archiving)"],
+        ["Recovery points", recoveryPoints.length > 0 && recoveryPoints],
         ["Restore test", policy?.drill && `Every ${policy.drill.every}`],
         ["RTO", policy?.rto],
       ]}

@@ -1,0 +1,23 @@
+//! The stored status of a database's WAL at each backup destination. It changes only when a destination falls behind or
+//! catches up, so a healthy database causes no writes.
+
+use optimus_common::Timestamp;
+use serde::{Deserialize, Serialize};
+
+/// The cluster version from which the status is recorded.
+pub const WAL_STATUS_SINCE_VERSION: u32 = 6;
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WalStatus {
+    /// The destination, as written in the policy. `None` is the agent's default directory.
+    pub to: Option<String>,
+    /// `None` while changes arrive as they are made.
+    pub lag: Option<WalLag>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WalLag {
+    /// The destination is known to have the changes up to this time. Zero if nothing is known.
+    pub complete_until: Timestamp,
+    pub why: String,
+}
