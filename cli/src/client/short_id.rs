@@ -1,7 +1,9 @@
-//! Resolves the short IDs that tables show. The API accepts only full IDs.
+//! Resolves the short IDs that tables show. Except for nodes, the API accepts only full IDs.
 
+use std::fmt;
 use std::str::FromStr;
 
+use optimus_common::Name;
 use serde::Deserialize;
 use uuid::Uuid;
 
@@ -54,6 +56,28 @@ impl IdArg {
                 ..Failure::usage(format!("`{short}` matches {} {collection}", several.len())).hint("use the full ID")
             }),
         }
+    }
+}
+
+/// A node on the command line: its name, its ID, or the last 8 hex digits of its ID. The server resolves it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct NodeArg(String);
+
+impl FromStr for NodeArg {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        match text.parse::<IdArg>() {
+            Ok(IdArg::Full(id)) => Ok(NodeArg(id.to_string())),
+            Ok(IdArg::Short(short)) => Ok(NodeArg(short)),
+            Err(_) => Name::new(text).map(|name| NodeArg(name.to_string())).map_err(|error| format!("expected a node name or ID: {error}")),
+        }
+    }
+}
+
+impl fmt::Display for NodeArg {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
     }
 }
 

@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 
 use optimus_common::api::usage::{UsageList, UsageRow};
 use optimus_common::api::v1::Allocation;
-use optimus_common::{AllocId, Name};
+use optimus_common::AllocId;
 
 use crate::client::{Session, rollouts, target};
+use crate::client::short_id::NodeArg;
 use crate::flags::{GlobalArgs, ScopeArgs};
 use crate::ui::error::Failure;
 use crate::ui::output::{Terminal, format_age, pluralize};
@@ -30,7 +31,7 @@ pub struct Args {
     by: SortBy,
     /// Show only replicas on this node
     #[arg(long, value_name = "NODE")]
-    node: Option<Name>,
+    node: Option<NodeArg>,
     /// Number of rows to show
     #[arg(short = 'n', long, value_name = "N", default_value_t = 20, value_parser = clap::value_parser!(u32).range(1..=1000))]
     number: u32,

@@ -3,12 +3,15 @@
 pub(super) mod join_tokens;
 pub(super) mod versions;
 
+use std::collections::BTreeMap;
+
 use optimus_common::api::v1::{ActionResponse, JoinTokenRequest, Node, Page};
 use optimus_common::join_token::Role;
 use optimus_common::{Name, Span, clock_skew};
 
 use self::join_tokens::JoinTokenCommand;
 use crate::client::Session;
+use crate::client::short_id::NodeArg;
 use crate::commands::node_actions;
 use crate::flags::{GlobalArgs, ScopeArgs};
 use crate::ui::confirm::confirm_if_interactive;
@@ -37,14 +40,14 @@ enum NodesCommand {
     /// Show a node with its labels and drain progress
     #[command(after_help = "Examples:\n  optimus nodes show host-1")]
     Show {
-        /// Node name, or its ID if the name is ambiguous
-        node: Name,
+        /// Name or ID of the node
+        node: NodeArg,
     },
     /// Set labels on a node; they override the agent's labels
     #[command(after_help = "Examples:\n  optimus nodes label host-1 zone=b disk=ssd\n  optimus nodes label host-1 zone-")]
     Label {
-        /// Node name, or its ID if the name is ambiguous
-        node: Name,
+        /// Name or ID of the node
+        node: NodeArg,
         /// NAME=VALUE sets a label; NAME- removes it
         #[arg(required = true, value_name = "LABEL")]
         labels: Vec<String>,
@@ -52,29 +55,29 @@ enum NodesCommand {
     /// Move a node to a pool
     #[command(after_help = "Examples:\n  optimus nodes pool host-1 batch\n  optimus nodes pool host-1 default")]
     Pool {
-        /// Node name, or its ID if the name is ambiguous
-        node: Name,
+        /// Name or ID of the node
+        node: NodeArg,
         pool: Name,
     },
     /// Stop scheduling new replicas on a node; existing replicas keep running
     #[command(after_help = "Examples:\n  optimus nodes cordon host-1")]
     Cordon {
-        /// Node name, or its ID if the name is ambiguous
-        node: Name,
+        /// Name or ID of the node
+        node: NodeArg,
     },
     /// Resume scheduling on a node; also ends a drain
     #[command(after_help = "Examples:\n  optimus nodes uncordon host-1")]
     Uncordon {
-        /// Node name, or its ID if the name is ambiguous
-        node: Name,
+        /// Name or ID of the node
+        node: NodeArg,
     },
     /// Drain a node: replace its replicas on other nodes, a few at a time
     Drain(node_actions::DrainArgs),
     /// Remove a node permanently: revoke its certificate and reschedule its replicas
     #[command(after_help = "Examples:\n  optimus nodes rm host-7")]
     Rm {
-        /// Node name, or its ID if the name is ambiguous
-        node: Name,
+        /// Name or ID of the node
+        node: NodeArg,
         /// Do not prompt for confirmation
         #[arg(long, short)]
         yes: bool,
@@ -149,6 +152,14 @@ async fn list(session: Session) -> Result<(), Failure> {
         })
         .collect();
     terminal.table(&["NODE", "STATUS", "REPLICAS", "CPU", "MEMORY", "POOL", "ADDRESS", "DRIVERS", "VERSION", "LAST SEEN"], rows)?;
+    let mut name_counts = BTreeMap::<&str, usize>::new();
+    for node in &nodes.items {
+        *name_counts.entry(&node.name).or_default() += 1;
+    }
+    for node in nodes.items.iter().filter(|node| name_counts[node.name.as_str()] > 1) {
+        let (warning, status) = (terminal.stderr_paint().busy("warning:"), node_actions::format_status(node, terminal.stderr_paint()));
+        terminal.note(&format!("{warning} several nodes are named {}; refer to this one as {} ({status})", node.name, node.id));
+    }
     for (node, skew) in nodes.items.iter().filter_map(|node| Some((node, node.clock_skew_ms?))) {
         let warning = terminal.stderr_paint().busy("warning:");
         terminal.note(&format!("{warning} the clock of {} is {}", node.name, clock_skew::format_skew(skew)));
@@ -170,9 +181,9 @@ async fn list(session: Session) -> Result<(), Failure> {
     Ok(())
 }
 
-async fn remove(session: &Session, node: &Name, yes: bool) -> Result<(), Failure> {
+async fn remove(session: &Session, node: &NodeArg, yes: bool) -> Result<(), Failure> {
     let terminal = session.terminal;
-    let warning = format!("This will permanently remove node {node}, revoke its certificate and reschedule its replicas.");
+    let warning = format!("This will permanently remove node {node}, revoke its certificate and reschedule its replicas. Replicas with a volume on it will wait for `optimus volume move`.");
     confirm_if_interactive(&terminal, yes, &warning)?;
     let path = format!("/v1/nodes/{node}");
     let response = session.client.delete::<ActionResponse>(&path, "cannot remove the node").await?.value;
