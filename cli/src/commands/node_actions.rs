@@ -8,6 +8,7 @@ use optimus_common::protocol::ProxyFacts;
 use optimus_common::{Name, Span};
 
 use crate::client::Session;
+use crate::client::short_id::NodeArg;
 use crate::flags::WaitArgs;
 use crate::ui::error::{Exit, Failure, escape_control};
 use crate::ui::format::local_time;
@@ -19,11 +20,11 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Debug, clap::Args)]
 #[command(
-    after_help = "Examples:\n  optimus nodes drain host-1 --preview  # Show where replicas would move\n  optimus nodes drain host-1 --deadline 10m\n  optimus nodes drain host-1 --cancel"
+    after_help = "Examples:\n  optimus nodes drain host-1 --preview  # Show where replicas would move\n  optimus nodes drain host-1 --deadline 10m\n  optimus nodes drain host-1 --move-volumes\n  optimus nodes drain host-1 --cancel"
 )]
 pub struct DrainArgs {
-    /// Node name, or its ID if the name is ambiguous
-    node: Name,
+    /// Name or ID of the node
+    node: NodeArg,
     /// Show what would happen without draining
     #[arg(long, conflicts_with_all = ["cancel", "force", "deadline"])]
     preview: bool,
@@ -36,6 +37,9 @@ pub struct DrainArgs {
     /// Leave daemons running on the node
     #[arg(long)]
     keep_daemons: bool,
+    /// Also move the node's volumes; their workloads are stopped while the data is copied
+    #[arg(long, conflicts_with_all = ["preview", "cancel"])]
+    move_volumes: bool,
     /// Cancel the drain; replicas still on the node stay there
     #[arg(long, conflicts_with_all = ["force", "deadline", "keep_daemons"])]
     cancel: bool,
@@ -45,7 +49,7 @@ pub struct DrainArgs {
 
 async fn post_node_action(
     session: &Session,
-    node: &Name,
+    node: &NodeArg,
     action: &str,
     body: &impl serde::Serialize,
     headline: &str,
@@ -62,7 +66,7 @@ fn print_result(session: &Session, node: &Node, message: &str) -> Result<(), Fai
     Ok(())
 }
 
-pub async fn cordon(session: &Session, node: &Name, on: bool) -> Result<(), Failure> {
+pub async fn cordon(session: &Session, node: &NodeArg, on: bool) -> Result<(), Failure> {
     let (action, message) = if on {
         ("cordon", "is cordoned; no new replicas will be scheduled on it")
     } else {
@@ -72,13 +76,13 @@ pub async fn cordon(session: &Session, node: &Name, on: bool) -> Result<(), Fail
     print_result(session, &row, message)
 }
 
-pub async fn pool(session: &Session, node: &Name, pool: &Name) -> Result<(), Failure> {
+pub async fn pool(session: &Session, node: &NodeArg, pool: &Name) -> Result<(), Failure> {
     let row = post_node_action(session, node, "pool", &PoolRequest { pool: Some(pool.clone()) }, "cannot set the pool of the node").await?;
     print_result(session, &row, &format!("is in pool {}", row.pool))
 }
 
 /// Changes the labels of a node: `zone=b` sets a label and `zone-` removes it.
-pub async fn label(session: &Session, node: &Name, changes: &[String]) -> Result<(), Failure> {
+pub async fn label(session: &Session, node: &NodeArg, changes: &[String]) -> Result<(), Failure> {
     let mut labels = BTreeMap::new();
     for change in changes {
         let (key, value) = match (change.split_once('='), change.strip_suffix('-')) {
@@ -120,7 +124,7 @@ fn describe_proxy(proxy: &ProxyFacts) -> Vec<String> {
     std::iter::once(summary).chain(proxy.problems.iter().map(|problem| format!("problem: {}", escape_control(problem)))).collect()
 }
 
-pub async fn show(session: &Session, node: &Name) -> Result<(), Failure> {
+pub async fn show(session: &Session, node: &NodeArg) -> Result<(), Failure> {
     let row = session.client.get::<Node>(&format!("/v1/nodes/{node}"), &[], "cannot read the node").await?.value;
     let terminal = session.terminal;
     if terminal.json {
@@ -172,7 +176,7 @@ pub async fn show(session: &Session, node: &Name) -> Result<(), Failure> {
 }
 
 pub async fn drain(session: &Session, args: &DrainArgs) -> Result<(), Failure> {
-    let DrainArgs { node, preview: preview_only, deadline, force, keep_daemons, cancel, wait } = args;
+    let DrainArgs { node, preview: preview_only, deadline, force, keep_daemons, move_volumes, cancel, wait } = args;
     if *preview_only {
         return preview(session, node, *keep_daemons).await;
     }
@@ -184,7 +188,7 @@ pub async fn drain(session: &Session, args: &DrainArgs) -> Result<(), Failure> {
             if row.cordoned { "is no longer draining; it stays cordoned" } else { "is no longer draining" },
         );
     }
-    let request = DrainRequest { deadline: *deadline, force: *force, keep_daemons: *keep_daemons };
+    let request = DrainRequest { deadline: *deadline, force: *force, keep_daemons: *keep_daemons, move_volumes: *move_volumes };
     let row = post_node_action(session, node, "drain", &request, "cannot drain the node").await?;
     match wait.limit() {
         Some(limit) => wait_until_drained(session, row, limit).await,
@@ -207,6 +211,7 @@ async fn wait_until_drained(session: &Session, mut row: Node, limit: Duration) -
         }
         let status = match drain.left.as_slice() {
             [] => "finishing the drain".to_owned(),
+            [first, ..] if first.copy.starts_with("volume ") => format!("{}: {}", first.copy, first.why),
             [first, ..] => format!("{} left; {}: {}", pluralize(drain.left.len() as u64, "replica", "replicas"), first.copy, first.why),
         };
         if status != last_status {
@@ -232,7 +237,7 @@ async fn wait_until_drained(session: &Session, mut row: Node, limit: Duration) -
     }
 }
 
-async fn preview(session: &Session, node: &Name, keep_daemons: bool) -> Result<(), Failure> {
+async fn preview(session: &Session, node: &NodeArg, keep_daemons: bool) -> Result<(), Failure> {
     let query = [("keep_daemons", keep_daemons.to_string())];
     let path = format!("/v1/nodes/{node}:preview-drain");
     let preview = session.client.get::<DrainPreview>(&path, &query, "cannot preview the drain").await?.value;

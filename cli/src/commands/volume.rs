@@ -1,8 +1,9 @@
-//! `optimus volume`: lists, inspects, creates and removes volumes.
+//! `optimus volume`: lists, inspects, creates, moves and removes volumes.
 
 use optimus_common::Name;
-use optimus_common::api::v1::{Page, RemoveResponse, Volume, VolumeRequest};
+use optimus_common::api::v1::{Page, RemoveResponse, Volume, VolumeMovePhase, VolumeRequest};
 
+use super::volume_move::{self, MoveArgs};
 use crate::client::Session;
 use crate::flags::{GlobalArgs, ScopeArgs};
 use crate::ui::confirm::confirm_required;
@@ -12,7 +13,7 @@ use crate::ui::output::Terminal;
 pub const EXAMPLES: &str = "Examples:
   optimus volume                            # List volumes
   optimus volume rm shop/prod/data --files  # Remove a volume and its files
-  optimus volume create shop/prod/data --node host-1
+  optimus volume move shop/prod/data --to host-2
   optimus volume inspect shop/prod/data";
 
 #[derive(Debug, clap::Args)]
@@ -38,7 +39,7 @@ enum VolumeCommand {
         /// `project/env/volume`
         volume: String,
     },
-    /// Create a volume on a node; replicas that use it are scheduled there
+    /// Create a volume on a chosen node; otherwise it is created where its first replica is placed
     #[command(after_help = "Examples:\n  optimus volume create shop/prod/data --node host-1")]
     Create {
         /// `project/env/volume`
@@ -47,6 +48,8 @@ enum VolumeCommand {
         #[arg(long, value_name = "NODE")]
         node: String,
     },
+    /// Move a volume and its workloads to another node
+    Move(MoveArgs),
     /// Remove an unused volume; its files stay on the node
     #[command(
         after_help = "Examples:\n  optimus volume rm shop/prod/data          # Keep the files on the node\n  optimus volume rm shop/prod/data --files  # Also delete the files\n  optimus volume rm shop/prod/data --yes    # Skip the confirmation"
@@ -86,6 +89,7 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
             let volume = session.client.put::<Volume>(&volume_path(volume)?, &request, "cannot create the volume").await?.value;
             show(&session, &volume)
         }
+        Some(VolumeCommand::Move(args)) => volume_move::run(&session, &volume_path(&args.volume)?, args).await,
         Some(VolumeCommand::Rm { volume, files, .. }) => remove(&session, volume, *files).await,
     }
 }
@@ -144,6 +148,10 @@ fn show(session: &Session, volume: &Volume) -> Result<(), Failure> {
     ] {
         terminal.line(&format!("{key:<9} {value}"))?;
     }
+    if let Some(last) = &volume.last_move {
+        let status = if last.phase == VolumeMovePhase::Failed { "failed: " } else { "" };
+        terminal.line(&escape_control(&format!("{:<9} {} to {}: {status}{}", "move", last.from_name, last.to_name, last.message)))?;
+    }
     if volume.orphan {
         terminal.note("the volume is unused; it is kept until you remove it");
     }
@@ -165,7 +173,7 @@ async fn list(session: &Session, orphans: bool) -> Result<(), Failure> {
     }
     if volumes.items.is_empty() {
         let message =
-            if orphans { "no orphaned volumes" } else { "no volumes\n  hint: optimus volume create PROJECT/ENV/NAME --node NODE" };
+            if orphans { "no orphaned volumes" } else { "no volumes\n  hint: declare one in a project file: volumes = [\"data\"]" };
         terminal.note(message);
         return Ok(());
     }
@@ -179,7 +187,11 @@ async fn list(session: &Session, orphans: bool) -> Result<(), Failure> {
         vec![
             qualified_name(volume),
             escape_control(&volume.node_name),
-            if volume.node_up { "available".into() } else { paint.bad("node down") },
+            match volume.last_move.as_ref().filter(|last| !last.phase.is_final()) {
+                Some(_) => paint.busy("moving"),
+                None if volume.node_up => "available".into(),
+                None => paint.bad("node down"),
+            },
             format_usage(volume),
             holders,
         ]

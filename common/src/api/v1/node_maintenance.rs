@@ -17,10 +17,13 @@ pub struct DrainView {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub deadline: Option<Timestamp>,
     pub keep_daemons: bool,
+    /// Whether the drain also moves the node's volumes.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub move_volumes: bool,
     /// When the node became empty.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub done_at: Option<Timestamp>,
-    /// The remaining replicas, each with a reason. At most 100 are listed.
+    /// The volumes that must still move and the remaining replicas, each with a reason. At most 100 are listed.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub left: Vec<DrainRemainingReplica>,
 }
@@ -47,6 +50,9 @@ pub struct DrainRequest {
     /// Leave daemons running.
     #[serde(default)]
     pub keep_daemons: bool,
+    /// Also move the node's volumes to other nodes. Their workloads are stopped while the data is copied.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub move_volumes: bool,
 }
 
 /// A preview of a drain in the cluster's current state, from `GET /v1/nodes/{node}:preview-drain`.

@@ -3,7 +3,8 @@
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use crate::ids::{Name, NodeId, WorkloadKey};
+use crate::ids::{Name, NodeId, RunId, WorkloadKey};
+use crate::time::{Span, Timestamp};
 use crate::units::Bytes;
 
 /// The body of `PUT /v1/projects/{project}/envs/{env}/volumes/{volume}`.
@@ -39,4 +40,76 @@ pub struct Volume {
     /// Whether the file system enforces the size limit. Otherwise, exceeding it is only reported.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub enforced: bool,
+    /// The volume's current or last move to another node.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_move: Option<VolumeMove>,
+}
+
+/// The body of `POST /v1/projects/{project}/envs/{env}/volumes/{volume}:move`.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct VolumeMoveRequest {
+    /// The name or ID of the new node.
+    pub to: String,
+    #[serde(default)]
+    pub source: VolumeSource,
+    /// The move fails if the volume is not on the new node after this time. Defaults to `6h`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub deadline: Option<Span>,
+}
+
+/// Where the data of a moved volume comes from.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum VolumeSource {
+    /// The volume's current node, which must be up. No data is lost.
+    #[default]
+    Node,
+    /// The latest backup and its archived WAL. The volume's current node must be down or removed.
+    Backup,
+    /// The files that are already on the new node. Nothing is copied.
+    Target,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum VolumeMovePhase {
+    /// The replicas that use the volume are stopping, and job runs are finishing.
+    Stopping,
+    Copying,
+    Restoring,
+    /// The volume is on the new node, and its replicas are starting there.
+    Starting,
+    Succeeded,
+    /// The move failed or was cancelled, and the volume stays on its node.
+    Failed,
+}
+
+impl VolumeMovePhase {
+    pub fn is_final(self) -> bool {
+        matches!(self, VolumeMovePhase::Succeeded | VolumeMovePhase::Failed)
+    }
+}
+
+/// The move of a volume to another node.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct VolumeMove {
+    pub id: RunId,
+    /// The volumes that move together, because workloads use them together.
+    pub volumes: Vec<Name>,
+    /// The workloads that use these volumes. At most 100 are listed.
+    pub workloads: Vec<WorkloadKey>,
+    pub from: NodeId,
+    pub from_name: String,
+    pub to: NodeId,
+    pub to_name: String,
+    pub source: VolumeSource,
+    pub phase: VolumeMovePhase,
+    /// What the move is doing or waiting for, or its result.
+    pub message: String,
+    /// Describes the data that the move leaves behind. Unset if it copies from the old node.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub data_loss: Option<String>,
+    pub started_at: Timestamp,
+    pub deadline: Timestamp,
 }

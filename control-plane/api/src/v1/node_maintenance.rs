@@ -135,10 +135,14 @@ pub(crate) async fn uncordon_node(mut ctx: Ctx) -> Result<Response, ApiError> {
 #[utoipa::path(post, path = "/v1/nodes/{node}:drain", tag = "nodes", operation_id = "drain_node", params(ChangeQuery),
     request_body = Option<DrainRequest>, responses((status = 200, body = Node)))]
 pub(crate) async fn drain_node(mut ctx: Ctx) -> Result<Response, ApiError> {
-    let (bytes, DrainRequest { deadline, force, keep_daemons }) = read_optional_body(&mut ctx).await?;
+    let (bytes, DrainRequest { deadline, force, keep_daemons, move_volumes }) = read_optional_body(&mut ctx).await?;
     let now = ctx.store().env.clock.now();
     let deadline = if force { Some(now) } else { deadline.map(|after| now + after) };
-    commit_node_change(ctx, &bytes, NodeChange::Drain { deadline, keep_daemons }).await
+    let change = match move_volumes {
+        true => NodeChange::DrainWithVolumes { deadline, keep_daemons },
+        false => NodeChange::Drain { deadline, keep_daemons },
+    };
+    commit_node_change(ctx, &bytes, change).await
 }
 
 /// Cancel a drain. Remaining replicas stay on the node, which stays cordoned only if it was cordoned before.

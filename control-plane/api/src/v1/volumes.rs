@@ -26,7 +26,7 @@ use crate::request::lookup::find_node;
 /// so that the response can explain what happened.
 const ERASE_TIMEOUT: Duration = Duration::from_secs(20);
 
-fn volume_key(ctx: &Ctx) -> Result<VolumeKey, ApiError> {
+pub(super) fn volume_key(ctx: &Ctx) -> Result<VolumeKey, ApiError> {
     Ok(VolumeKey { project: ctx.name("project")?, environment: ctx.name("env")?, name: ctx.name("volume")? })
 }
 
@@ -67,7 +67,8 @@ pub(crate) async fn get_volume(ctx: Ctx) -> Result<Response, ApiError> {
     ctx.object(&state, &view::volume(&state, row))
 }
 
-/// Assign a volume to a node. Replicas that request the volume run on that node. A volume in use cannot be moved.
+/// Assign a volume to a node, without copying any data. Replicas that request the volume run on that node. To move a
+/// volume that is in use, use `:move`.
 #[utoipa::path(put, path = "/v1/projects/{project}/envs/{env}/volumes/{volume}", tag = "placement", operation_id = "set_volume",
     params(ChangeQuery), request_body = VolumeRequest, responses((status = 200, body = Volume)))]
 pub(crate) async fn set_volume(mut ctx: Ctx) -> Result<Response, ApiError> {

@@ -1,6 +1,8 @@
 //! Quotas, pools and volumes, and the resources that nodes and replicas hold.
 
+use optimus_common::join_token::Role;
 use optimus_common::protocol::DeviceGroup;
+use optimus_common::{NodeId, Span, TokenId};
 use optimus_core::state::Command;
 use serde_json::{Value, json};
 
@@ -113,17 +115,65 @@ async fn a_volume_shows_its_holders_and_is_not_removed_while_it_is_used() {
 }
 
 #[tokio::test]
-async fn deploy_is_rejected_while_its_volume_is_missing() {
+async fn deploy_creates_its_volume_where_the_replica_is_placed() {
     let server = upgraded().await;
     let mut shop = project(&["web"]);
     shop["workloads"]["web"]["placement"] = json!({"volumes": ["data"]});
-    let command = "optimus volume create shop/prod/data --node NODE";
-    let plan = server.post("/v1/plan", &shop).await.json();
-    assert!(plan["workloads"][0]["waits"]["message"].as_str().unwrap().contains(command), "{plan}");
-    let refused = server.post("/v1/deploy", &shop).await.assert_problem(409, "OPT-2518");
-    assert_eq!(refused["detail"], "volume data not found in shop/prod");
-    assert!(refused["hint"].as_str().unwrap().contains(command), "{refused}");
-    assert!(server.store.state().workloads.is_empty(), "a rejected deploy must not create a workload");
+    assert_eq!(server.post("/v1/deploy", &shop).await.status, 200);
+    let path = "/v1/projects/shop/envs/prod/volumes/data";
+    server.get(path).await.assert_problem(404, "OPT-1104");
+    server.place_replica("web", 0).await;
+    assert_eq!(server.get(path).await.json()["node_name"], "host-1");
+    server.stop().await;
+}
+
+/// Joins a second node that is also named `host-1`, and marks the first one as down.
+async fn reinstall_host(server: &TestServer) -> NodeId {
+    let store = &server.store;
+    let (token, node, facts) = (TokenId(store.env.new_id()), NodeId(store.env.new_id()), store.state().nodes[&NODE].facts.clone());
+    let expires_at = store.env.clock.now() + Span::secs(60);
+    for command in [
+        Command::NodeDown { node: NODE },
+        Command::CreateToken { id: token, secret_hash: vec![3], expires_at, uses: 1, role: Role::Agent },
+        Command::AdmitNode { token, node, name: "host-1".into(), key_fingerprint: vec![4], certificate_expires_at: expires_at },
+        Command::NodeUp { node, facts },
+    ] {
+        store.propose(command).await.unwrap();
+    }
+    node
+}
+
+#[tokio::test]
+async fn ambiguous_node_name_is_refused_and_ids_are_accepted() {
+    let server = upgraded().await;
+    let live = reinstall_host(&server).await;
+    let refused = delete(&server, "/v1/nodes/host-1").await.assert_problem(409, "OPT-1109");
+    let detail = refused["detail"].as_str().unwrap();
+    assert!(detail.contains(&format!("{NODE} (down")) && detail.contains(&format!("{live} (up")), "{detail}");
+    server.post("/v1/nodes/host-1:cordon", &json!({})).await.assert_problem(409, "OPT-1109");
+    assert_eq!(server.get(&format!("/v1/nodes/{}", live.short())).await.json()["id"], json!(live));
+    assert_eq!(delete(&server, &format!("/v1/nodes/{NODE}")).await.status, 200);
+    assert_eq!(server.get("/v1/nodes/host-1").await.json()["id"], json!(live));
+    server.stop().await;
+}
+
+#[tokio::test]
+async fn move_from_a_lost_node_needs_an_explicit_source_and_can_be_cancelled() {
+    let server = upgraded().await;
+    let path = "/v1/projects/shop/envs/prod/volumes/data";
+    assert_eq!(put(&server, path, json!({"node": "host-1"})).await.status, 200);
+    let live = reinstall_host(&server).await;
+    let refused = server.post(&format!("{path}:move"), &json!({"to": live})).await.assert_problem(409, "OPT-1109");
+    assert!(refused["hint"].as_str().unwrap().contains("--from-backup"), "{refused}");
+    let adopt = json!({"to": live, "source": "target"});
+    let preview = server.post(&format!("{path}:move?dry_run=true"), &adopt).await.json();
+    assert!(preview["last_move"]["data_loss"].as_str().unwrap().contains("No data will be copied"), "{preview}");
+    assert_eq!(server.get(path).await.json()["last_move"], Value::Null);
+    assert_eq!(server.post(&format!("{path}:move"), &adopt).await.json()["last_move"]["phase"], "stopping");
+    server.post(&format!("{path}:move"), &adopt).await.assert_problem(409, "OPT-1109");
+    delete(&server, path).await.assert_problem(409, "OPT-1109");
+    let cancelled = server.post(&format!("{path}:cancel-move"), &json!({})).await.json();
+    assert_eq!((&cancelled["last_move"]["phase"], &cancelled["node"]), (&json!("failed"), &json!(NODE)));
     server.stop().await;
 }
 

@@ -67,6 +67,12 @@ impl Applier<'_> {
             BackupStep::Due { .. } => None, // Each scheduled time is decided only once.
             BackupStep::Ask { id, .. } if row.runs.iter().any(|run| run.id == id) => None,
             BackupStep::Ask { id, task, trigger } => {
+                // The restored data would stay on the old node.
+                if matches!(task, BackupTask::Restore { in_place: true, on: None, .. })
+                    && let Some(volume) = self.moving_volume_of(&key)
+                {
+                    return ApplyResult::Refused(CommandError::VolumeMoving(volume));
+                }
                 if row.live().count() >= WAITING_MAX {
                     let run = row.live().next().map_or(0, |run| run.number);
                     return ApplyResult::Refused(CommandError::BackupUnderWay { key, run });
@@ -102,6 +108,11 @@ impl Applier<'_> {
                 let detail = EventDetail::BackupUnsaved(unsaved.as_ref().map(truncated));
                 row.unsaved = unsaved;
                 self.event(EventKind::Backup, &key.to_string(), detail, None);
+                Some(())
+            }
+            BackupStep::WalStatus { statuses } if statuses == row.wal => None,
+            BackupStep::WalStatus { statuses } => {
+                row.wal = statuses;
                 Some(())
             }
             BackupStep::Late { late } if late == row.late => None,

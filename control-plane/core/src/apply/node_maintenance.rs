@@ -10,6 +10,7 @@ impl Applier<'_> {
         };
         let mut new = row.clone();
         let mut cancels_drain = false;
+        let move_volumes = matches!(change, NodeChange::DrainWithVolumes { .. });
         let detail = match change {
             NodeChange::Labels(labels) => {
                 for (key, value) in labels {
@@ -40,11 +41,11 @@ impl Applier<'_> {
                 }
                 EventDetail::DrainCancelled
             }
-            NodeChange::Drain { deadline, keep_daemons } => {
+            NodeChange::Drain { deadline, keep_daemons } | NodeChange::DrainWithVolumes { deadline, keep_daemons } => {
                 // A repeated request continues the drain with the new deadline.
                 let was_cordoned = row.drain.as_ref().map_or(row.cordoned, |d| d.was_cordoned);
                 let started_at = row.drain.as_ref().filter(|d| d.done_at.is_none()).map_or(self.at, |d| d.started_at);
-                new.drain = Some(Drain { started_at, deadline, keep_daemons, was_cordoned, done_at: None });
+                new.drain = Some(Drain { started_at, deadline, keep_daemons, move_volumes, was_cordoned, done_at: None });
                 new.cordoned = true;
                 match deadline {
                     Some(at) if at <= self.at => EventDetail::DrainingAtOnce,

@@ -10,7 +10,7 @@ impl Applier<'_> {
         if self.state.volumes.get(&volume.key).is_some_and(|existing| **existing == volume) {
             return self.unchanged();
         }
-        if self.state.volumes.contains_key(&volume.key)
+        if self.state.volumes.get(&volume.key).is_some_and(|existing| !self.is_abandoned(existing))
             && let Some(by) = self.state.volume_user(&volume.key)
         {
             return ApplyResult::Refused(CommandError::VolumeInUse { volume: volume.key, by, moving: true });
@@ -22,12 +22,31 @@ impl Applier<'_> {
         self.done()
     }
 
+    /// Returns whether a volume may be created again although workloads refer to it: its node was removed, and an
+    /// operator has stopped them all.
+    fn is_abandoned(&self, volume: &Volume) -> bool {
+        self.cluster_supports(VOLUME_MOVES_SINCE_VERSION)
+            && !self.state.nodes.contains_key(&volume.node)
+            && self.state.locking_move(&volume.key).is_none()
+            && self.state.volume_workloads(&volume.key).all(|row| row.stopped)
+    }
+
+    /// Creates the volumes that a release uses for the first time, on the node where its replica was placed.
+    pub(super) fn create_missing_volumes(&mut self, key: &WorkloadKey, release: u64, node: NodeId) {
+        let Some(release) = self.state.release(key, release) else { return };
+        let missing: Vec<VolumeKey> = self.state.volumes_to_create(key, &release.spec).collect();
+        for key in missing {
+            self.state.volumes.insert(key.clone(), Arc::new(Volume { key, node }));
+        }
+    }
+
     pub(super) fn remove_volume(&mut self, key: &VolumeKey) -> ApplyResult {
         if self.state.volumes.contains_key(key)
             && let Some(by) = self.state.volume_user(key)
         {
             return ApplyResult::Refused(CommandError::VolumeInUse { volume: key.clone(), by, moving: false });
         }
+        self.state.volume_moves.remove(key);
         match self.state.volumes.remove(key) {
             Some(_) => self.done(),
             None => ApplyResult::Refused(CommandError::NoSuchVolume(key.clone())),

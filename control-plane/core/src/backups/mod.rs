@@ -12,6 +12,7 @@ mod retention;
 mod schedule;
 mod verification;
 mod wal;
+mod wal_status;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -34,6 +35,7 @@ pub use retention::expired_snapshots;
 use schedule::BackupSchedule;
 pub use verification::{CHECK_PARTS, backup_problem};
 pub use wal::{WalArchiveConfig, has_wal_gap, request_base_backup, wal_archive_config};
+pub use wal_status::{WalTarget, update_wal_status, wal_targets};
 
 /// A run fails after this long if its node is unreachable or its workload does not stop.
 pub const START_TIMEOUT: Span = Span::secs(3600);
@@ -284,6 +286,8 @@ fn advance_run(
 fn requires_stop(state: &State, key: &WorkloadKey, task: &BackupTask) -> bool {
     match task {
         BackupTask::Backup => policy(state, key).is_some_and(|(_, policy)| policy.consistency == Consistency::Stopped),
+        // The move keeps the replicas stopped.
+        _ if task.is_restore_for_move() => false,
         // A dump is restored by a command inside a running replica.
         BackupTask::Restore { in_place, .. } => *in_place && !uses_dump_command(state, key),
         _ => false,
@@ -308,6 +312,7 @@ pub fn volumes_of(state: &State, key: &WorkloadKey) -> Vec<Name> {
 pub fn backup_sources(state: &State, key: &WorkloadKey, task: &BackupTask) -> (Vec<Name>, Vec<String>) {
     match task {
         BackupTask::Save { directories, .. } => (vec![], directories.clone()),
+        BackupTask::Transfer { volumes, .. } => (volumes.clone(), vec![]),
         _ => (volumes_of(state, key), policy(state, key).map(|(_, policy)| policy.directories.clone()).unwrap_or_default()),
     }
 }
@@ -316,7 +321,7 @@ pub fn backup_sources(state: &State, key: &WorkloadKey, task: &BackupTask) -> (V
 pub fn point_of<'a>(row: &'a BackupRow, task: &BackupTask) -> Option<&'a Arc<RecoveryPoint>> {
     let by_id = |id: &String| row.known_point(id);
     match task {
-        BackupTask::Backup | BackupTask::Save { .. } => None,
+        BackupTask::Backup | BackupTask::Save { .. } | BackupTask::Transfer { .. } => None,
         BackupTask::Restore { snapshot, .. } => by_id(snapshot),
         BackupTask::Forget { snapshots, .. } => snapshots.first().and_then(by_id),
         BackupTask::Drill { snapshot } => by_id(snapshot),

@@ -19,6 +19,7 @@ use optimus_common::{AllocId, NodeId, Reason, Timestamp, WorkloadKey};
 
 use crate::future_timestamps::zero_if_future;
 use crate::state::{Alloc, Command, Drain, Node, State, Workload};
+use crate::volume_moves;
 
 pub use preview::{DrainEffect, DrainSimulation, PreviewedReplica, preview};
 pub use rebalance::{ProposedMove, rebalance};
@@ -68,7 +69,7 @@ fn blocks_drain(state: &State, drain: &Drain, alloc: &Alloc) -> bool {
 fn node_wave(state: &State, node: &Node, drain: &Drain, now: Timestamp, budget: &mut DisruptionBudget<'_>, outcome: &mut DrainDecision) {
     let remaining: Vec<&Alloc> = state.allocs_on(node.id).map(|a| &**a).filter(|a| blocks_drain(state, drain, a)).collect();
     // On an unreachable node, allocations that should not run are stopped when the node returns.
-    if remaining.iter().all(|a| !node.up && !a.run) {
+    if remaining.iter().all(|a| !node.up && !a.run) && !volume_moves::blocks_drain(state, node) {
         return outcome.commands.push(Command::NodeDrained { node: node.id });
     }
     if let Some(deadline) = drain.deadline {
@@ -156,11 +157,23 @@ pub fn remaining_allocs(state: &State, node: NodeId) -> Vec<(String, String)> {
                 crate::scheduler::unschedulable_reason(state, &alloc.key, &release.spec, row.changed_at)
                     .map_or("is waiting for its replacement to be scheduled".into(), |r| r.to_string())
             }
-            _ => "is waiting for its replacement to become ready".to_owned(),
+            _ => match replacement(state, alloc).and_then(|new| new.status.as_ref()?.effective_reason()).filter(|r| !r.is_benign()) {
+                Some(reason) => format!("is waiting for its replacement to become ready: {reason}"),
+                None => "is waiting for its replacement to become ready".to_owned(),
+            },
         },
         _ => "is queued: the maximum number of its workload's replicas are already migrating or not ready".to_owned(),
     };
-    state.allocs_on(node).filter(|a| blocks_drain(state, drain, a)).map(|a| (a.subject(), why(a))).collect()
+    // Daemons and queued replicas only wait for the others, so list first the replicas that hold up the drain.
+    let mut remaining: Vec<_> = state.allocs_on(node).filter(|a| blocks_drain(state, drain, a)).collect();
+    remaining.sort_by_key(|a| match kind_of(state, a) {
+        _ if a.run && a.migrate => 0,
+        _ if !a.run => 1,
+        Some(Kind::Job) => 2,
+        Some(Kind::Daemon) => 4,
+        _ => 3,
+    });
+    remaining.into_iter().map(|a| (a.subject(), why(a))).collect()
 }
 
 fn replacement<'a>(state: &'a State, alloc: &'a Alloc) -> Option<&'a std::sync::Arc<Alloc>> {

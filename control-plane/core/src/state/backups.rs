@@ -72,6 +72,9 @@ pub struct BackupRow {
     /// Set while more of the WAL is unarchived than the policy allows.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unsaved: Option<UnarchivedChanges>,
+    /// The status of the WAL at each destination that has a base backup.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub wal: Vec<super::WalStatus>,
 }
 
 /// A backup that a user has deleted.
@@ -267,12 +270,23 @@ pub enum BackupTask {
     Drill {
         snapshot: String,
     },
+    /// Backs up whole volumes of `node` to the destination `to`, for a volume move.
+    Transfer {
+        node: NodeId,
+        volumes: Vec<Name>,
+        to: String,
+    },
 }
 
 impl BackupTask {
+    /// Returns whether the task restores volumes on the target of a move. No other in-place restore names a node.
+    pub fn is_restore_for_move(&self) -> bool {
+        matches!(self, BackupTask::Restore { in_place: true, on: Some(_), .. })
+    }
+
     pub fn kind(&self) -> api::BackupTask {
         match self {
-            BackupTask::Backup | BackupTask::Save { .. } => api::BackupTask::Backup,
+            BackupTask::Backup | BackupTask::Save { .. } | BackupTask::Transfer { .. } => api::BackupTask::Backup,
             BackupTask::Restore { .. } => api::BackupTask::Restore,
             BackupTask::Check { .. } => api::BackupTask::Check,
             BackupTask::Forget { .. } => api::BackupTask::Forget,
@@ -341,6 +355,8 @@ pub enum BackupStep {
     Late { late: bool },
     /// Records whether WAL archiving lags more than the policy allows.
     Log { unsaved: Option<UnarchivedChanges> },
+    /// Records which destinations of the WAL are up to date.
+    WalStatus { statuses: Vec<super::WalStatus> },
     /// Deletes these backups and their copies.
     LetGo { snapshots: Vec<String> },
 }

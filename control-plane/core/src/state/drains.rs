@@ -13,6 +13,9 @@ pub struct Drain {
     /// Leave daemons running.
     #[serde(default)]
     pub keep_daemons: bool,
+    /// Move the node's volumes to other nodes.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub move_volumes: bool,
     /// Whether the node was cordoned before the drain. Cancelling restores this.
     #[serde(default)]
     pub was_cordoned: bool,

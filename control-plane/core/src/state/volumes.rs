@@ -3,7 +3,8 @@
 use std::fmt;
 use std::sync::Arc;
 
-use optimus_common::{Name, NodeId};
+use optimus_common::spec::WorkloadSpec;
+use optimus_common::{Name, NodeId, WorkloadKey};
 use serde::{Deserialize, Serialize};
 
 use super::{Alloc, State, Workload};
@@ -16,6 +17,14 @@ pub struct VolumeKey {
     pub project: Name,
     pub environment: Name,
     pub name: Name,
+}
+
+impl VolumeKey {
+    /// Returns the volumes that a spec of the workload `key` uses.
+    pub fn all_of<'a>(key: &'a WorkloadKey, spec: &'a WorkloadSpec) -> impl Iterator<Item = VolumeKey> + 'a {
+        let key_of = |name: &Name| VolumeKey { project: key.project.clone(), environment: key.environment.clone(), name: name.clone() };
+        spec.placement.volumes.iter().map(key_of)
+    }
 }
 
 impl fmt::Display for VolumeKey {
@@ -54,6 +63,9 @@ impl State {
 
     /// Names one user of a volume, preferring a live allocation over a workload that merely refers to it.
     pub fn volume_user(&self, key: &VolumeKey) -> Option<String> {
+        if self.locking_move(key).is_some() {
+            return Some("a move to another node".into());
+        }
         let holder = self.volume_holders(key).next().map(|alloc| alloc.subject());
         holder.or_else(|| self.volume_workloads(key).next().map(|row| row.key.to_string()))
     }

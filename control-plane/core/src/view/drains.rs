@@ -4,17 +4,19 @@ use optimus_common::api::v1::{self as api, ReasonView};
 use optimus_common::{NodeId, Timestamp};
 
 use super::REPLICAS_SHOWN;
-use crate::drain;
 use crate::state::{Node, RebalanceRow, State};
+use crate::{drain, volume_moves};
 
 pub(super) fn drain(state: &State, row: &Node) -> Option<api::DrainView> {
     let drain = row.drain.as_ref()?;
     let remaining = if drain.done_at.is_some() { vec![] } else { drain::remaining_allocs(state, row.id) };
-    let remaining = remaining.into_iter().take(REPLICAS_SHOWN).map(|(copy, why)| api::DrainRemainingReplica { copy, why }).collect();
+    let remaining = volume_moves::remaining_volumes(state, row).chain(remaining);
+    let remaining = remaining.take(REPLICAS_SHOWN).map(|(copy, why)| api::DrainRemainingReplica { copy, why }).collect();
     Some(api::DrainView {
         started_at: drain.started_at,
         deadline: drain.deadline,
         keep_daemons: drain.keep_daemons,
+        move_volumes: drain.move_volumes,
         done_at: drain.done_at,
         left: remaining,
     })

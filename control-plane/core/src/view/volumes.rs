@@ -5,7 +5,8 @@ use std::sync::Arc;
 use optimus_common::api::v1 as api;
 
 use super::NAMES_SHOWN;
-use crate::state::{Alloc, Node, State, Volume};
+use crate::state::{Alloc, Node, State, Volume, VolumeKey, VolumeMove};
+use crate::volume_moves;
 
 pub fn volume(state: &State, row: &Volume) -> api::Volume {
     let Volume { key, node } = row;
@@ -27,6 +28,26 @@ pub fn volume(state: &State, row: &Volume) -> api::Volume {
         orphan: holders.is_empty() && workloads.is_empty(),
         holders,
         workloads,
+        last_move: state.volume_moves.get(key).map(|row| volume_move(state, key, row)),
+    }
+}
+
+fn volume_move(state: &State, key: &VolumeKey, row: &VolumeMove) -> api::VolumeMove {
+    let VolumeMove { id, volumes, from, to, source, phase, restores: _, run: _, data_loss, started_at, since: _, deadline, result: _ } = row;
+    api::VolumeMove {
+        id: *id,
+        volumes: volumes.clone(),
+        workloads: volume_moves::users(state, row.keys(key)).iter().take(NAMES_SHOWN).map(|user| user.key.clone()).collect(),
+        from: *from,
+        from_name: state.volume_node_name(*from),
+        to: *to,
+        to_name: state.volume_node_name(*to),
+        source: *source,
+        phase: *phase,
+        message: volume_moves::status(state, key, row),
+        data_loss: data_loss.clone(),
+        started_at: *started_at,
+        deadline: *deadline,
     }
 }
 

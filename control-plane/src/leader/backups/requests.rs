@@ -50,7 +50,7 @@ pub fn request_for_run(
     // Replay the WAL even if no point in time was requested, so that the restored database starts its own timeline.
     let until = |wanted: Option<Timestamp>| point.as_ref().filter(|point| point.continuous).map(|point| wanted.unwrap_or(point.at));
     let operation = match &run.task {
-        BackupTask::Backup | BackupTask::Save { .. } => {
+        BackupTask::Backup | BackupTask::Save { .. } | BackupTask::Transfer { .. } => {
             let frozen = dump.is_empty() && backup_policy.is_none_or(|policy| policy.consistency == Consistency::Frozen);
             let (volumes, directories) = backups::backup_sources(state, key, &run.task);
             BackupOperation::Backup {
@@ -65,6 +65,18 @@ pub fn request_for_run(
                 exclude: backup_policy.map(|policy| policy.exclude.clone()).unwrap_or_default(),
             }
         }
+        // A move restores only volumes, whatever else the backup or the current policy has.
+        BackupTask::Restore { snapshot, paths, until: wanted, .. } if run.task.is_restore_for_move() => BackupOperation::Restore {
+            snapshot: snapshot.clone(),
+            paths: paths.clone(),
+            volumes: vec![],
+            directories: vec![],
+            in_place: true,
+            dry_run: false,
+            until: until(*wanted),
+            load: None,
+            into: None,
+        },
         BackupTask::Restore { snapshot, paths, in_place, until: wanted, into, on: _ } => {
             let load = argv(backup_policy.and_then(|policy| policy.load.as_ref()));
             if *in_place && !dump.is_empty() && load.is_empty() {
@@ -132,7 +144,10 @@ pub fn request_for_run(
             })
         }
     };
-    let to = point.as_ref().map_or(backup_policy.and_then(|policy| policy.to.as_ref()), |point| point.to.as_ref());
+    let to = match &run.task {
+        BackupTask::Transfer { to, .. } => Some(to),
+        _ => point.as_ref().map_or(backup_policy.and_then(|policy| policy.to.as_ref()), |point| point.to.as_ref()),
+    };
     let request = keys.build_request(state, key, run.id, run.number, RepositoryLocation { node, to }, operation)?;
     Ok(BackupRequest { called_off: run.called_off, ..request })
 }

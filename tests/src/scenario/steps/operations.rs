@@ -133,17 +133,21 @@ const STEPS: &[StepDef] = &[
     StepDef {
         pattern: "drain NODE SETTINGS...",
         kind: StepKind::Act,
-        help: "empties a node: `deadline=30s`, `keep=daemons`",
+        help: "empties a node: `deadline=30s`, `keep=daemons`, `move=volumes`",
         run: |world, args| {
-            let (mut deadline, mut keep_daemons) = (None, false);
+            let (mut deadline, mut keep_daemons, mut move_volumes) = (None, false, false);
             for (key, value) in args.settings()? {
                 match (key, value) {
                     ("deadline", after) => deadline = Some(world.now + after.parse()?),
                     ("keep", "daemons") => keep_daemons = true,
+                    ("move", "volumes") => move_volumes = true,
                     _ => anyhow::bail!("a drain has no setting `{key}={value}`"),
                 }
             }
-            change(world, args, NodeChange::Drain { deadline, keep_daemons })
+            match move_volumes {
+                true => change(world, args, NodeChange::DrainWithVolumes { deadline, keep_daemons }),
+                false => change(world, args, NodeChange::Drain { deadline, keep_daemons }),
+            }
         },
     },
     StepDef {

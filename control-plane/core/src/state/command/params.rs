@@ -106,6 +106,11 @@ pub enum NodeChange {
         pool: Option<Name>,
         cordoned: bool,
     },
+    /// Like `Drain`, and also moves the node's volumes to other nodes.
+    DrainWithVolumes {
+        deadline: Option<Timestamp>,
+        keep_daemons: bool,
+    },
 }
 
 /// The facts that a server reports about itself.
@@ -130,4 +135,7 @@ pub struct DeployItem {
     #[serde(default)]
     pub source: Option<Arc<str>>,
     pub deployment: DeploymentId,
+    /// Identifies the project file that declares the workload. `None` keeps the recorded file.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub file: Option<Arc<str>>,
 }

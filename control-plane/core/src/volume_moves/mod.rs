@@ -1,0 +1,285 @@
+//! Moves volumes between nodes.
+//!
+//! A move locks its volumes, so that the scheduler starts no replica on them, and stops the replicas that use them. Two
+//! ordinary backup runs then carry the data: a backup into a repository on the target, and an in-place restore there.
+//! Only then are the volumes assigned to the target. Whether the move succeeds or fails, the lock ends and the
+//! reconciler starts the replicas wherever the volumes are. The files on the old node are never changed.
+
+mod drains;
+mod plan;
+mod status;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use optimus_common::api::v1::{VolumeMovePhase, VolumeSource};
+use optimus_common::spec::Kind;
+use optimus_common::{AllocId, DeploymentId, NodeId, RunId, Span, Timestamp, WorkloadKey};
+use uuid::Uuid;
+
+use crate::future_timestamps::zero_if_future;
+use crate::state::{
+    Alloc, BackupPhase, BackupRun, BackupStep, BackupTask, Command, Placement, State, VolumeKey, VolumeMove, VolumeMoveStep, Workload,
+};
+
+pub use drains::{blocks_drain, remaining_volumes};
+pub use plan::{DEFAULT_DEADLINE, MoveRefusal, MoveRequest, plan_move};
+pub use status::status;
+
+/// A move fails when a node that it needs has been down for this long, so that its workloads do not stay stopped.
+const NODE_DOWN_MAX: Span = Span::secs(120);
+/// How long a move waits for replicas to become ready on the target.
+const READY_TIMEOUT: Span = Span::secs(600);
+
+/// The changes that moves need.
+#[derive(Debug, Default, PartialEq)]
+pub struct MoveDecision {
+    pub stop: Vec<AllocId>,
+    pub commands: Vec<Command>,
+    pub wake_at: Option<Timestamp>,
+}
+
+impl MoveDecision {
+    fn wake(&mut self, at: Timestamp) {
+        self.wake_at = Some(self.wake_at.map_or(at, |current| current.min(at)));
+    }
+}
+
+/// Computes the next step of every move, and starts the moves that drains need. `new_id` must return IDs that sort by
+/// creation time.
+pub fn decide(state: &State, now: Timestamp, new_id: &mut dyn FnMut() -> Uuid) -> MoveDecision {
+    let mut decision = MoveDecision::default();
+    for (key, row) in state.volume_moves.iter().filter(|(key, row)| row.volumes.first() == Some(&key.name)) {
+        let context = MoveContext { state, key, row };
+        let step = if row.locks_volumes() {
+            context.advance(now, new_id, &mut decision).unwrap_or_else(|why| Some(context.fail(why, new_id)))
+        } else if context.needs_cleanup() {
+            Some(VolumeMoveStep::CleanUp)
+        } else if row.phase == VolumeMovePhase::Starting {
+            context.finish(now, &mut decision)
+        } else {
+            None
+        };
+        decision.commands.extend(step.map(|step| Command::MoveVolume { key: key.clone(), id: row.id, step }));
+    }
+    decision.commands.extend(drains::begin_moves(state, now, new_id));
+    decision
+}
+
+/// Returns the command that cancels a volume's move, or `None` if the volume is not waiting for one.
+pub fn cancel(state: &State, key: &VolumeKey, new_id: &mut dyn FnMut() -> Uuid) -> Option<Command> {
+    let row = state.locking_move(key)?;
+    let step = MoveContext { state, key, row }.fail("it was cancelled".into(), new_id);
+    Some(Command::MoveVolume { key: key.clone(), id: row.id, step })
+}
+
+/// Returns the workloads that use any of the volumes.
+pub fn users(state: &State, volumes: impl Iterator<Item = VolumeKey>) -> Vec<Arc<Workload>> {
+    let mut by_key = BTreeMap::new();
+    for volume in volumes {
+        by_key.extend(state.volume_workloads(&volume).map(|row| (row.key.clone(), row.clone())));
+    }
+    by_key.into_values().collect()
+}
+
+fn is_up(state: &State, node: NodeId) -> bool {
+    state.nodes.get(&node).is_some_and(|node| node.up)
+}
+
+/// One move in the current state. `key` is any of its volumes.
+#[derive(Clone, Copy)]
+struct MoveContext<'a> {
+    state: &'a State,
+    key: &'a VolumeKey,
+    row: &'a VolumeMove,
+}
+
+impl MoveContext<'_> {
+    /// Decides the next step of a move that locks its volumes. An error is the reason why the move fails.
+    fn advance(
+        self,
+        now: Timestamp,
+        new_id: &mut dyn FnMut() -> Uuid,
+        decision: &mut MoveDecision,
+    ) -> Result<Option<VolumeMoveStep>, String> {
+        let MoveContext { state, key, row } = self;
+        if now >= row.deadline {
+            return Err(format!("its deadline passed while {}", status(state, key, row)));
+        }
+        decision.wake(row.deadline);
+        self.check_nodes(now, decision)?;
+        let (owner, task) = if row.phase == VolumeMovePhase::Stopping {
+            if !self.stop_holders(decision) {
+                return Ok(None);
+            }
+            if row.source == VolumeSource::Node {
+                let task = BackupTask::Transfer { node: row.from, volumes: row.volumes.clone(), to: self.target_destination() };
+                (row.transfer_key(key), Some(task))
+            } else {
+                self.next_restore()
+            }
+        } else {
+            let run = self.run().ok_or("its backup run no longer exists")?;
+            match run.phase {
+                BackupPhase::Succeeded if row.phase == VolumeMovePhase::Copying => (row.transfer_key(key), Some(self.restore_transfer()?)),
+                BackupPhase::Succeeded => self.next_restore(),
+                BackupPhase::Failed | BackupPhase::Cancelled => {
+                    let what = if row.phase == VolumeMovePhase::Copying { "copying" } else { "restoring" };
+                    return Err(format!("{what} the data failed: {}", run.said));
+                }
+                _ => {
+                    decision.commands.extend(self.end_stuck_runs(&run, new_id));
+                    return Ok(None);
+                }
+            }
+        };
+        let after = row.run.as_ref().map(|(_, id)| *id);
+        Ok(Some(task.map_or(VolumeMoveStep::Rebind, |task| VolumeMoveStep::Run { after, id: RunId(new_id()), owner, task })))
+    }
+
+    /// Returns the backup destination on the target. Runs lock a repository by its destination, so this uses the name as
+    /// policies do, unless it is ambiguous.
+    fn target_destination(self) -> String {
+        let name = self.state.volume_node_name(self.row.to);
+        let by_name = format!("node:{name}");
+        let is_unique = crate::backups::repository_host(self.state, Some(&by_name)) == Some(Ok(self.row.to));
+        if is_unique { by_name } else { format!("node:{}", self.row.to) }
+    }
+
+    fn next_restore(self) -> (WorkloadKey, Option<BackupTask>) {
+        self.row.restores.first().cloned().map_or_else(|| (self.row.transfer_key(self.key), None), |(owner, task)| (owner, Some(task)))
+    }
+
+    /// Fails if a node that the move still needs is gone.
+    fn check_nodes(self, now: Timestamp, decision: &mut MoveDecision) -> Result<(), String> {
+        let reads_old_node = self.row.source == VolumeSource::Node && self.row.phase != VolumeMovePhase::Restoring;
+        for id in std::iter::once(self.row.to).chain(reads_old_node.then_some(self.row.from)) {
+            let node = self.state.nodes.get(&id).ok_or_else(|| format!("node {id} was removed"))?;
+            if !node.up {
+                let until = zero_if_future(node.changed_at, now) + NODE_DOWN_MAX;
+                if now >= until {
+                    return Err(format!("node {} has been down for {NODE_DOWN_MAX}", node.facts.name));
+                }
+                decision.wake(until);
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the allocations that use the volumes on the old node and have not ended.
+    fn holders(self) -> Vec<Arc<Alloc>> {
+        let mut by_id = BTreeMap::new();
+        for volume in self.row.keys(self.key) {
+            by_id.extend(self.state.volume_holders(&volume).filter(|a| a.node == self.row.from).map(|a| (a.id, a.clone())));
+        }
+        by_id.into_values().collect()
+    }
+
+    /// Returns whether the move lets an allocation run to completion.
+    fn waits_for_job(self, alloc: &Alloc) -> bool {
+        let is_job = alloc.is_release_step() || self.state.release(&alloc.key, alloc.release).is_some_and(|r| r.spec.kind == Kind::Job);
+        is_job && is_up(self.state, alloc.node)
+    }
+
+    /// Stops the holders, and returns whether the data can be read. Jobs finish first, while the services that they may
+    /// need still run.
+    fn stop_holders(self, decision: &mut MoveDecision) -> bool {
+        let holders = self.holders();
+        if holders.iter().any(|alloc| self.waits_for_job(alloc)) {
+            return false;
+        }
+        decision.stop.extend(holders.iter().filter(|alloc| alloc.run).map(|alloc| alloc.id));
+        // An unreachable node cannot confirm a stop. That matters only if the data comes from it.
+        let is_abandoned = self.row.source != VolumeSource::Node && !is_up(self.state, self.row.from);
+        holders.iter().all(|alloc| !alloc.run && is_abandoned)
+    }
+
+    fn run(self) -> Option<Arc<BackupRun>> {
+        let (owner, id) = self.row.run.as_ref()?;
+        self.state.backups.get(owner)?.runs.iter().find(|run| run.id == *id).cloned()
+    }
+
+    /// Returns the task that restores the temporary backup on the target.
+    fn restore_transfer(self) -> Result<BackupTask, String> {
+        let backups = self.state.backups.get(&self.row.transfer_key(self.key));
+        let point = backups.and_then(|row| row.points.last()).ok_or("its temporary backup was deleted")?;
+        if point.missed > 0 {
+            return Err(format!("{} of the files could not be read", point.missed));
+        }
+        let snapshot = point.snapshot.clone();
+        Ok(BackupTask::Restore { snapshot, paths: vec![], in_place: true, until: None, into: None, on: Some(self.row.to) })
+    }
+
+    /// Ends the backup runs that wait for the lost node, and would keep `own` from its turn until they time out.
+    fn end_stuck_runs(self, own: &BackupRun, new_id: &mut dyn FnMut() -> Uuid) -> Vec<Command> {
+        let MoveContext { state, key, row } = self;
+        let mut commands = vec![];
+        if own.phase != BackupPhase::Waiting || row.source != VolumeSource::Backup || is_up(state, row.from) {
+            return commands;
+        }
+        for (owner, backups) in state.backups.iter().filter(|(of, _)| of.project == key.project && of.environment == key.environment) {
+            let has_own = backups.live().any(|run| run.id == own.id);
+            let is_ahead = |run: &BackupRun| has_own && run.phase == BackupPhase::Waiting && run.number < own.number;
+            for run in backups.live().filter(|run| run.node == Some(row.from) || is_ahead(run)) {
+                let outcome = Err(format!("volume {key} is being moved off its lost node"));
+                let start = run.stopped.then(|| DeploymentId(new_id()));
+                commands.push(Command::Backup { key: owner.clone(), step: BackupStep::End { number: run.number, outcome, start } });
+            }
+        }
+        commands
+    }
+
+    /// Returns the services that should run on the volumes.
+    fn services(self) -> Vec<Arc<Workload>> {
+        let is_service = |row: &Workload| self.state.release(&row.key, row.release).is_some_and(|r| r.spec.kind == Kind::Service);
+        let mut all = users(self.state, self.row.keys(self.key));
+        all.retain(|row| !row.stopped && row.copies > 0 && is_service(row));
+        all
+    }
+
+    /// Returns the step that fails the move. The scheduler avoids a cordoned node, so the step itself restarts the
+    /// replicas that the move stopped there.
+    fn fail(self, why: String, new_id: &mut dyn FnMut() -> Uuid) -> VolumeMoveStep {
+        let (state, node) = (self.state, self.row.from);
+        let mut resume = vec![];
+        let services = if state.nodes.get(&node).is_some_and(|node| node.cordoned) { self.services() } else { vec![] };
+        for service in services {
+            for index in 0..service.copies {
+                let newest = state.allocs_in_slot(&service.key, index).max_by_key(|alloc| (alloc.created_at, alloc.id));
+                if let Some(old) = newest.filter(|alloc| alloc.node == node && alloc.has_ended()) {
+                    let (alloc, key, ports) = (AllocId(new_id()), old.key.clone(), old.ports.clone());
+                    resume.push(Placement { alloc, key, index, release: old.release, node, ports });
+                }
+            }
+        }
+        VolumeMoveStep::Fail { why, resume }
+    }
+
+    /// Returns a service that has no ready replica on the target yet.
+    fn unready_service(self) -> Option<WorkloadKey> {
+        let is_ready = |key: &WorkloadKey| self.state.allocs_of(key).any(|a| a.run && a.node == self.row.to && a.is_ready());
+        self.services().iter().map(|row| row.key.clone()).find(|key| !is_ready(key))
+    }
+
+    /// Ends a move whose volumes are on the target. They stay there even if a service does not become ready, because it
+    /// may have written to them.
+    fn finish(self, now: Timestamp, decision: &mut MoveDecision) -> Option<VolumeMoveStep> {
+        let moved = format!("moved to {}", self.state.volume_node_name(self.row.to));
+        let until = zero_if_future(self.row.since, now) + READY_TIMEOUT;
+        let result = match self.unready_service() {
+            None => moved,
+            Some(key) if now >= until => format!("{moved}, but {key} is not ready after {READY_TIMEOUT}; see `optimus explain {key}`"),
+            Some(_) => {
+                decision.wake(until);
+                return None;
+            }
+        };
+        Some(VolumeMoveStep::Succeed { result })
+    }
+
+    /// Returns whether the temporary backup, or its empty record, is left and not yet being deleted.
+    fn needs_cleanup(self) -> bool {
+        let backups = self.state.backups.get(&self.row.transfer_key(self.key));
+        backups.is_some_and(|row| row.live().next().is_none() && row.let_go.is_empty())
+    }
+}
