@@ -2,6 +2,7 @@
 //! and tests can inject failures and exits. Runs live in memory and do not outlive the agent process.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
@@ -16,6 +17,7 @@ use tokio::sync::watch;
 use super::script;
 use super::{Driver, RecoveredRun, Run, RunEnd, RunError, StartError, StartRequest, Stats};
 use crate::driver::command::{Command, CommandExit, Input};
+use crate::metrics::group::CgroupStatFiles;
 use crate::node::fingerprint::DriverFingerprint;
 
 /// Commands executed inside runs, each with its argv and stdin.
@@ -228,6 +230,12 @@ impl Run for MockRun {
     }
     fn stats(&self) -> Result<Stats, RunError> {
         Ok(Stats { processes: 1, ..Stats::default() })
+    }
+    fn group_files(&self) -> Option<CgroupStatFiles> {
+        None
+    }
+    fn bind_address(&self) -> Option<IpAddr> {
+        None
     }
     fn dropped_lines(&self) -> u64 {
         0

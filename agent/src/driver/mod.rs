@@ -14,6 +14,7 @@ pub mod script;
 pub mod users;
 
 use std::collections::BTreeSet;
+use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -188,17 +189,18 @@ pub trait Run: Send + Sync + 'static {
     fn unenforced(&self) -> Vec<String>;
     /// Resolves when the run ends, or immediately if it already has. Cancel-safe, and allows any number of waiters.
     fn wait(&self) -> BoxFuture<'_, RunEnd>;
-    /// Sends `signal`, then SIGKILL to all processes after `grace`. Returns once the stop is under way.
+    /// Sends `signal`, then SIGKILL to all processes after `grace`. Returns once the stop is under way. A container
+    /// whose spec names no signal gets that of its image.
     fn stop(&self, signal: i32, grace: Span) -> BoxFuture<'_, Result<(), RunError>>;
     /// Kills all processes of the run immediately.
     fn kill(&self) -> BoxFuture<'_, Result<(), RunError>>;
     /// Returns the run's process ids. Blocks briefly; the list is bounded by the pids limit.
     fn pids(&self) -> Vec<u32>;
     fn stats(&self) -> Result<Stats, RunError>;
-    /// Returns the cgroup files for sampling resource usage, if available.
-    fn group_files(&self) -> Option<CgroupStatFiles> {
-        None
-    }
+    /// Returns the cgroup files for sampling resource usage, or `None` if the run has no cgroup that the agent can read.
+    fn group_files(&self) -> Option<CgroupStatFiles>;
+    /// Returns the only address on which the run's host ports may be published, or `None` for all addresses.
+    fn bind_address(&self) -> Option<IpAddr>;
     /// Returns the size of the run's private tmp directory, or `None` if it has none or it is unreadable. Blocking.
     fn disk_used(&self) -> Option<Bytes> {
         None

@@ -43,7 +43,7 @@ pub fn attachment(alloc: &DesiredAlloc, spec: &WorkloadSpec, run: &dyn Run, is_p
             RunNetwork::Host { dedicated_uid: status.map(|status| status.ruid).filter(is_dedicated), procs_file }
         }
     };
-    Some(Attachment { alloc: alloc.id, workload: alloc.key.clone(), pid, network, ports: run_ports(alloc, spec) })
+    Some(Attachment { alloc: alloc.id, workload: alloc.key.clone(), pid, network, ports: run_ports(alloc, spec), bind: run.bind_address() })
 }
 
 /// Describes a container as reachable at its published ports, and as the owner of no connection. Its processes may not

@@ -155,6 +155,7 @@ impl Proxy {
             pid: holder.thread,
             network: RunNetwork::Private,
             ports: vec![],
+            bind: None,
         });
         let own_entries = has_own_entries(&spec).then(|| LOCALHOST_ENTRIES.to_owned());
         self.register(id, KnownRun { workload: alloc.key.clone(), hosts: hosts.clone(), own_entries, attachment, error: None }).await;

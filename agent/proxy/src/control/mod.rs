@@ -6,7 +6,7 @@
 pub(crate) mod channel;
 mod client;
 
-use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener};
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 
@@ -51,6 +51,9 @@ pub struct Run {
     pub pid: u32,
     pub network: RunNetwork,
     pub ports: Vec<RunPort>,
+    /// The address on which the proxy listens for the host ports of a private run. `None` means all addresses.
+    #[serde(default)]
+    pub bind: Option<IpAddr>,
 }
 
 /// The network of a run, which determines how the proxy recognizes its connections.

@@ -186,7 +186,8 @@ impl Controller {
         }
         for local in self.shared.runs.matching(|local| local.run.network == RunNetwork::Private) {
             for (host_port, name) in local.run.ports.iter().filter_map(|port| Some((port.host?, port.name.clone()))) {
-                add((Ipv6Addr::UNSPECIFIED, host_port).into(), Purpose::HostPort(local.run.alloc, name), false);
+                let address = local.run.bind.unwrap_or(Ipv6Addr::UNSPECIFIED.into());
+                add((address, host_port).into(), Purpose::HostPort(local.run.alloc, name), false);
             }
         }
         wanted

@@ -26,6 +26,7 @@ async fn drain_refuses_new_requests_and_waits_for_running_ones() {
         pid: std::process::id(),
         network: RunNetwork::Host { dedicated_uid: None, procs_file: None },
         ports: vec![RunPort { name: name("http"), inner: old_port, host: Some(old_port) }],
+        bind: None,
     };
     proxy.control.attach(run).await.unwrap();
     proxy.put([Entry::Service(web(vec![old.clone()]))]).await;

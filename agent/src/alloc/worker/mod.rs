@@ -327,16 +327,16 @@ impl Worker {
     }
 
     fn is_fetching(&self) -> bool {
-        self.ctx.artifacts.as_ref().zip(self.spec.artifact).is_some_and(|(artifacts, digest)| artifacts.is_fetching(digest))
+        self.ctx.artifacts.as_ref().is_some_and(|artifacts| self.spec.artifacts().any(|digest| artifacts.is_fetching(digest)))
     }
 
     /// Returns the artifact download progress, or the download error.
     fn fetch_status(&self, phase: Phase) -> Option<Reason> {
-        let (artifacts, digest) = self.ctx.artifacts.as_ref().zip(self.spec.artifact).filter(|_| phase == Phase::Starting)?;
-        if let Some(why) = artifacts.fetch_error(digest) {
+        let artifacts = self.ctx.artifacts.as_ref().filter(|_| phase == Phase::Starting)?;
+        if let Some(why) = self.spec.artifacts().find_map(|digest| artifacts.fetch_error(digest)) {
             return Some(StartError::step("fetch the artifact", why).reason);
         }
-        let (done, total) = artifacts.progress(digest)?;
+        let (done, total) = self.spec.artifacts().find_map(|digest| artifacts.progress(digest))?;
         Some(Reason::Fetching { done, total })
     }
 

@@ -1,22 +1,21 @@
 //! Pure translation of a workload spec into the engine's create request.
 
 use std::collections::{BTreeMap, HashMap};
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use bollard::models::{
     ContainerCreateBody, ContainerUpdateBody, DeviceMapping, HostConfig, HostConfigLogConfig, ImageConfig, Mount as EngineMount, MountType,
-    MountVolumeOptions, PortBinding, PortMap, RestartPolicy, RestartPolicyNameEnum,
+    MountVolumeOptions, PortMap, RestartPolicy, RestartPolicyNameEnum,
 };
 use optimus_common::protocol::DesiredAlloc;
 use optimus_common::spec::{CommandLine, Container, ContainerNetwork, Mount, MountSource, Resources, SandboxProfile, WorkloadSpec};
 use optimus_common::units::{Bytes, Millicores};
 use optimus_common::wal::{INBOX_IN_CONTAINER, INBOX_VARIABLE};
 
-use super::sidecars;
+use super::{privileges, publish, sidecars};
 use crate::driver::NetworkSetup;
 use crate::driver::environment::{job_run_variables, port_variables};
-use crate::network::ports::run_ports;
 use crate::node::devices::DeviceAccess;
 use crate::storage::config_files::disk::RenderedFiles;
 use crate::storage::volumes::AllocVolume;
@@ -56,6 +55,10 @@ pub struct CreateContext<'a> {
     /// The image's own configuration.
     pub image: Option<ImageConfig>,
     pub network: &'a NetworkSetup,
+    /// The address on which host ports are published, if not all.
+    pub bind: Option<IpAddr>,
+    /// Directory of the run's copies of uploaded project files.
+    pub uploads: PathBuf,
 }
 
 /// Mount point of the config files.
@@ -98,23 +101,17 @@ pub fn body(
         cmd,
         env: Some(environment.into_iter().map(|(k, v)| format!("{k}={v}")).collect()),
         labels: Some(labels(alloc, attempt, context)),
-        stop_signal: Some(format!("SIG{}", spec.stop.signal)),
+        stop_signal: (!spec.uses_image_stop_signal()).then(|| format!("SIG{}", spec.stop.signal)),
         exposed_ports: port_bindings(alloc, spec, container, context).map(|bindings| bindings.into_keys().collect()),
         host_config: Some(host_config(alloc, spec, container, context)),
         ..ContainerCreateBody::default()
     }
 }
 
-/// Returns the ports that the engine publishes. Without a private network, exposed ports are published on the loopback
-/// address.
+/// Returns the ports that the engine publishes. The proxy publishes those of a private network.
 fn port_bindings(alloc: &DesiredAlloc, spec: &WorkloadSpec, container: &Container, context: &CreateContext<'_>) -> Option<PortMap> {
     let is_bridged = !context.network.is_private && matches!(container.network, ContainerNetwork::Bridge | ContainerNetwork::Named(_));
-    let bindings = run_ports(alloc, spec).into_iter().map(|port| {
-        let host_ip = port.host.is_none().then(|| Ipv4Addr::LOCALHOST.to_string());
-        let binding = PortBinding { host_ip, host_port: Some(port.host.unwrap_or(port.inner).to_string()) };
-        (format!("{}/tcp", port.inner), Some(vec![binding]))
-    });
-    is_bridged.then(|| bindings.collect())
+    is_bridged.then(|| publish::bindings(alloc, spec, container, context.bind))
 }
 
 fn host_config(alloc: &DesiredAlloc, spec: &WorkloadSpec, container: &Container, context: &CreateContext<'_>) -> HostConfig {
@@ -150,8 +147,9 @@ fn host_config(alloc: &DesiredAlloc, spec: &WorkloadSpec, container: &Container,
         }),
         port_bindings: port_bindings(alloc, spec, container, context),
         mounts: Some({
-            let mounts = container.mounts.iter().map(|m| mount(alloc, m, context)).chain(context.volumes.iter().filter_map(volume_mount));
+            let mounts = container.mounts.iter().enumerate().map(|(index, m)| mount(alloc, m, index, context));
             let mounts = mounts
+                .chain(context.volumes.iter().filter_map(volume_mount))
                 .chain(context.files.iter().flat_map(|rendered| config_file_mounts(rendered)))
                 .chain(context.inbox.as_deref().map(wal_inbox_mount))
                 .chain(network_files);
@@ -159,6 +157,8 @@ fn host_config(alloc: &DesiredAlloc, spec: &WorkloadSpec, container: &Container,
             mounts.chain(context.gate.as_deref().map(|gate| read_only(gate, GATE_MOUNT.to_owned()))).collect()
         }),
         devices: (!context.devices.paths.is_empty()).then(|| context.devices.paths.iter().map(|path| device(path)).collect()),
+        cap_add: (!container.capabilities.is_empty()).then(|| container.capabilities.clone()),
+        ulimits: Some(privileges::ulimits(container)),
         ..sandbox_config(spec.inside.sandbox.unwrap_or_default())
     }
 }
@@ -224,10 +224,11 @@ fn bytes(size: Bytes) -> i64 {
     i64::try_from(size.0).unwrap_or(i64::MAX)
 }
 
-fn mount(alloc: &DesiredAlloc, mount: &Mount, context: &CreateContext<'_>) -> EngineMount {
+fn mount(alloc: &DesiredAlloc, mount: &Mount, index: usize, context: &CreateContext<'_>) -> EngineMount {
     let Mount { source, target, read_only } = mount;
     let (typ, source, volume_options) = match source {
         MountSource::Path(path) => (MountType::BIND, path.clone(), None),
+        MountSource::Upload(_) => (MountType::BIND, context.uploads.join(index.to_string()).display().to_string(), None),
         MountSource::Volume(name) => {
             let labels = HashMap::from([(OWNER_LABEL.to_owned(), context.owner.to_owned())]);
             (
@@ -357,6 +358,8 @@ mod tests {
             gate: None,
             image: None,
             network,
+            bind: None,
+            uploads: "/run-dir/mounts".into(),
         };
         body(&alloc, &spec, &container, 3, &context)
     }
@@ -433,7 +436,7 @@ mod tests {
         assert_eq!(private.mounts.unwrap()[0].target.as_deref(), Some("/etc/hosts"));
 
         let bindings = create_body(expose).host_config.unwrap().port_bindings.unwrap();
-        let loopback = PortBinding { host_ip: Some("127.0.0.1".into()), host_port: Some("5432".into()) };
+        let loopback = bollard::models::PortBinding { host_ip: Some("127.0.0.1".into()), host_port: Some("5432".into()) };
         assert_eq!(bindings["5432/tcp"], Some(vec![loopback]));
     }
 

@@ -23,6 +23,8 @@ use crate::ledger::error_chain;
 
 /// Default socket paths: Docker, then Podman.
 const SOCKETS: [&str; 3] = ["/run/docker.sock", "/var/run/docker.sock", "/run/podman/podman.sock"];
+/// The storage driver type of an engine that keeps its images in containerd, as new installations of Docker 29 do.
+const CONTAINERD_STORE: &str = "io.containerd.snapshotter.v1";
 /// Interval between engine probes.
 const PROBE_INTERVAL: Duration = Duration::from_secs(3);
 /// Timeout of a probe.
@@ -46,8 +48,10 @@ pub struct EngineInfo {
     pub api: String,
     /// Whether containers can be placed in the agent's cgroups.
     pub cgroupfs: bool,
-    /// Directory where the engine stores images.
+    /// The engine's data directory.
     pub root_dir: PathBuf,
+    /// Directory where the engine stores images.
+    pub image_dir: PathBuf,
     /// Limits that the engine cannot set, each with the reason.
     pub unenforced: Vec<String>,
 }
@@ -267,11 +271,16 @@ async fn connect(socket: &Path) -> Result<EngineConnection, Error> {
     let version = docker.version().await?;
     let info = docker.info().await?;
     let limits = [("memory", info.memory_limit), ("cpu", info.cpu_cfs_quota), ("pids", info.pids_limit)];
+    let root_dir = PathBuf::from(info.docker_root_dir.unwrap_or_else(|| "/var/lib/docker".to_owned()));
+    let uses_containerd_store = info.driver_status.iter().flatten().flatten().any(|text| text == CONTAINERD_STORE);
+    // A containerd that the engine starts itself keeps its data below the engine's.
+    let is_system_containerd = uses_containerd_store && !root_dir.join("containerd/daemon").is_dir();
     let facts = EngineInfo {
         version: shorten(&version.version.unwrap_or_default()),
         api: docker.client_version().to_string(),
         cgroupfs: info.cgroup_driver == Some(CgroupDriver::CGROUPFS),
-        root_dir: PathBuf::from(info.docker_root_dir.unwrap_or_else(|| "/var/lib/docker".to_owned())),
+        image_dir: is_system_containerd.then(containerd_root).filter(|dir| dir.is_dir()).unwrap_or_else(|| root_dir.clone()),
+        root_dir,
         unenforced: limits
             .iter()
             .filter(|(_, supported)| *supported == Some(false))
@@ -279,6 +288,12 @@ async fn connect(socket: &Path) -> Result<EngineConnection, Error> {
             .collect(),
     };
     Ok(EngineConnection { docker, facts: Arc::new(facts) })
+}
+
+/// Returns the data directory of the host's containerd, which the engine does not report.
+fn containerd_root() -> PathBuf {
+    let config = std::fs::read_to_string("/etc/containerd/config.toml").ok().and_then(|text| toml::from_str::<toml::Table>(&text).ok());
+    config.and_then(|config| config.get("root")?.as_str().map(PathBuf::from)).unwrap_or_else(|| "/var/lib/containerd".into())
 }
 
 /// Parses an inspect response after mapping Podman-only container states to Docker's.

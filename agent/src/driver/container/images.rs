@@ -12,14 +12,17 @@ use bollard::models::ImageInspect;
 use bollard::query_parameters::{CreateImageOptionsBuilder, RemoveImageOptions};
 use futures_util::StreamExt;
 use optimus_common::env::Env;
+use optimus_common::secret::SecretValue;
 use optimus_common::spec::{Container, PullPolicy};
 use optimus_common::time::Timestamp;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
 
 use super::engine::{CALL_TIMEOUT, Engine, EngineError, shorten};
-use super::{login, record};
+use super::login::{self, NodeLogins};
+use super::record;
 use crate::driver::StartError;
+use crate::node::container_config::RegistryAuth;
 
 const LEDGER_FILE: &str = "images.json";
 /// Maximum number of concurrent pulls.
@@ -67,7 +70,7 @@ pub struct Images {
     engine: Arc<Engine>,
     /// Holds the ledger.
     dir: PathBuf,
-    logins: PathBuf,
+    pub(super) logins: NodeLogins,
     env: Env,
     ledger: Mutex<Ledger>,
     pulls: Semaphore,
@@ -77,7 +80,7 @@ pub struct Images {
 
 impl Images {
     /// Reads the ledger. If it is unreadable, no image counts as managed. Blocking.
-    pub fn open(engine: Arc<Engine>, data_dir: &Path, env: Env) -> Self {
+    pub fn open(engine: Arc<Engine>, data_dir: &Path, registries: BTreeMap<String, RegistryAuth>, env: Env) -> Self {
         let ledger = match record::read(data_dir, LEDGER_FILE) {
             Ok(ledger) => ledger.unwrap_or_default(),
             Err(error) => {
@@ -88,7 +91,7 @@ impl Images {
         Images {
             engine,
             dir: data_dir.to_owned(),
-            logins: data_dir.join("registry-auth"),
+            logins: NodeLogins { dir: data_dir.join("registry-auth"), registries },
             env,
             ledger: Mutex::new(ledger),
             pulls: Semaphore::new(PULLS_MAX),
@@ -102,6 +105,11 @@ impl Images {
 
     /// Ensures that the engine has the image, according to the pull policy.
     pub async fn ensure(&self, container: &Container) -> Result<(), StartError> {
+        self.ensure_with_login(container, None).await
+    }
+
+    /// Like [`Images::ensure`]. `secret` holds `USER:PASSWORD` for the image's registry, and overrides the node's logins.
+    pub async fn ensure_with_login(&self, container: &Container, secret: Option<&SecretValue>) -> Result<(), StartError> {
         let image = &container.image;
         let lock = {
             let mut all = self.pull_locks.lock().unwrap_or_else(PoisonError::into_inner);
@@ -121,7 +129,7 @@ impl Images {
             }
             (PullPolicy::Always, _) | (PullPolicy::Missing, None) => {
                 let step = format!("pull image {image}");
-                self.pull(container).await.map_err(|why| StartError::step(&step, why))?;
+                Box::pin(self.pull(container, secret)).await.map_err(|why| StartError::step(&step, why))?;
                 let id = self.id_of(image).await.map_err(|e| StartError::step(&step, e))?;
                 let id = id.ok_or_else(|| StartError::step(&step, "the image is missing after the pull"))?;
                 self.record_pulled(image, before.as_deref(), id);
@@ -147,16 +155,9 @@ impl Images {
         self.engine.call(CALL_TIMEOUT, |docker| async move { docker.inspect_image(&image).await }).await
     }
 
-    async fn pull(&self, container: &Container) -> Result<(), String> {
+    async fn pull(&self, container: &Container, secret: Option<&SecretValue>) -> Result<(), String> {
         let Container { image, auth, pull_timeout, .. } = container;
-        let credentials = match auth {
-            Some(name) => {
-                let (dir, name, image) = (self.logins.clone(), name.clone(), image.clone());
-                let read = tokio::task::spawn_blocking(move || login::read(&dir, &name, &image)).await;
-                Some(read.map_err(|e| e.to_string())??)
-            }
-            None => None,
-        };
+        let credentials = login::credentials_for(&self.logins, image, auth.as_deref(), secret).await?;
         let (repository, tag) = login::repository_and_tag(image);
         let options = CreateImageOptionsBuilder::default().from_image(repository).tag(tag).build();
         let up = self.engine.connection().map_err(|e| e.to_string())?;
@@ -243,7 +244,7 @@ impl Images {
     /// it is below the low watermark. Returns the number deleted.
     pub async fn collect(&self, watermarks: ImageGcWatermarks) -> usize {
         let Ok(up) = self.engine.connection() else { return 0 };
-        let root = up.facts.root_dir.clone();
+        let root = up.facts.image_dir.clone();
         if used_percent(&root).is_none_or(|used| used < watermarks.high) {
             return 0;
         }

@@ -12,18 +12,25 @@
 
 pub mod build;
 mod create;
+mod credential_helper;
 pub mod engine;
 mod exec;
 mod exit_status;
+mod image_files;
+mod image_user;
 pub mod images;
 mod lease;
 mod login;
+mod mounts;
 mod output;
+mod privileges;
+mod publish;
 mod record;
 mod resize;
 mod run;
 mod sidecars;
 mod start;
+mod stop_signal;
 mod sweep;
 
 use std::collections::BTreeSet;
@@ -39,7 +46,7 @@ use futures_util::future::BoxFuture;
 use optimus_common::AllocId;
 use optimus_common::env::Env;
 use optimus_common::reason::Reason;
-use optimus_common::spec::{Driver as SpecDriver, Resources, WorkloadSpec};
+use optimus_common::spec::{Resources, WorkloadSpec};
 use optimus_common::units::Bytes;
 use optimus_host::spawn::restart_on_panic;
 use tokio::sync::{Semaphore, watch};
@@ -61,6 +68,7 @@ use super::{Driver, RecoveredRun, Run, RunEnd, StartError, StartRequest};
 use crate::data_dir::alloc_dir;
 use crate::isolation::{ControlGroup, cgroup_of};
 use crate::logs::segments;
+use crate::node::container_config::ContainerSection;
 use crate::node::fingerprint::DriverFingerprint;
 use crate::storage::artifacts::Artifacts;
 
@@ -85,6 +93,10 @@ pub struct ContainerConfig {
     pub allow_unenforced: bool,
     /// The node's name, for `OPTIMUS_NODE`.
     pub node: String,
+    /// The address that the node advertises, for `container.bind = "node"`.
+    pub address: String,
+    /// The operator's defaults and permissions.
+    pub settings: ContainerSection,
     /// Name of the agent's parent cgroup. The parent cgroup of containers is its sibling.
     pub cgroup_owner: String,
     /// Devices that the node offers.
@@ -121,7 +133,7 @@ impl ContainerDriver {
     pub async fn new(config: ContainerConfig, env: Env) -> io::Result<Self> {
         let owner = owner_id(&config.data_dir, &env)?;
         let engine = Arc::new(Engine::open(config.socket.clone(), env.clone()).await);
-        let images = Images::open(Arc::clone(&engine), &config.data_dir, env.clone());
+        let images = Images::open(Arc::clone(&engine), &config.data_dir, config.settings.registries.clone(), env.clone());
         let enforcer = Enforcer::open(&cgroup_owner(&config), config.allow_unenforced, &config.allocs_dir);
         let driver = ContainerDriver {
             shared: Arc::new(Shared {
@@ -260,6 +272,8 @@ impl Shared {
             group,
             memory_limit,
             pid: record.pid,
+            stop_signal: record.stop_signal,
+            bind: record.bind,
             started_at: record.started_at,
             started,
             unenforced: record.unenforced,
@@ -308,7 +322,8 @@ impl Shared {
                 tracing::warn!(%alloc, attempt, %error, "a container record is corrupt");
                 let (pid, started_at) = (0, self.env.clock.now());
                 let (name, memory_limit, logs) = (container_name(alloc, attempt), Bytes(0), Bytes::mib(32));
-                ContainerRecord { name, started: true, pid, started_at, memory_limit, logs, unenforced: vec![], alone: vec![] }
+                let (unenforced, alone, stop_signal, bind) = (vec![], vec![], None, None);
+                ContainerRecord { name, started: true, pid, started_at, memory_limit, logs, unenforced, alone, stop_signal, bind }
             }
         };
         self.leftovers().known.insert(record.name.clone());
@@ -446,14 +461,10 @@ impl Driver for ContainerDriver {
     fn fetch(&self, spec: Arc<WorkloadSpec>) -> BoxFuture<'static, Result<(), StartError>> {
         let shared = Arc::clone(&self.shared);
         Box::pin(async move {
-            match &spec.driver {
-                SpecDriver::Container(container) => {
-                    if let Some(artifact) = spec.artifact {
-                        shared.load_built_image(&container.image, artifact).await?;
-                    }
-                    shared.images.ensure(container).await
-                }
-                SpecDriver::Process => Ok(()),
+            // Without the secret that it needs, the pull is left to the start.
+            match spec.container().filter(|container| container.auth_secret.iter().all(|name| spec.secret_values.contains_key(name))) {
+                Some(container) => Box::pin(shared.fetch(&spec, container)).await.map(drop),
+                None => Ok(()),
             }
         })
     }

@@ -5,6 +5,7 @@
 
 use std::fs;
 use std::io;
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use optimus_common::AllocId;
@@ -37,6 +38,12 @@ pub struct ContainerRecord {
     /// Paths that are locked while the container runs, for exclusive use of its volumes.
     #[serde(default)]
     pub alone: Vec<PathBuf>,
+    /// The image's stop signal, if the spec names none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stop_signal: Option<i32>,
+    /// The address on which the host ports are published, if not all.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub bind: Option<IpAddr>,
 }
 
 /// Exit reason of a container.

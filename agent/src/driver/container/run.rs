@@ -2,7 +2,8 @@
 
 use std::fs::File;
 use std::io;
-use std::path::PathBuf;
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -25,7 +26,8 @@ use super::record::{self, END_FILE, EndRecord};
 use super::{exec, exit_status};
 use crate::driver::command::{Command, CommandExit};
 use crate::driver::{Run, RunEnd, RunError, Stats};
-use crate::isolation::ControlGroup;
+use crate::isolation::{ControlGroup, cgroup_of};
+use crate::metrics::group::CgroupStatFiles;
 
 /// Maximum number of log messages per write.
 const BATCH_MAX: usize = 256;
@@ -53,6 +55,9 @@ pub(super) struct ContainerRun {
     pub group: Option<Arc<ControlGroup>>,
     pub memory_limit: Bytes,
     pub pid: u32,
+    /// The image's stop signal, which replaces the default signal.
+    pub stop_signal: Option<i32>,
+    pub bind: Option<IpAddr>,
     pub started_at: Timestamp,
     /// Start time on the agent's monotonic clock.
     pub started: Duration,
@@ -299,7 +304,7 @@ impl ContainerRun {
         let checked = run_blocking(move || {
             Ok(match group {
                 Some(group) => group.pids().is_empty(),
-                None => !std::path::Path::new(&format!("/proc/{pid}")).exists(),
+                None => !Path::new(&format!("/proc/{pid}")).exists(),
             })
         });
         checked.await.unwrap_or(false)
@@ -387,6 +392,7 @@ impl Run for ContainerHandle {
     }
     fn stop(&self, signal: i32, grace: Span) -> BoxFuture<'_, Result<(), RunError>> {
         Box::pin(async move {
+            let signal = self.0.stop_signal.filter(|_| signal == libc::SIGTERM).unwrap_or(signal);
             let signalled = self.0.signal(signal).await;
             signalled.map_err(|e| RunError { step: "stop the container", source: io::Error::other(e) })?;
             let (run, mut ended) = (Arc::clone(&self.0), self.0.ended.subscribe());
@@ -423,6 +429,15 @@ impl Run for ContainerHandle {
             memory_peak: Bytes(usage.memory_peak),
             processes: u32::try_from(usage.pids).unwrap_or(u32::MAX),
         })
+    }
+    fn group_files(&self) -> Option<CgroupStatFiles> {
+        // Prefer the engine's cgroup to the agent's above it: a parent lists no processes, and on v1 it counts no I/O.
+        let outer = self.0.group.as_ref()?;
+        let is_inside = |own: &ControlGroup| Path::new(own.path()).starts_with(outer.path().trim_start_matches('/'));
+        Some(cgroup_of(self.0.pid).filter(is_inside).map_or_else(|| outer.files(), |own| own.files()))
+    }
+    fn bind_address(&self) -> Option<IpAddr> {
+        self.0.bind
     }
     fn dropped_lines(&self) -> u64 {
         self.0.dropped.load(Ordering::Relaxed)

@@ -2,11 +2,10 @@
 
 use std::fs;
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bollard::models::ImageConfig;
 use bollard::query_parameters::CreateContainerOptionsBuilder;
 use optimus_common::artifact::Digest;
 use optimus_common::reason::Reason;
@@ -19,15 +18,15 @@ use super::engine::{CALL_TIMEOUT, EngineError, EngineState};
 use super::output::OutputStore;
 use super::record::{self, CONTAINER_FILE, ContainerRecord, container_name};
 use super::run::run_blocking;
-use super::{RunParts, Shared, exit_status, lease, sidecars};
+use super::{RunParts, Shared, exit_status, lease, mounts, privileges, publish, sidecars, stop_signal};
 use crate::data_dir::{alloc_dir, create_wal_inbox, make_dir};
 use crate::driver::environment;
 use crate::driver::process::limits::Enforcement;
-use crate::driver::process::prepare::check_ports_free;
 use crate::driver::{Run, StartError, StartRequest};
 use crate::logs::retention;
+use crate::storage::artifacts::ArtifactTree;
 use crate::storage::config_files::disk::FileReader;
-use crate::storage::volumes::{self, AllocVolume};
+use crate::storage::volumes;
 
 /// How long a start waits for an unavailable engine, which is usually just restarting.
 const ENGINE_WAIT: Duration = Duration::from_secs(5);
@@ -43,15 +42,13 @@ impl Shared {
         {
             return Err(StartError::retryable(Reason::EngineDown { error }));
         }
-        if let Some(artifact) = request.spec.artifact {
-            self.load_built_image(&container.image, artifact).await?;
-        }
-        self.images.ensure(&container).await?;
+        privileges::check(&container, &self.config.settings)?;
+        let uploads = Box::pin(self.fetch(&request.spec, &container)).await?;
         let _permit = self.starts.acquire().await;
         let (alloc, attempt) = (request.alloc.id, request.attempt);
         let fresh = !self.run_dir(alloc, attempt).exists();
         let started = tokio::select! {
-            started = Box::pin(self.start_steps(&request, &container)) => started, // boxed because the engine request makes the future large
+            started = Box::pin(self.start_steps(&request, &container, uploads)) => started, // boxed because the engine request makes the future large
             never = self.forward_renewals_during_start(&request) => never,
         };
         if started.is_err() {
@@ -67,6 +64,18 @@ impl Shared {
             }
         }
         started
+    }
+
+    /// Gets the image and the uploads of a container onto the node.
+    pub(super) async fn fetch(&self, spec: &WorkloadSpec, container: &Container) -> Result<Vec<(usize, ArtifactTree)>, StartError> {
+        if let Some(artifact) = spec.artifact {
+            self.load_built_image(&container.image, artifact).await?;
+        }
+        let secret = container.auth_secret.as_ref().and_then(|name| spec.secret_values.get(name));
+        // A built image is in no registry. The workload's pull policy applies to its base images.
+        let built = spec.artifact.map(|_| Container::from_image(&container.image));
+        self.images.ensure_with_login(built.as_ref().unwrap_or(container), secret).await?;
+        self.fetch_uploads(container).await
     }
 
     /// Loads an image that a node built into the engine, unless it is already present.
@@ -91,7 +100,7 @@ impl Shared {
         loaded
     }
 
-    async fn start_steps(self: &Arc<Self>, request: &StartRequest, container: &Container) -> Result<Arc<dyn Run>, StartError> {
+    async fn start_steps(self: &Arc<Self>, request: &StartRequest, container: &Container, uploads: Vec<(usize, ArtifactTree)>) -> Result<Arc<dyn Run>, StartError> {
         let (alloc, attempt, spec) = (request.alloc.id, request.attempt, &request.spec);
         let facts = self.engine.connection().map_err(engine_start_error)?.facts;
         let device_access = self.config.devices.access_for(&spec.placement.given);
@@ -100,25 +109,17 @@ impl Shared {
             let (what, why) = first.split_once(": ").unwrap_or(("limits", first));
             return Err(StartError::retryable(Reason::LimitNotEnforceable { what: what.to_owned(), why: why.to_owned() }));
         }
-        let (this, start_request, mounts) = (Arc::clone(self), request.clone(), container.mounts.clone());
         let volumes = volumes::for_alloc(&self.config.volumes_dir, &request.alloc, spec);
-        let image = match sidecars::is_needed(spec) || !volumes.is_empty() {
-            true => self.images.inspect(&container.image).await.map_err(engine_start_error)?.config,
-            false => None,
-        };
-        // Only root can change file ownership.
-        let from_image = image.as_ref().filter(|_| rustix::process::geteuid().is_root());
-        let (owner, volume_ids, volumes_to_prepare) = (numeric_user(spec.user.as_deref()), volume_owner(spec, from_image), volumes.clone());
-        let in_our_group = facts.cgroupfs;
+        let image = self.images.inspect(&container.image).await.map_err(engine_start_error)?.config.unwrap_or_default();
+        let bind = self.bind_address(request, container).await?;
+        let (this, start_request, settings, node_volumes) = (Arc::clone(self), request.clone(), container.clone(), volumes.clone());
+        let (owner, in_our_group) = (mounts::numeric_user(spec), facts.cgroupfs);
         let prepared = tokio::task::spawn_blocking(move || {
-            check_ports_free(&start_request.alloc, &start_request.spec)?;
-            let lock_paths = volumes::locks(&this.config.volumes_dir, &start_request.alloc, &start_request.spec);
-            for volume in &volumes_to_prepare {
-                let failed = |error| StartError::step(&format!("prepare volume {}", volume.name), error);
-                volumes::prepare(&volume.dir, volume_ids.filter(|_| should_chown(volume, &lock_paths, &start_request.spec)))
-                    .map_err(failed)?;
+            publish::check(&start_request, &settings, bind)?;
+            for volume in &node_volumes {
+                volumes::create_parent(&volume.dir).map_err(|error| mounts::volume_error(volume, error))?;
             }
-            for mount in &mounts {
+            for mount in &settings.mounts {
                 if let MountSource::Path(path) = &mount.source {
                     this.check_mount_allowed(Path::new(path)).map_err(|why| StartError::step(&format!("mount {path}"), why))?;
                 }
@@ -143,15 +144,23 @@ impl Shared {
             Err(join_error) if join_error.is_cancelled() => std::future::pending().await,
             Err(panicked) => return Err(StartError::step("prepare the container", panicked)),
         };
+        Box::pin(self.prepare_mounts(request, container, &image, uploads)).await?;
+        let stop_signal = image.stop_signal.as_deref().filter(|_| spec.uses_image_stop_signal()).and_then(stop_signal::parse);
+        let (image, uploads) = (Some(image), self.run_dir(alloc, attempt).join(mounts::UPLOADS_DIR));
         let cgroup_parent = enforced.group.as_ref().map(|g| format!("/{}", g.path().trim_start_matches('/')));
         let files = request.files.as_deref();
         let payload = environment::payload(spec).map(|_| self.run_dir(alloc, attempt).join(environment::PAYLOAD));
         let (owner, node) = (&self.owner, &self.config.node);
         let gate = request.lease.as_ref().map(|_| lease::gate(&self.run_dir(alloc, attempt)));
         let (devices, network) = (device_access, &request.network);
-        let context = CreateContext { owner, node, cgroup_parent, devices, volumes, files, payload, inbox, gate, image, network };
+        let context = CreateContext { owner, node, cgroup_parent, devices, volumes, files, payload, inbox, gate, image, network, bind, uploads };
         let body = create::body(&request.alloc, spec, container, attempt, &context);
         let id = Box::pin(self.create(&record.name, body)).await?;
+        let record = ContainerRecord { stop_signal, bind, ..record };
+        if stop_signal.is_some() || bind.is_some() {
+            // The next agent needs these even if this one dies while the engine starts the container.
+            self.save_record(request, &record).await?;
+        }
         let lease_watchdog = self.start_watchdog(request, &id).await?;
         let name = record.name.clone();
         let started = self.engine.call(2 * CALL_TIMEOUT, |docker| async move { docker.start_container(&name, None).await }).await;
@@ -182,10 +191,7 @@ impl Shared {
             started_at: exit_status::parse_time(state.started_at.as_deref()).unwrap_or(now),
             ..record
         };
-        let (run_dir, saved_record) = (self.run_dir(alloc, attempt), record.clone());
-        run_blocking(move || record::write(&run_dir, CONTAINER_FILE, &saved_record))
-            .await
-            .map_err(|e| StartError::step("record the container", e))?;
+        self.save_record(request, &record).await?;
         let group = enforced.group.or_else(|| self.group(alloc, attempt, record.pid));
         let memory_limit = spec.resources.memory_limit;
         let up = Duration::from_millis(now.0.saturating_sub(record.started_at.0));
@@ -193,6 +199,11 @@ impl Shared {
             RunParts { alloc, attempt, record, group, memory_limit, up, volume_locks: volume_lock_files, watchdog: lease_watchdog },
             store,
         ))
+    }
+
+    async fn save_record(&self, request: &StartRequest, record: &ContainerRecord) -> Result<(), StartError> {
+        let (run_dir, record) = (self.run_dir(request.alloc.id, request.attempt), record.clone());
+        run_blocking(move || record::write(&run_dir, CONTAINER_FILE, &record)).await.map_err(|e| StartError::step("record the container", e))
     }
 
     /// Creates the run directory, its record, the cgroup and the log store. Blocking.
@@ -225,6 +236,8 @@ impl Shared {
             logs: spec.logs.size,
             unenforced: vec![],
             alone: volumes::locks(&self.config.volumes_dir, alloc, spec),
+            stop_signal: None,
+            bind: None,
         };
         let enforced = if in_our_group {
             // The engine configures device access itself.
@@ -239,22 +252,8 @@ impl Shared {
         Ok((record, enforced, store))
     }
 
-    /// Rejects host paths that would expose the agent's secrets or the engine's socket. Blocking.
-    fn check_mount_allowed(&self, path: &Path) -> Result<(), String> {
-        let real = fs::canonicalize(path).map_err(|e| e.to_string())?;
-        let data_dir = fs::canonicalize(&self.config.data_dir).map_err(|e| e.to_string())?;
-        if real.starts_with(&data_dir) || data_dir.starts_with(&real) {
-            return Err("the path overlaps the agent's data directory".to_owned());
-        }
-        let socket = self.engine.socket().and_then(|s| fs::canonicalize(s).ok());
-        if socket.is_some_and(|socket| socket.starts_with(&real)) {
-            return Err("the path contains the container engine's socket, which grants root access to the node".to_owned());
-        }
-        Ok(())
-    }
-
     /// Creates the container and returns its engine id.
-    async fn create(&self, name: &str, body: bollard::models::ContainerCreateBody) -> Result<String, StartError> {
+    pub(super) async fn create(&self, name: &str, body: bollard::models::ContainerCreateBody) -> Result<String, StartError> {
         for is_last_attempt in [false, true] {
             let (options, body) = (CreateContainerOptionsBuilder::default().name(name).build(), body.clone());
             self.leftovers().create_sent(name);
@@ -282,7 +281,7 @@ impl Shared {
     }
 }
 
-fn engine_start_error(error: EngineError) -> StartError {
+pub(super) fn engine_start_error(error: EngineError) -> StartError {
     match error {
         EngineError::Down(error) => StartError::retryable(Reason::EngineDown { error }),
         EngineError::Late(_) => StartError::retryable(Reason::EngineDown { error: error.to_string() }),
@@ -317,64 +316,4 @@ fn classify_start_error(error: EngineError, request: &StartRequest, container: &
         return StartError::retryable(Reason::NotExecutable { command: command() });
     }
     StartError::step("start the container", text)
-}
-
-/// Returns the owner of the volumes: the numeric user from the spec or else the image. Without one, volumes stay owned
-/// by root, and a container that starts as root can change that itself.
-fn volume_owner(spec: &WorkloadSpec, image: Option<&ImageConfig>) -> Option<(u32, u32)> {
-    let from_image = || numeric_user(image?.user.as_deref()).filter(|(uid, _)| *uid != 0);
-    if spec.user.is_some() { numeric_user(spec.user.as_deref()) } else { from_image() }
-}
-
-/// Whether to change the owner of a volume. A user that comes only from the image must not take over a volume that may
-/// be in use, as when a job runs beside the service that owns it.
-fn should_chown(volume: &AllocVolume, lock_paths: &[PathBuf], spec: &WorkloadSpec) -> bool {
-    spec.user.is_some() || lock_paths.contains(&volume.dir.with_extension("lock")) || !volume.dir.exists()
-}
-
-/// Parses `1000` or `1000:1000`. Only numeric users have a meaning outside the image.
-fn numeric_user(user: Option<&str>) -> Option<(u32, u32)> {
-    let user = user?;
-    let (uid, gid) = user.split_once(':').unwrap_or((user, user));
-    Some((uid.parse().ok()?, gid.parse().ok()?))
-}
-
-#[cfg(test)]
-#[allow(clippy::unwrap_used)]
-mod tests {
-    use optimus_common::spec::Kind;
-
-    use super::*;
-    use crate::testing::{desired, spec};
-
-    #[test]
-    fn volumes_are_owned_by_numeric_run_user() {
-        let owner_for = |user: Option<&str>, image: Option<&str>| {
-            let image = ImageConfig { user: image.map(str::to_owned), ..ImageConfig::default() };
-            volume_owner(&WorkloadSpec { user: user.map(str::to_owned), ..spec(&[]) }, Some(&image))
-        };
-        assert_eq!(owner_for(None, Some("1001")), Some((1001, 1001)));
-        assert_eq!(owner_for(Some("7:8"), Some("1001")), Some((7, 8)));
-        assert_eq!(owner_for(Some("app"), Some("1001")), None, "a user name can only be resolved inside the image");
-        assert_eq!(
-            [owner_for(None, Some("node")), owner_for(None, Some("")), owner_for(None, Some("0:0")), owner_for(None, None)],
-            [None; 4]
-        );
-    }
-
-    #[test]
-    fn job_image_user_does_not_take_over_service_volume() {
-        let dir = tempfile::tempdir().unwrap();
-        let mut service = spec(&[]);
-        service.placement.volumes = vec!["data".parse().unwrap()];
-        let job = WorkloadSpec { kind: Kind::Job, ..service.clone() };
-        let named = WorkloadSpec { user: Some("7".to_owned()), ..job.clone() };
-        let chowns = |spec: &WorkloadSpec| {
-            let alloc = desired(1, spec);
-            should_chown(&volumes::for_alloc(dir.path(), &alloc, spec)[0], &volumes::locks(dir.path(), &alloc, spec), spec)
-        };
-        assert!(chowns(&job), "a volume that does not exist yet must be chowned");
-        fs::create_dir_all(dir.path().join("p/dev/data")).unwrap();
-        assert_eq!((chowns(&service), chowns(&job), chowns(&named)), (true, false, true));
-    }
 }

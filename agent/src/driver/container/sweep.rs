@@ -107,6 +107,10 @@ impl Shared {
                 limits::destroy(&group);
             }
             remove_cgroup_dirs(&format!("{}/{alloc}.{attempt}", cgroup_owner(&this.config)));
+            let uploads = this.run_dir(alloc, attempt).join(super::mounts::UPLOADS_DIR);
+            if let Some(error) = std::fs::remove_dir_all(&uploads).err().filter(|_| uploads.exists()) {
+                tracing::warn!(%alloc, %error, "failed to delete a container's copy of the project files");
+            }
             Ok(())
         });
         if let Err(error) = ended.await {

@@ -158,6 +158,9 @@ impl Run for ProcessRun {
     fn group_files(&self) -> Option<CgroupStatFiles> {
         self.group.as_ref().map(|g| g.files())
     }
+    fn bind_address(&self) -> Option<std::net::IpAddr> {
+        None
+    }
     fn extend_lease(&self, until: Duration) -> BoxFuture<'_, Result<(), RunError>> {
         Box::pin(async move {
             let until_ms = supervisor::since_boot(until, &*self.env.clock);

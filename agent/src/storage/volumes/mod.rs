@@ -5,10 +5,11 @@
 //! it ([`quota`]).
 
 mod quota;
+pub mod seed;
 
 use std::fs;
 use std::io;
-use std::os::unix::fs::{DirBuilderExt, MetadataExt, chown, fchown};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt, chown, fchown};
 use std::path::{Path, PathBuf};
 
 use optimus_common::Name;
@@ -91,12 +92,32 @@ pub fn locks(volumes_dir: &Path, alloc: &DesiredAlloc, spec: &WorkloadSpec) -> V
         .collect()
 }
 
-/// Creates a volume's directory if it is missing, and sets its owner.
+/// Creates a volume for a process if it is missing, and sets its owner.
 pub fn prepare(dir: &Path, owner: Option<(u32, u32)>) -> io::Result<()> {
+    create_parent(dir)?;
     if let Some(parent_dir) = dir.parent() {
         // Users can traverse to their own volume but cannot list others.
-        fs::DirBuilder::new().recursive(true).mode(0o711).create(parent_dir)?;
+        let mode = fs::metadata(parent_dir)?.mode() & 0o7777;
+        if mode & 0o011 != 0o011 {
+            fs::set_permissions(parent_dir, fs::Permissions::from_mode(mode | 0o011))?;
+        }
     }
+    create_owned(dir, owner)
+}
+
+/// Creates the directory of a volume's environment. It is closed to the host's users until a process needs it, because
+/// the volumes of containers have the modes of their images.
+pub fn create_parent(dir: &Path) -> io::Result<()> {
+    for (depth, mode) in [(2, 0o711), (1, 0o700)] {
+        if let Some(ancestor) = dir.ancestors().nth(depth) {
+            fs::DirBuilder::new().recursive(true).mode(mode).create(ancestor)?;
+        }
+    }
+    Ok(())
+}
+
+/// Creates a volume's directory in an existing parent if it is missing, and sets its owner.
+pub fn create_owned(dir: &Path, owner: Option<(u32, u32)>) -> io::Result<()> {
     match fs::DirBuilder::new().mode(0o700).create(dir) {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists && dir.is_dir() => {}
         made => made?,
