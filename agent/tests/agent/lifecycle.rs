@@ -25,7 +25,6 @@ use optimus_common::protocol::{AllocStatus, Blob, DesiredAlloc, Phase};
 use optimus_common::reason::Reason;
 use optimus_common::spec::{Check, Kind, Port, Probe, WorkloadSpec};
 use optimus_common::time::Span;
-use optimus_common::units::Bytes;
 use optimus_runner::RunRecord;
 
 use crate::support::{CleanUp, Node, runner, shell, until};
@@ -428,20 +427,6 @@ fn replica_on_wrong_port_reports_the_port_it_listens_on() {
     assert_eq!((last.as_str(), listening, port), ("connection refused", vec![wrong], Some(right)));
     assert_eq!(unready.last_lines, ["starting on the wrong port"]);
     assert_eq!((unready.phase, unready.ready), (Phase::Running, false));
-}
-
-#[test]
-fn oom_kill_is_reported_with_limit_and_peak() {
-    let mut node = Node::new();
-    let mut spec = spec(&["/usr/bin/python3", "-c", "x = bytearray(200 << 20)"]);
-    spec.resources.memory_limit = Bytes::mib(32);
-    let a = replica(1, &spec, None);
-    node.add_desired([a.clone()]);
-    let reported = node.until(a.id, "out of memory", |s| s.last_exit.as_ref().is_some_and(|e| e.oom.is_some()));
-    let oom = reported.last_exit.unwrap().oom.unwrap();
-    assert_eq!(oom.limit, Bytes::mib(32));
-    assert!(oom.kills >= 1 && oom.peak.0 > 24 << 20, "{oom:?}");
-    node.until(a.id, "told why", |s| matches!(s.reason.as_ref().map(Reason::root_cause), Some(Reason::OutOfMemory { .. })));
 }
 
 #[test]

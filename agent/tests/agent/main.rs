@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod agent_kills;
+mod conformance;
 mod container;
 mod devices;
 mod failpoints;

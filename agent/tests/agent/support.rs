@@ -126,6 +126,13 @@ impl Node {
         self.agent = None;
     }
 
+    /// Restarts the agent with this `node.toml`.
+    pub fn configure(&mut self, node_toml: &str) {
+        self.crash();
+        fs::write(self.config.data_dir.join("node.toml"), node_toml).unwrap();
+        self.start();
+    }
+
     pub fn block_on<T>(&self, future: impl Future<Output = T>) -> T {
         self.runtime.as_ref().unwrap().block_on(async { tokio::time::timeout(DEADLINE, future).await.expect("the operation timed out") })
     }
@@ -204,6 +211,11 @@ impl Node {
             read.unwrap();
             texts
         })
+    }
+
+    /// Waits until an allocation has logged this line.
+    pub fn logged(&self, alloc: AllocId, line: &str) {
+        until(&format!("{alloc} logs {line:?}"), || self.logs(alloc, None).iter().any(|logged| logged == line).then_some(()));
     }
 
     /// Runs an attach request with this input. Returns its result and output.

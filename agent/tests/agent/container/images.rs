@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use optimus_agent::driver::container::images::ImageGcWatermarks;
 use optimus_common::protocol::{DesiredAlloc, Phase};
 use optimus_common::reason::Reason;
+use optimus_common::secret::SecretValue;
 use optimus_common::spec::{Driver, PullPolicy};
 use optimus_common::time::Span;
 
@@ -41,13 +42,42 @@ fn start_failure(node: &mut Node, alloc: &DesiredAlloc) -> String {
     status.reason.unwrap().root_cause().to_string()
 }
 
-#[test]
-fn images_are_pulled_with_login_and_only_pulled_ones_are_deleted() {
+/// Returns an engine and a registry that it trusts.
+fn engine_and_registry() -> (Engine, Registry) {
     let mut engine = Engine::new();
     let registry = Registry::new(&engine.bridge_ip);
     engine.stop();
     engine.trust = Some(registry.ca.clone());
     engine.start();
+    (engine, registry)
+}
+
+#[test]
+fn images_are_pulled_with_a_secret_or_a_credential_helper() {
+    let (engine, registry) = engine_and_registry();
+    let (one, two) = (registry.push(&engine, "shop/one:1", "first"), registry.push(&engine, "shop/two:1", "second"));
+    let mut node = node(&engine);
+    let mut spec = container_spec_with("echo $(cat /mark) ${LOGIN-unset}; exec sleep 1000", |c| {
+        (c.image, c.auth_secret) = (one, Some("LOGIN".into()));
+    });
+    spec.secret_values.insert("LOGIN".into(), SecretValue::new(format!("{}:{}", Registry::USER, Registry::PASSWORD)).unwrap());
+    let with_secret = replica(1, &spec, None);
+    node.add_desired([with_secret.clone()]);
+    node.logged(with_secret.id, "first unset");
+
+    let helper = node.dir.path().join("helper");
+    fs::write(&helper, format!("#!/bin/sh\necho '{{\"Username\":\"{}\",\"Secret\":\"{}\"}}'\n", Registry::USER, Registry::PASSWORD)).unwrap();
+    fs::set_permissions(&helper, fs::Permissions::from_mode(0o755)).unwrap();
+    optimus_agent::testing::wait_until_executable(&helper);
+    node.configure(&format!("[container.registries]\n{:?} = {{ helper = {helper:?} }}", registry.address));
+    let with_helper = replica_with_image(2, &two, None);
+    node.add_desired([with_helper.clone()]);
+    node.logged(with_helper.id, "second");
+}
+
+#[test]
+fn images_are_pulled_with_login_and_only_pulled_ones_are_deleted() {
+    let (mut engine, registry) = engine_and_registry();
     let one = registry.push(&engine, "shop/one:1", "first");
     let two = registry.push(&engine, "shop/two:1", "second");
     engine.import_with("foreign:1", "not fetched by us");

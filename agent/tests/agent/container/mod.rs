@@ -2,7 +2,9 @@
 
 mod engine;
 pub mod exclusive;
+mod image_config;
 mod images;
+mod options;
 mod podman;
 pub mod survival;
 
@@ -22,6 +24,7 @@ use optimus_common::time::Span;
 use optimus_common::units::{Bytes, Millicores};
 
 use self::engine::{Engine, IMAGE};
+use crate::conformance::Suite;
 use crate::support::{Node, shell, until};
 
 /// A container of [`IMAGE`] with this shell line.
@@ -64,6 +67,21 @@ fn get(port: u16, path: &str) -> String {
     let mut text = String::new();
     stream.read_to_string(&mut text).unwrap();
     text
+}
+
+/// Runs the cases that all drivers share, and checks that they leave nothing behind.
+fn check_conformance(engine: &Engine, reports_oom: impl FnOnce(&Node) -> bool) {
+    let mut node = node(engine);
+    until("the container driver is available", || node.handlers().facts.facts().drivers.contains(&"container".to_owned()).then_some(()));
+    Suite { reports_oom: reports_oom(&node), node: &mut node, spec: container_spec }.run();
+    until("all containers are removed", || engine.containers().is_empty().then_some(()));
+    assert!(node.stop_all());
+    assert!(leftover_cgroups(&node.owner).is_empty(), "{:?}", leftover_cgroups(&node.owner));
+}
+
+#[test]
+fn docker_driver_conforms() {
+    check_conformance(&Engine::new(), |_| true);
 }
 
 #[test]
@@ -137,8 +155,6 @@ fn exec_file_copy_and_port_forwarding_work_in_a_container() {
     node.add_desired([alloc.clone()]);
     node.ready(alloc.id);
     let exec = |line: &str, terminal| AttachRequest::Exec { argv: ["/bin/sh", "-c", line].map(str::to_owned).to_vec(), terminal };
-    let (end, output) = node.attach(alloc.id, exec("cat; echo $PORT; exit 3", None), b"hello\n");
-    assert_eq!((end, String::from_utf8(output).unwrap().as_str()), (AttachExit::Code(3), "hello\n8080\n"));
     let terminal = Terminal { size: TerminalSize { columns: 77, rows: 22 }, name: "vt100".into() };
     // The engine sets the terminal size just after the start, and `stty` reports none until then.
     let line = "while ! size=$(stty size 2>&1 | grep '^[1-9]') && [ $((n += 1)) -lt 600 ]; do usleep 50000; done; echo $size; echo $TERM";
@@ -174,21 +190,11 @@ fn exit_reasons_are_exact_and_neighbour_is_unaffected() {
     node.add_desired([neighbour.clone()]);
     let before = node.ready(neighbour.id);
 
-    let mut hog = container_spec("echo eating; exec dd if=/dev/zero of=/dev/null bs=300M count=1");
-    hog.resources.memory_limit = Bytes::mib(64);
-    hog.resources.memory_request = Bytes::mib(64);
-    let (hog, exits_137, quick) =
-        (replica(2, &hog, None), replica(3, &container_spec("exit 137"), None), replica(4, &container_spec("echo done; exit 3"), None));
-    node.add_desired([hog.clone(), exits_137.clone(), quick.clone()]);
+    let exits_137 = replica(3, &container_spec("exit 137"), None);
+    node.add_desired([exits_137.clone()]);
     let ended = |status: &optimus_common::protocol::AllocStatus| status.last_exit.is_some();
-    let status = node.until(hog.id, "out of memory", ended);
-    let oom = status.last_exit.as_ref().and_then(|exit| exit.oom);
-    assert!(oom.is_some_and(|oom| oom.limit == Bytes::mib(64) && oom.peak > Bytes::mib(48) && oom.kills > 0), "{status:?}");
-    assert_eq!(status.last_lines, ["eating"]);
     let exit = node.until(exits_137.id, "ended", ended).last_exit.unwrap();
     assert_eq!((exit.code, exit.oom), (Some(137), None), "exit code 137 must not be reported as an OOM kill");
-    let status = node.until(quick.id, "ended", ended);
-    assert_eq!((status.last_exit.unwrap().code, status.last_lines), (Some(3), vec!["done".to_owned()]));
 
     let mut child = container_spec("dd if=/dev/zero of=/dev/null bs=300M count=1; echo child ended with $?; exit 0");
     child.resources.memory_limit = Bytes::mib(64);
@@ -224,16 +230,6 @@ fn cpu_and_process_limits_hold_and_are_read_without_the_engine() {
     until("it ran and was throttled for a while", || (started.elapsed() > Duration::from_secs(2) && used() > 40_000).then_some(()));
     let used = used() as f64 / started.elapsed().as_micros() as f64;
     assert!(used < 0.3, "{used} of a core, 0.2 allowed");
-
-    // Resize while running, up and down, in both the engine's cgroup and the agent's parent cgroup.
-    for (cpu, memory) in [(1500, 256), (100, 64)] {
-        (spec.resources.cpu, spec.resources.memory_limit) = (Millicores(cpu), Bytes::mib(memory));
-        node.add_desired([replica(1, &spec, None)]);
-        let status = node.until(burner.id, "resized", |s| s.limits == Some(spec.resources) && s.reason.is_none());
-        assert_eq!((status.pid, status.restarts), (Some(pid), 0));
-        let limits = group.read_back();
-        assert_eq!((limits.cpu_millicores, limits.memory_limit), (Some(cpu), Some(Bytes::mib(memory).0)));
-    }
 }
 
 #[test]
@@ -390,27 +386,6 @@ fn container_keeps_exclusive_volume_across_agent_restart() {
     node.until(next.id, "refused", |s| s.reason.as_ref().is_some_and(|reason| reason.root_cause().to_string().contains("data.lock")));
     node.stop(first.id);
     node.until(next.id, "running", |s| s.phase == Phase::Running);
-}
-
-#[test]
-fn stop_sends_signal_then_kills_after_grace() {
-    let engine = Engine::new();
-    let mut node = node(&engine);
-    let graceful = replica(1, &container_spec("trap 'echo bye; exit 0' TERM; echo up; while :; do sleep 0.05; done"), None);
-    let mut ignores_term = container_spec("trap '' TERM; echo up; while :; do sleep 0.05; done");
-    ignores_term.stop.grace = Span::millis(500);
-    let ignores_term = replica(2, &ignores_term, None);
-    node.add_desired([graceful.clone(), ignores_term.clone()]);
-    for alloc in [&graceful, &ignores_term] {
-        until("the replica has started", || node.logs(alloc.id, None).contains(&"up".to_owned()).then_some(()));
-        node.stop(alloc.id);
-    }
-    let status = node.until(graceful.id, "stopped", |s| s.phase == Phase::Stopped);
-    assert_eq!(status.last_exit.unwrap().code, Some(0));
-    assert_eq!(node.logs(graceful.id, None).last().unwrap(), "bye");
-    let status = node.until(ignores_term.id, "stopped", |s| s.phase == Phase::Stopped);
-    assert_eq!(status.last_exit.unwrap().code, Some(137));
-    until("both are removed", || engine.containers().is_empty().then_some(()));
 }
 
 #[test]
