@@ -2,6 +2,8 @@
 
 use std::path::Path;
 
+use sha2::{Digest, Sha256};
+
 use super::{FILE_NAME, ProjectFile};
 
 /// Maximum size of a git configuration file that is read.
@@ -12,7 +14,14 @@ impl ProjectFile {
     /// the absolute path.
     pub fn identity(&self) -> String {
         let name = Path::new(&self.display_name).file_name().filter(|_| self.detected.is_none());
-        identity_of(&self.base_dir.join(name.unwrap_or(FILE_NAME.as_ref())))
+        let mut identity = identity_of(&self.base_dir.join(name.unwrap_or(FILE_NAME.as_ref())));
+        // A service that a Compose profile leaves out was not dropped, so each selection counts as a separate file.
+        let skipped: Vec<&str> = self.warnings.iter().filter_map(|warning| Some(warning.split_once(".profiles: ")?.0)).collect();
+        if !skipped.is_empty() {
+            identity.push('#');
+            identity.extend(Sha256::digest(skipped.join(",")).iter().take(8).map(|byte| format!("{byte:02x}")));
+        }
+        identity
     }
 }
 
@@ -36,6 +45,19 @@ fn origin_name(root: &Path) -> Option<String> {
 #[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn compose_services_left_out_by_a_profile_change_the_identity() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("compose.yaml");
+        let identity = |tools: &str| {
+            std::fs::write(&file, format!("name: shop\nservices:\n  web: {{image: nginx}}\n{tools}")).unwrap();
+            ProjectFile::read(&file).unwrap().identity()
+        };
+        let with_tools = identity("  tools: {image: busybox}\n");
+        assert_eq!(identity(""), with_tools);
+        assert_ne!(identity("  tools: {image: busybox, profiles: [debug]}\n"), with_tools);
+    }
 
     #[test]
     fn clones_of_a_repository_agree_on_the_identity() {
