@@ -191,6 +191,8 @@ impl Agent {
         })?;
         let container = ContainerConfig {
             socket: container_engine,
+            address: node_info.address.clone(),
+            settings: node_info.node_config.container.clone(),
             data_dir: data_dir.clone(),
             allocs_dir: allocs_dir.clone(),
             runner: runner.clone(),
@@ -203,7 +205,7 @@ impl Agent {
         };
         let container = ContainerDriver::new(container, env.clone()).await;
         let container = Arc::new(container.map_err(|source| AgentError::File { step: "write to", path: data_dir.clone(), source })?);
-        let backups = Backups::new(&data_dir, &volumes_dir, &cgroup_owner, node_info.node_config.backup.directories.clone());
+        let backups = Backups::new(&data_dir, &volumes_dir, &cgroup_owner, node_info.node_config.backup.clone());
         let files = ConfigFileRenderer::new(&cgroup_owner, Some((data_dir.clone(), sealer.clone())));
         let builds = BuildConfig {
             data_dir: data_dir.clone(),

@@ -105,6 +105,8 @@ impl Teardown {
             runner: PathBuf::new(), // nothing is started
             allow_unenforced: true,
             node: String::new(),
+            address: String::new(),
+            settings: Default::default(),
             cgroup_owner: cgroup_owner.to_owned(),
             devices: Default::default(),
             volumes_dir: self.data_dir.join(VOLUMES),

@@ -65,7 +65,7 @@ impl TestNode {
             checks: Default::default(),
             artifacts: None,
             // No cgroup can have this name.
-            backups: Backups::new(self.dir.path(), &self.dir.path().join("volumes"), "\0", BTreeMap::new()),
+            backups: Backups::new(self.dir.path(), &self.dir.path().join("volumes"), "\0", Default::default()),
             files: Arc::new(crate::storage::config_files::ConfigFileRenderer::new("optimus-test", None)),
             networks: Default::default(),
         };
@@ -468,7 +468,7 @@ async fn restore_completed_by_previous_agent_is_not_cancelled() {
     });
     let volumes = node.dir.path().join("volumes");
     fs::create_dir_all(volumes.join(format!("p/dev/.before-web.{}", request.id))).unwrap();
-    let backups = Backups::new(node.dir.path(), &volumes, "\0", BTreeMap::new()); // as above
+    let backups = Backups::new(node.dir.path(), &volumes, "\0", Default::default()); // as above
     let mut events = backups.begin(request, vec![], None, &node.manager().ctx.for_backups());
     let last =
         tokio::time::timeout(DEADLINE, events.wait_for(|line| !matches!(line, BackupEvent::Progress(_)))).await.unwrap().unwrap().clone();
@@ -506,7 +506,7 @@ async fn cancelling_interrupted_dump_load_restores_previous_data() {
         (replica_runs(), "cancelled", false),
     ];
     for (runs, expected, mentions_dump_dir) in cases {
-        let next = Backups::new(node.dir.path(), &node.dir.path().join("volumes"), "\0", BTreeMap::new()); // as above
+        let next = Backups::new(node.dir.path(), &node.dir.path().join("volumes"), "\0", Default::default()); // as above
         let mut events = next.begin(request.clone(), runs, None, ctx);
         let last = tokio::time::timeout(DEADLINE, events.wait_for(|line| !matches!(line, BackupEvent::Progress(_))))
             .await

@@ -2,7 +2,9 @@
 
 pub mod conditions;
 pub mod config;
+pub mod container_config;
 pub mod devices;
 pub mod fingerprint;
+pub mod instance_role;
 mod nvml;
 pub mod toolchains;

@@ -144,6 +144,8 @@ const CLI_EQUIVALENTS: &[(&str, CliEquivalent)] = &[
     ("get_volume", Command("volume inspect")),
     ("set_volume", Command("volume create")),
     ("remove_volume", Command("volume rm")),
+    ("move_volume", Command("volume move")),
+    ("cancel_volume_move", Command("volume move")),
     ("list_secrets", Command("secret ls")),
     ("get_secret", Command("secret show")),
     ("set_secret", Command("secret set")),

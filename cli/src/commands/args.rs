@@ -167,7 +167,7 @@ pub enum Command {
     /// List, configure and compare environments
     #[command(after_help = env::EXAMPLES)]
     Env(env::Args),
-    /// List, create and remove volumes
+    /// List, create, move and remove volumes
     #[command(after_help = volume::EXAMPLES)]
     Volume(volume::Args),
     /// Create, browse and restore backups of workload data

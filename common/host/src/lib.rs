@@ -13,6 +13,7 @@ pub mod failpoint;
 pub mod files;
 pub mod net;
 pub mod open_files;
+pub mod resolve;
 pub mod safe_tar;
 pub mod spawn;
 pub mod telemetry;

@@ -89,7 +89,7 @@ pub struct ProxyFacts {
 /// A problem with a host. Its text does not change while the problem lasts.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct NodeCondition {
-    /// One of `disk_full`, `memory_pressure`, `clock_jump` or `engine_down`.
+    /// One of `disk_full`, `disk_low`, `memory_pressure`, `clock_jump` or `engine_down`.
     pub kind: String,
     pub what: String,
 }

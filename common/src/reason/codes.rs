@@ -184,7 +184,8 @@ codes! {
     GONE = "OPT-1114", "no longer retained", "The requested data is older than the server's retention window. Start again from the \
      current state: omit `since`, or fetch the list again.";
     SERVER_BEHIND = "OPT-1115", "server is behind", "This server has not caught up to the requested state yet. Retry after the time shown, or use another server.";
-    SERVER_DISK_FULL = "OPT-1116", "server disk is full", "The disk of the server that handled the request is full. Free up space, or use another server.";
+    SERVER_DISK_FULL = "OPT-1116", "server disk is full", "The disk of the server that handled the request, or of the leader, is nearly full. \
+     Free up space, or use another server. Writes resume automatically.";
     PROVIDER_UNREACHABLE = "OPT-1140", "identity provider not reachable", "The identity provider is not responding, or its response is not \
      valid OpenID Connect. Password logins, API keys and existing sessions still work.";
     RATE_LIMITED = "OPT-1130", "too many requests", "The credential or client address has exceeded its per-minute rate limit. The \

@@ -106,6 +106,10 @@ pub enum InfeasibleReason {
         asked: u64,
         left: u64,
     },
+    /// The node reports that its disk is full.
+    DiskFull,
+    /// The node reports that its container engine is not responding.
+    EngineDown,
 }
 
 /// The number of nodes that are infeasible for the same reason, for clusters too large to list each node.
@@ -207,7 +211,7 @@ pub enum Reason {
         exit: Exit,
         oom: Oom,
     },
-    /// The process exited several times in a row. It will be restarted at `next_start`.
+    /// The process exited several times in a row. It will be restarted at `next_start`, which is 0 if no start is pending.
     CrashLoop {
         restarts: u32,
         next_start: Timestamp,
@@ -471,6 +475,8 @@ impl fmt::Display for InfeasibleReason {
         match self {
             InfeasibleReason::NodeDown => write!(f, "node is down"),
             InfeasibleReason::Cordoned => write!(f, "node is cordoned"),
+            InfeasibleReason::DiskFull => write!(f, "node's disk is full"),
+            InfeasibleReason::EngineDown => write!(f, "node's container engine is not responding"),
             InfeasibleReason::Cpu { asked, free } => write!(f, "insufficient CPU: requested {asked} cores, {free} free"),
             InfeasibleReason::Memory { asked, free } => {
                 write!(f, "insufficient memory: requested {}, {} free", asked.human(), free.human())
@@ -578,6 +584,7 @@ impl fmt::Display for Reason {
                 oom.peak.human(),
                 rounded(exit.ran_for)
             ),
+            CrashLoop { restarts, next_start: Timestamp(0), last } => write!(f, "crash loop: {restarts} restarts; {last}"),
             CrashLoop { restarts, next_start, last } => {
                 write!(f, "crash loop: {restarts} restarts, next start at {next_start}; {last}")
             }

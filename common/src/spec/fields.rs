@@ -239,7 +239,7 @@ fields! {
          a warning is reported at 90%, and a file system with project quotas rejects writes above the limit. Replicas run on the \
          node that has the volumes, and OPTIMUS_VOLUME_NAME contains each volume's path. Only one replica of a service can use a \
          volume at a time, so an update stops the old replica first; `shared NAME` allows several. Jobs can use a volume at the same \
-         time as a service.";
+         time as a service. A volume is created on the node where its first replica is placed.";
     "actions", "a table of command lines", "none", "actions = { migrate = \"./manage.py migrate\" }", true,
         "Named commands that can be run in a replica: `optimus action web-0 migrate`. Users can be allowed to run actions without \
          permission to run arbitrary commands.";

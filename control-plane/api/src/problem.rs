@@ -206,6 +206,8 @@ impl From<ProposeError> for ApiError {
             ProposeError::TimedOut(_) => ApiError::new(StatusCode::GATEWAY_TIMEOUT, code::TIMED_OUT, detail),
             ProposeError::TooLarge { .. } => ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, code::TOO_LARGE, detail)
                 .hint("deploy fewer workloads at once; each release stores the whole project file"),
+            ProposeError::DiskFull { .. } => ApiError::new(StatusCode::INSUFFICIENT_STORAGE, code::SERVER_DISK_FULL, detail)
+                .hint("free up space on the file system of that server's data directory, then retry; no restart is needed"),
             ProposeError::Stopping => ApiError::overloaded(detail).hint("try another server, or retry after this one has restarted"),
         }
     }
@@ -317,6 +319,7 @@ impl From<CommandError> for ApiError {
     fn from(refusal: CommandError) -> Self {
         let detail = refusal.to_string();
         match refusal {
+            CommandError::VolumeInUse { moving: true, .. } => ApiError::conflict(detail).hint("use `optimus volume move`"),
             CommandError::NoSuchWorkload(_)
             | CommandError::NoSuchNode(_)
             | CommandError::NoSuchRelease { .. }
@@ -373,6 +376,7 @@ impl From<CommandError> for ApiError {
             | CommandError::AfterCircle { .. }
             | CommandError::ArtifactNotStored(_)
             | CommandError::VolumeInUse { .. }
+            | CommandError::VolumeMoving(_)
             | CommandError::KindChanged { .. } => ApiError::conflict(detail),
         }
     }

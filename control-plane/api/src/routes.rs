@@ -184,6 +184,8 @@ pub fn table() -> &'static [Route] {
             route!(v1::volumes => get_volume, View, Normal),
             route!(v1::volumes => set_volume, Volumes, Normal),
             route!(v1::volumes => remove_volume, Volumes, Normal),
+            route!(v1::volume_moves => move_volume, Volumes, Normal),
+            route!(v1::volume_moves => cancel_volume_move, Volumes, Normal),
             route!(v1::secrets => list_secrets, View, Normal, PerRow),
             route!(v1::secrets => get_secret, View, Normal),
             route!(v1::secrets => set_secret, Secrets, Normal),

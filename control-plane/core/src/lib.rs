@@ -34,6 +34,7 @@ pub mod state;
 pub mod state_compare;
 pub mod state_diff;
 pub mod view;
+pub mod volume_moves;
 
 #[cfg(test)]
 mod tests;

@@ -55,7 +55,7 @@ type StartLoop = dyn Fn(CancellationToken) -> BoxFuture<'static, ()> + Send + Sy
 pub fn loops(deps: &LeaderDeps) -> Vec<LeaderLoop> {
     let mut loops = vec![
         LeaderLoop::new(deps, |d| reconcile::ReconcileTask::new(d.store.clone(), Some(d.agents.clone()))),
-        LeaderLoop::new(deps, |d| builds::BuildTask::new(d.agents.clone())),
+        LeaderLoop::new(deps, |d| builds::BuildTask::new(d.agents.clone(), d.identity.clone())),
         LeaderLoop::new(deps, |d| backups::BackupRunTask::new(d.agents.clone(), d.backup_keys.clone())),
         LeaderLoop::new(deps, |d| backups::wal::WalTask::new(d.agents.clone(), d.backup_keys.clone())),
         LeaderLoop::new(deps, |d| webhooks::WebhookTask::new(d.webhooks.clone(), d.breakers.clone())),

@@ -132,7 +132,7 @@ impl Client {
     }
 
     pub fn deploy_spec(workload: &str, spec: WorkloadSpec, deployment: DeploymentId) -> Command {
-        Command::Deploy { items: vec![DeployItem { key: key(workload), spec: Arc::new(spec), source: None, deployment }] }
+        Command::Deploy { items: vec![DeployItem { key: key(workload), spec: Arc::new(spec), source: None, file: None, deployment }] }
     }
 
     /// Builds a command that sets a new version of the secret of `workload`.

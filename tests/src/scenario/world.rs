@@ -213,7 +213,7 @@ impl World {
         let mut steps = decision.steps;
         for (key, run) in decision.work {
             if let Some(node) = run.node.filter(|node| self.state.nodes.get(node).is_some_and(|node| node.up)) {
-                let outcome = Ok(self.backup_outcome(&run, node));
+                let outcome = Ok(self.backup_outcome(&key, &run, node));
                 steps.push((key, BackupStep::End { number: run.number, outcome, start: None }));
             }
         }
@@ -224,14 +224,18 @@ impl World {
         any
     }
 
-    fn backup_outcome(&self, run: &BackupRun, node: NodeId) -> BackupOutcome {
+    fn backup_outcome(&self, key: &optimus_common::WorkloadKey, run: &BackupRun, node: NodeId) -> BackupOutcome {
+        let to = match &run.task {
+            BackupTask::Transfer { to, .. } => Some(to.clone()),
+            _ => backups::policy(&self.state, key).and_then(|(_, policy)| policy.to.clone()),
+        };
         let point = RecoveryPoint {
             snapshot: format!("{:064x}", run.number),
             at: self.now,
             known_at: self.now,
             node,
-            to: None,
-            volumes: vec![],
+            to,
+            volumes: backups::backup_sources(&self.state, key, &run.task).0,
             directories: vec![],
             files: 1,
             bytes: 1,
@@ -241,7 +245,7 @@ impl World {
             continuous: false,
             copy_of: None,
         };
-        BackupOutcome { point: (run.task == BackupTask::Backup).then_some(point), ..BackupOutcome::default() }
+        BackupOutcome { point: matches!(run.task, BackupTask::Backup | BackupTask::Transfer { .. }).then_some(point), ..BackupOutcome::default() }
     }
 
     /// Makes the agent of every node that is up report its status changes. Returns whether any did.

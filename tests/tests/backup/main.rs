@@ -9,3 +9,4 @@ mod destinations;
 mod engine;
 mod lifecycle;
 mod support;
+mod volume_moves;

@@ -67,7 +67,8 @@ fn find_files_containing(dir: &Path, text: &str, found: &mut Vec<String>) {
         let path = entry.path();
         match entry.file_type() {
             Ok(kind) if kind.is_dir() => find_files_containing(&path, text, found),
-            Ok(kind) if kind.is_file() => {
+            // A server's disk reserve is large and holds no data.
+            Ok(kind) if kind.is_file() && entry.file_name() != "reserve" => {
                 let bytes = std::fs::read(&path).unwrap_or_default();
                 if bytes.windows(text.len()).any(|w| w == text.as_bytes()) {
                     found.push(path.display().to_string());

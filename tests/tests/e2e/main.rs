@@ -1,6 +1,7 @@
 //! End-to-end tests with the real binary, one module per feature. They need root and cgroups.
 #![allow(clippy::unwrap_used)]
 
+mod addresses;
 mod attach;
 mod basics;
 mod bootstrap;

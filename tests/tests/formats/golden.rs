@@ -117,7 +117,7 @@ fn commands() -> Vec<(&'static str, Command)> {
         remove: vec![key()],
         ..Plan::default()
     };
-    let item = DeployItem { key: key(), spec: Arc::new(full_spec()), source: Some("name = \"web\"".into()), deployment };
+    let item = DeployItem { key: key(), spec: Arc::new(full_spec()), source: Some("name = \"web\"".into()), file: None, deployment };
     let (key_fingerprint, certificate_expires_at) = (vec![1, 2], Timestamp(99));
     let password = PasswordHash { memory_kib: 19_456, passes: 2, lanes: 1, salt: vec![1], hash: vec![2] };
     let user = AccessChange::AddUser { name: UserName::new("ana").unwrap(), password: Some(password) };
@@ -235,6 +235,8 @@ fn commands() -> Vec<(&'static str, Command)> {
         ("remove_pool", Command::RemovePool { name: Name::new("gpu").unwrap() }),
         ("set_volume", Command::SetVolume { volume: Volume { key: volume_key(), node } }),
         ("remove_volume", Command::RemoveVolume { key: volume_key() }),
+        ("move_volume", begin_volume_move(node)),
+        ("drain_with_volumes", Command::ChangeNode { node, change: NodeChange::DrainWithVolumes { deadline: None, keep_daemons: true } }),
         ("set_secret", Command::SetSecret { key: secret_key(), sealed: vec![3; 60], vault: vault() }),
         ("remove_secret", Command::RemoveSecret { key: secret_key() }),
         ("if", Command::If { row: ObjectRef::Workload(key()), stamp: Some(41), then: Box::new(Command::StopWorkload { key: key() }) }),
@@ -253,6 +255,10 @@ fn commands() -> Vec<(&'static str, Command)> {
         ("backup_end", backup(BackupStep::End { number: 1, outcome: Ok(backup_outcome(node)), start: Some(deployment) })),
         ("backup_cancel", backup(BackupStep::Cancel { number: 1, start: deployment })),
         ("backup_late", backup(BackupStep::Late { late: true })),
+        ("backup_wal_status", {
+            let lag = Some(optimus_core::state::WalLag { complete_until: Timestamp(7), why: "the disk is full".into() });
+            backup(BackupStep::WalStatus { statuses: vec![optimus_core::state::WalStatus { to: Some("node:host-1".into()), lag }] })
+        }),
         (
             "backup_log",
             backup(BackupStep::Log { unsaved: Some(UnarchivedChanges { since: Timestamp(7), why: "the disk is full".into() }) }),
@@ -461,6 +467,26 @@ fn vault() -> WrappedDataKey {
     WrappedDataKey { id: vec![5; 16], key_sealed: vec![6; 73], root_key: vec![] }
 }
 
+fn begin_volume_move(from: NodeId) -> Command {
+    let id = optimus_common::RunId(uuid(8));
+    let row = optimus_core::state::VolumeMove {
+        id,
+        volumes: vec![volume_key().name],
+        from,
+        to: NodeId(uuid(9)),
+        source: optimus_common::api::v1::VolumeSource::Backup,
+        phase: optimus_common::api::v1::VolumeMovePhase::Stopping,
+        restores: vec![(key(), restore_until())],
+        run: None,
+        data_loss: Some("later changes".into()),
+        started_at: Timestamp(1),
+        since: Timestamp(1),
+        deadline: Timestamp(9),
+        result: String::new(),
+    };
+    Command::MoveVolume { key: volume_key(), id, step: optimus_core::state::VolumeMoveStep::Begin(Box::new(row)) }
+}
+
 fn volume_key() -> VolumeKey {
     VolumeKey { project: key().project, environment: key().environment, name: Name::new("data").unwrap() }
 }
@@ -542,6 +568,7 @@ fn name_of(command: &Command) -> &'static str {
         Command::CancelRun { .. } => "cancel_run",
         Command::RunSteps(_) => "run_steps",
         Command::ChangeNode { change: NodeChange::Drain { .. }, .. } => "drain_node",
+        Command::ChangeNode { change: NodeChange::DrainWithVolumes { .. }, .. } => "drain_with_volumes",
         Command::ChangeNode { change: NodeChange::Set { .. }, .. } => "set_node",
         Command::ChangeNode { .. } => "change_node",
         Command::NodeDrained { .. } => "node_drained",
@@ -553,6 +580,7 @@ fn name_of(command: &Command) -> &'static str {
         Command::RemovePool { .. } => "remove_pool",
         Command::SetVolume { .. } => "set_volume",
         Command::RemoveVolume { .. } => "remove_volume",
+        Command::MoveVolume { .. } => "move_volume",
         Command::SetSecret { .. } => "set_secret",
         Command::RemoveSecret { .. } => "remove_secret",
         Command::AckEvents { .. } => "ack_events",
@@ -571,6 +599,7 @@ fn name_of(command: &Command) -> &'static str {
             BackupStep::Cancel { .. } => "backup_cancel",
             BackupStep::Late { .. } => "backup_late",
             BackupStep::Log { .. } => "backup_log",
+            BackupStep::WalStatus { .. } => "backup_wal_status",
             BackupStep::LetGo { .. } => "backup_let_go",
         },
         Command::SetBackupKey { .. } => "set_backup_key",

@@ -129,7 +129,8 @@ fn write_tar_with_edit_changes_only_the_named_file() {
     symlink("z", from.join("link")).unwrap();
     let (_, file) = packed(&from, &PackOptions::source()).unwrap();
     let mut tar = Vec::new();
-    write_tar_with_edit(&file, &mut tar, "Dockerfile", |text| text.replace('a', &"b".repeat(600))).unwrap();
+    let content = format!("FROM {}", "b".repeat(600));
+    write_tar_with_edit(&file, &mut tar, Some(("Dockerfile", content.as_bytes())), |_| true).unwrap();
     let bundle = dir.path().join("changed");
     fs::write(&bundle, zstd::encode_all(&tar[..], 1).unwrap()).unwrap();
     let to = dir.path().join("to");

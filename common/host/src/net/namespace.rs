@@ -56,12 +56,6 @@ impl NetworkNamespace {
         handle.join().map_err(|_| io::Error::other("the thread that creates the network namespace panicked"))?
     }
 
-    /// Sets up egress in the network namespace of a container, given one of its processes. The namespace must be
-    /// otherwise empty. Blocking.
-    pub fn egress_for_pid(pid: u32) -> io::Result<EgressSockets> {
-        NetworkNamespace::of_process(pid)?.egress(None)
-    }
-
     /// Opens the namespace of the calling thread.
     pub fn current() -> io::Result<Self> {
         Ok(NetworkNamespace { namespace: File::open("/proc/thread-self/ns/net")? })

@@ -116,6 +116,9 @@ fn upload_error(error: ReceiveError) -> ApiError {
         ReceiveError::Corrupt(_) => ApiError::new(StatusCode::UNPROCESSABLE_ENTITY, code::BAD_REQUEST, detail),
         ReceiveError::Size(_) => ApiError::bad_request(detail),
         ReceiveError::NoSpace { .. } => ApiError::new(StatusCode::INSUFFICIENT_STORAGE, code::SERVER_DISK_FULL, detail),
+        ReceiveError::Io(ref cause) if cause.kind() == std::io::ErrorKind::StorageFull => {
+            ApiError::new(StatusCode::INSUFFICIENT_STORAGE, code::SERVER_DISK_FULL, "not enough disk space on this server for the artifact")
+        }
         ReceiveError::Io(_) => ApiError::internal(ErrorChain(&error)),
     }
 }

@@ -46,6 +46,7 @@ pub(crate) mod system;
 pub(crate) mod tokens;
 pub(crate) mod traffic;
 pub(crate) mod usage;
+pub(crate) mod volume_moves;
 pub(crate) mod volumes;
 pub(crate) mod webhooks;
 pub(crate) mod workloads;

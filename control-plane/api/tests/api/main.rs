@@ -10,6 +10,7 @@ mod changes;
 mod cluster;
 mod deployment_actions;
 mod domains;
+mod dropped;
 mod environments;
 mod error_pages;
 mod errors;

@@ -27,10 +27,12 @@ mod nodes;
 mod plan;
 mod pools;
 mod quotas;
+mod release_watch;
 mod reports;
 mod secrets;
 mod servers;
 mod subscribers;
+mod volume_moves;
 mod volumes;
 mod webhooks;
 mod workloads;
@@ -164,6 +166,7 @@ impl Applier<'_> {
             Command::RemovePool { name } => self.remove_pool(&name),
             Command::SetVolume { volume } => self.set_volume(volume),
             Command::RemoveVolume { key } => self.remove_volume(&key),
+            Command::MoveVolume { key, id, step } => self.volume_move_step(&key, id, step),
             Command::SetSecret { key, sealed, vault } => self.set_secret(key, sealed, vault),
             Command::RemoveSecret { key } => self.remove_secret(key),
             Command::AckEvents { subscriber, seq } => self.ack_events(subscriber, seq),

@@ -108,6 +108,7 @@ impl Applier<'_> {
         };
         let subject = row.subject();
         self.state.insert_alloc(row);
+        self.create_missing_volumes(&key, release, node);
         let name = self.state.nodes.get(&node).map_or_else(String::new, |n| n.facts.name.clone());
         self.count_attempt(&key, index);
         self.event(EventKind::CopyPlaced, &subject, EventDetail::CopyPlaced { release, node: name }, None);

@@ -11,15 +11,19 @@ use optimus_common::spec::backup::destination::BackupDestination;
 use optimus_common::{Name, NodeId, RunId, WorkloadKey};
 
 use super::{backup_sources, point_of, policy, uses_dump_command, volumes_of, wal_archive_config};
-use crate::state::{BackupPhase, BackupRow, BackupTask, RecoveryPoint, SecretScope, State, VolumeKey};
+use crate::state::{BackupPhase, BackupRow, BackupTask, Node, RecoveryPoint, SecretScope, State, VolumeKey};
 
-/// Returns the node with this name. Fails unless there is exactly one.
+fn is_named(node: &Node, name_or_id: &str) -> bool {
+    node.facts.name == name_or_id || name_or_id.parse::<NodeId>().is_ok_and(|id| id == node.id)
+}
+
+/// Returns the node with this name or ID. Fails unless there is exactly one.
 pub fn node_named(state: &State, name: &str) -> Result<NodeId, String> {
-    let mut found = state.nodes.iter().filter(|(_, node)| node.facts.name == name).map(|(id, _)| *id);
+    let mut found = state.nodes.iter().filter(|(_, node)| is_named(node, name)).map(|(id, _)| *id);
     match (found.next(), found.next()) {
         (Some(one), None) => Ok(one),
         (None, _) => Err(format!("backup destination node {name} not found")),
-        _ => Err(format!("several nodes are named {name}; give each a unique name")),
+        _ => Err(format!("several nodes are named {name}; remove the old node, or use an ID from `optimus nodes`")),
     }
 }
 
@@ -46,7 +50,7 @@ pub fn node_for_repository(state: &State, point: &RecoveryPoint) -> Result<NodeI
 /// Returns whether the node with the point's repository was removed from the cluster, and the repository with it.
 pub(super) fn is_lost(state: &State, point: &RecoveryPoint) -> bool {
     match point.to.as_deref().map(BackupDestination::parse) {
-        Some(Ok(BackupDestination::Node(name))) => state.nodes.values().all(|node| node.facts.name != name),
+        Some(Ok(BackupDestination::Node(name))) => state.nodes.values().all(|node| !is_named(node, &name)),
         None | Some(Ok(BackupDestination::Directory(_))) => !state.nodes.contains_key(&point.node),
         _ => false,
     }
@@ -88,7 +92,7 @@ fn directory_node(state: &State, key: &WorkloadKey) -> Result<NodeId, String> {
 
 /// Selects the node that runs a task.
 pub(super) fn select_node(state: &State, key: &WorkloadKey, row: &BackupRow, task: &BackupTask) -> Result<NodeId, String> {
-    if let BackupTask::Save { node, .. } = task {
+    if let BackupTask::Save { node, .. } | BackupTask::Transfer { node, .. } = task {
         return Ok(*node);
     }
     if *task == BackupTask::Backup {
@@ -134,8 +138,9 @@ pub(super) fn select_node(state: &State, key: &WorkloadKey, row: &BackupRow, tas
 }
 
 /// Returns the destination of the repository that a task uses.
-fn destination_of<'a>(state: &'a State, key: &WorkloadKey, row: &'a BackupRow, task: &BackupTask) -> Option<&'a String> {
+fn destination_of<'a>(state: &'a State, key: &WorkloadKey, row: &'a BackupRow, task: &'a BackupTask) -> Option<&'a String> {
     match task {
+        BackupTask::Transfer { to, .. } => Some(to),
         BackupTask::Backup | BackupTask::Save { .. } => policy(state, key).and_then(|(_, policy)| policy.to.as_ref()),
         task => point_of(row, task).and_then(|point| point.to.as_ref()),
     }

@@ -466,7 +466,12 @@ impl<'a> ReconcilePass<'a> {
         self.outcome.plan.stop.extend(other_stops);
         self.outcome.commands.extend(commands);
         self.outcome.commands.extend(drain::auto_rebalance(self.state, self.now));
-        if let Some(at) = wake_at {
+        let moves = crate::volume_moves::decide(state, self.now, &mut || (self.new_id)().0);
+        for alloc in moves.stop.iter().filter_map(|id| state.allocs.get(id)) {
+            self.stop(alloc, Reason::StopRequested);
+        }
+        self.outcome.commands.extend(moves.commands);
+        if let Some(at) = wake_at.into_iter().chain(moves.wake_at).min() {
             self.wake(at);
         }
     }

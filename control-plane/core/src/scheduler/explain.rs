@@ -22,6 +22,9 @@ pub fn explain_placement(state: &State, key: &WorkloadKey, spec: &WorkloadSpec, 
 
 /// Returns why no node can take a replica, or `None` if one can.
 pub fn unschedulable_reason(state: &State, key: &WorkloadKey, spec: &WorkloadSpec, now: Timestamp) -> Option<Reason> {
+    if let Some(reason) = state.volume_wait_reason(key, spec) {
+        return Some(reason);
+    }
     if state.nodes.is_empty() {
         return Some(Reason::NoNodes);
     }

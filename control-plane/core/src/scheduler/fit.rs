@@ -9,7 +9,7 @@ use optimus_common::{AllocId, Bytes, Millicores, Name, NodeId, Timestamp, Worklo
 
 use super::report::Report;
 use super::{conditions, constraint, device, quota};
-use crate::state::{Alloc, AllocatedResources, Node, QuotaKey, ReservedResources, State, VolumeKey};
+use crate::state::{Alloc, AllocatedResources, Node, QuotaKey, ReservedResources, State, VolumeKey, VolumeLocation};
 
 /// Returns the resources held on a node, from an index in the state. An allocation holds its resources until it is
 /// reported as ended.
@@ -86,18 +86,23 @@ fn report_volumes(
 ) -> Result<(), InfeasibleReason> {
     for name in &spec.placement.volumes {
         let volume = VolumeKey { project: key.project.clone(), environment: key.environment.clone(), name: name.clone() };
-        match state.volumes.get(&volume) {
-            None => report(InfeasibleReason::VolumeMissing { volume: name.to_string() })?,
-            Some(row) if row.node != node => {
-                let holder = state.nodes.get(&row.node).map_or_else(|| row.node.to_string(), |n| n.facts.name.clone());
-                report(InfeasibleReason::VolumeElsewhere { volume: name.to_string(), node: holder })?;
+        match state.volume_location(&volume) {
+            VolumeLocation::Anywhere => {}
+            VolumeLocation::Missing => report(InfeasibleReason::VolumeMissing { volume: name.to_string() })?,
+            VolumeLocation::MovingTo(to) => {
+                let by = format!("its move to {}", state.volume_node_name(to));
+                report(InfeasibleReason::VolumeInUse { volume: name.to_string(), by })?;
             }
-            Some(_) => {
+            VolumeLocation::On(host) if host != node => {
+                report(InfeasibleReason::VolumeElsewhere { volume: name.to_string(), node: state.volume_node_name(host) })?;
+            }
+            VolumeLocation::On(_) => {
                 // Jobs may use a volume alongside its holder.
                 let conflicts = |alloc: &&Arc<Alloc>| {
                     let release = state.release(&alloc.key, alloc.release).filter(|r| r.spec.kind != Kind::Job && !alloc.is_release_step());
                     let all_share = |holder_spec: &WorkloadSpec| [holder_spec, spec].iter().all(|of| of.placement.shared.contains(name));
-                    Some(alloc.id) != ignored && release.is_some_and(|r| !all_share(&r.spec))
+                    // A replica on the volume's previous, unreachable node has only the old files.
+                    alloc.node == node && Some(alloc.id) != ignored && release.is_some_and(|r| !all_share(&r.spec))
                 };
                 if spec.kind != Kind::Job
                     && let Some(holder) = state.volume_holders(&volume).find(conflicts)

@@ -57,6 +57,9 @@ pub struct SchedulerView<'a> {
     reserved: BTreeMap<Name, BTreeMap<Name, ReservedResources>>,
     /// The volumes they claim, each with its workload and whether it is shared.
     volumes: BTreeMap<VolumeKey, (WorkloadKey, bool)>,
+    /// The volumes whose node they decide by creating a volume, each with that workload. Other users of these volumes
+    /// wait for the next pass, in which the node is known.
+    new_volumes: BTreeMap<VolumeKey, WorkloadKey>,
 }
 
 impl<'a> SchedulerView<'a> {
@@ -73,7 +76,7 @@ impl<'a> SchedulerView<'a> {
             })
             .collect();
         let (placed, reserved, volumes) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
-        SchedulerView { state, now, rows, classes: class_indexes.len(), batch: None, placed, reserved, volumes }
+        SchedulerView { state, now, rows, classes: class_indexes.len(), batch: None, placed, reserved, volumes, new_volumes: BTreeMap::new() }
     }
 
     pub(super) fn batch(&mut self, key: &WorkloadKey, spec: &WorkloadSpec) -> &mut PlacementBatch {
@@ -103,6 +106,9 @@ impl<'a> SchedulerView<'a> {
     /// volumes.
     pub(super) fn check_quota_and_volumes(&self, key: &WorkloadKey, spec: &WorkloadSpec) -> Result<(), InfeasibleReason> {
         quota::check_quotas(self.state, key, spec, |scope| self.used(scope))?;
+        if let Some((volume, by)) = VolumeKey::all_of(key, spec).find_map(|volume| self.new_volumes.get_key_value(&volume)) {
+            return Err(InfeasibleReason::VolumeInUse { volume: volume.name.to_string(), by: by.to_string() });
+        }
         for (volume, shares) in fit::volumes_held(key, spec) {
             if let Some((by, _)) = self.volumes.get(&volume).filter(|(_, shared)| !(*shared && shares)) {
                 return Err(InfeasibleReason::VolumeInUse { volume: volume.name.to_string(), by: by.to_string() });
@@ -117,6 +123,9 @@ impl<'a> SchedulerView<'a> {
             let of_project = self.reserved.entry(request.key.project.clone()).or_default();
             of_project.entry(request.key.environment.clone()).or_default().add(&ReservedResources::for_replica(Some(request.spec)));
         }
+        let state = self.state;
+        let group = state.volumes_to_create(request.key, request.spec).flat_map(|volume| state.volume_group(&volume));
+        self.new_volumes.extend(group.filter(|volume| !state.volumes.contains_key(volume)).map(|volume| (volume, request.key.clone())));
         for (volume, shares) in fit::volumes_held(request.key, request.spec) {
             self.volumes.entry(volume).or_insert_with(|| (request.key.clone(), true)).1 &= shares;
         }

@@ -68,6 +68,7 @@ pub(super) fn refusal(error: &CommandError) -> String {
         VolumeInUse { volume, by, moving } => {
             format!("volume {volume} is used by {by}; {}", if *moving { "it cannot move" } else { "it is not removed" })
         }
+        VolumeMoving(value) => format!("volume {value} is being moved"),
         NoBackups(value) => format!("there are no backups of {value}"),
         BackupUnderWay { key, run } => format!("a run of {key}'s backups is under way: number {run}"),
         Access(value) => access_change(value),

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::{
     Access, Alloc, Artifact, Audit, BackupKey, BackupRow, Build, Cluster, Deployment, Environment, EnvironmentKey, Event,
     IdempotencyRecord, Ingress, JobRow, JobRun, JoinToken, Node, Pool, Quota, QuotaKey, RebalanceRow, Release, RouterRow, Secret,
-    SecretKey, SecretScope, ServerRow, SlotFailures, Subscriber, Volume, VolumeKey, Webhook, Workload, WrappedDataKey,
+    SecretKey, SecretScope, ServerRow, SlotFailures, Subscriber, Volume, VolumeKey, VolumeMove, Webhook, Workload, WrappedDataKey,
 };
 
 /// The whole replicated state. A clone copies only a few pointers.
@@ -74,6 +74,9 @@ pub struct State {
     /// Volumes and their nodes.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub volumes: OrdMap<VolumeKey, Arc<Volume>>,
+    /// The current or last move of each volume.
+    #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
+    pub volume_moves: OrdMap<VolumeKey, Arc<VolumeMove>>,
     /// Positions of named event subscribers.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub subscribers: OrdMap<String, Subscriber>,

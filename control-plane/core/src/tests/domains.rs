@@ -30,7 +30,7 @@ fn refusal(result: ApplyResult) -> Result<(), String> {
 }
 
 fn deploy_all(world: &mut World, specs: Vec<(WorkloadKey, WorkloadSpec)>) -> Result<(), String> {
-    let item = |(key, spec)| DeployItem { key, spec: Arc::new(spec), source: None, deployment: DeploymentId(world.next_id()) };
+    let item = |(key, spec)| DeployItem { key, spec: Arc::new(spec), source: None, file: None, deployment: DeploymentId(world.next_id()) };
     let items = specs.into_iter().map(item).collect();
     let result = refusal(world.apply(Command::Deploy { items }));
     assert_eq!(State::from_bytes(&world.state.to_bytes()).unwrap().indexes.claims, world.state.indexes.claims);
@@ -72,7 +72,7 @@ fn network_features_need_cluster_version_5() {
     let not_yet = ApplyResult::Refused(CommandError::NotYet { cluster: 4, needed: 5 });
     assert_eq!(world.deploy("web", web(&["shop.test"])), not_yet);
     assert_eq!(world.apply(Command::Ingress(IngressChange::ClearAccount)), not_yet);
-    let item = DeployItem { key: key("web"), spec: Arc::new(publishing(8000)), source: None, deployment: DeploymentId(id(9)) };
+    let item = DeployItem { key: key("web"), spec: Arc::new(publishing(8000)), source: None, file: None, deployment: DeploymentId(id(9)) };
     assert_eq!(world.apply(Command::Promote { items: vec![item], origins: BTreeMap::new(), revision: 0 }), not_yet);
     deploy(&mut world, "shop", "web", web(&[])).unwrap();
     assert!(!world.state.to_bytes().windows(7).any(|bytes| bytes == b"ingress"), "version 4 state must keep its encoding");

@@ -22,6 +22,7 @@ mod backups;
 mod builds;
 mod ca_rotation;
 mod clocks;
+mod crash_loops;
 mod crons;
 mod daemons_and_jobs;
 mod deployments;
@@ -29,6 +30,7 @@ mod domains;
 mod drains;
 mod failed_checks;
 mod fleet;
+mod node_faults;
 mod prefetch;
 mod properties;
 mod release_step;
@@ -158,7 +160,7 @@ impl World {
 
     fn deploy(&mut self, name: &str, spec: WorkloadSpec) -> ApplyResult {
         let deployment = DeploymentId(self.next_id());
-        self.apply(Command::Deploy { items: vec![DeployItem { key: key(name), spec: Arc::new(spec), source: None, deployment }] })
+        self.apply(Command::Deploy { items: vec![DeployItem { key: key(name), spec: Arc::new(spec), source: None, file: None, deployment }] })
     }
 
     /// Runs one reconcile pass. Returns whether it produced a plan.
@@ -725,7 +727,7 @@ fn events_of_one_index_are_numbered() {
     let at = world.now;
     for n in 0..2 {
         let deployment = DeploymentId(id(50 + n));
-        let items = vec![DeployItem { key: key(&format!("w{n}")), spec: Arc::new(spec()), source: None, deployment }];
+        let items = vec![DeployItem { key: key(&format!("w{n}")), spec: Arc::new(spec()), source: None, file: None, deployment }];
         world.state.apply(99, Proposal { at, request: None, command: Command::Deploy { items } });
     }
     let keys: Vec<(u64, u32)> = world.state.events.keys().copied().filter(|(index, _)| *index == 99).collect();

@@ -222,7 +222,7 @@ fn dry_run_matches_real_deploy() {
         let mut world = World::new(2);
         world.deploy("web", versioned_spec(1, 4, update.clone()));
         world.run(3);
-        let item = |spec| DeployItem { key: key("web"), spec: Arc::new(spec), source: None, deployment: DeploymentId(id(5)) };
+        let item = |spec| DeployItem { key: key("web"), spec: Arc::new(spec), source: None, file: None, deployment: DeploymentId(id(5)) };
         let before = world.state.clone();
         let plan = plan_deploy(&world.state, vec![item(versioned_spec(2, 4, update.clone()))], world.now).unwrap();
         assert_eq!(before, world.state, "a dry run must not change the state");
@@ -238,7 +238,7 @@ fn dry_run_matches_real_deploy() {
         expected.sort();
         assert_eq!(found, expected, "{update:?}");
         // Deploying the same spec changes nothing, and a label change needs no new replica.
-        let item = |spec| DeployItem { key: key("web"), spec: Arc::new(spec), source: None, deployment: DeploymentId(id(6)) };
+        let item = |spec| DeployItem { key: key("web"), spec: Arc::new(spec), source: None, file: None, deployment: DeploymentId(id(6)) };
         world.deployment_action("web", DeploymentAction::Promote);
         world.run(30);
         let plan = plan_deploy(&world.state, vec![item(versioned_spec(2, 4, update.clone()))], world.now).unwrap();
@@ -258,7 +258,7 @@ fn conditional_deploy_rejects_stale_revision() {
     let revision = world.state.workload(&key("web")).unwrap().revision;
     let deploy_if = |world: &mut World, n, revision| {
         let deployment = DeploymentId(world.next_id());
-        let items = vec![DeployItem { key: key("web"), spec: Arc::new(versioned_spec(n, 1, rolling(1))), source: None, deployment }];
+        let items = vec![DeployItem { key: key("web"), spec: Arc::new(versioned_spec(n, 1, rolling(1))), source: None, file: None, deployment }];
         world.apply(Command::DeployIf { items, revision })
     };
     assert!(matches!(deploy_if(&mut world, 2, revision - 1), ApplyResult::Refused(CommandError::ChangedSince { .. })));

@@ -13,7 +13,7 @@ fn apply_as(world: &mut World, who: &str, command: Command) -> ApplyResult {
 
 fn deploy(world: &mut World, who: &str, spec: WorkloadSpec) -> ApplyResult {
     let deployment = DeploymentId(world.next_id());
-    let item = DeployItem { key: key("web"), spec: Arc::new(spec), source: None, deployment };
+    let item = DeployItem { key: key("web"), spec: Arc::new(spec), source: None, file: None, deployment };
     apply_as(world, who, Command::Deploy { items: vec![item] })
 }
 

@@ -53,6 +53,14 @@ const SETTINGS: &[Setting<WorkloadSpec>] = &[
         },
     },
     Setting {
+        key: "backup-to",
+        help: "the destination, such as `node:host-2`; after `backup`",
+        set: |spec, value| {
+            policy(spec)?.to = Some(value.to_owned());
+            Ok(())
+        },
+    },
+    Setting {
         key: "backup-missed",
         help: "`skip` or `run_once`; after `backup`",
         set: |spec, value| {

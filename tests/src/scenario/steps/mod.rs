@@ -18,6 +18,7 @@ mod responses;
 mod rollouts;
 mod rules;
 mod secrets;
+mod volumes;
 mod workloads;
 
 use anyhow::{bail, ensure};
@@ -40,6 +41,7 @@ const ALL: &[(&str, Vocabulary)] = &[
     ("how releases take over", rollouts::VOCABULARY),
     ("daemons, jobs and drains", operations::VOCABULARY),
     ("backups", backups::VOCABULARY),
+    ("volume moves", volumes::VOCABULARY),
     ("what copies do", agents::VOCABULARY),
     ("time and turns", leader::VOCABULARY),
     ("standing rules", rules::VOCABULARY),

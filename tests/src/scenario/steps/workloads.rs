@@ -328,7 +328,7 @@ pub(super) fn deploy(world: &mut World, names: &[&str]) -> anyhow::Result<Comman
     let mut items = vec![];
     for name in names {
         let spec = Arc::new(world.specs.get(*name).with_context(|| format!("no spec of {name}"))?.clone());
-        items.push(DeployItem { key: key(name)?, spec, source: None, deployment: DeploymentId(world.next_id()) });
+        items.push(DeployItem { key: key(name)?, spec, source: None, file: None, deployment: DeploymentId(world.next_id()) });
     }
     Ok(Command::Deploy { items })
 }

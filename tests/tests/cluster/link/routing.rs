@@ -74,6 +74,7 @@ fn route(state: &mut State, host: &str) {
         // A release gets traffic only once its workload has a deployment.
         deployment: Some(optimus_common::DeploymentId(Default::default())),
         held: None,
+        file: None,
     };
     state.releases.insert((key(), number), Arc::new(release));
     state.workloads.insert(key(), Arc::new(workload));

@@ -67,7 +67,8 @@ function DrainPlan({ name }: { name: string }) {
 /** Returns a node's actions by name, in menu order. Those that do not apply are hidden. */
 export function nodeActions(node: Node, onRemoved?: () => void) {
   const { name } = node;
-  const path = nodePath(name);
+  // Two nodes can have the same name, and the API refuses an ambiguous one.
+  const path = nodePath(node.id);
   const status = nodeStatus(node);
   const needs: Needs = ["nodes:admin"];
   return {

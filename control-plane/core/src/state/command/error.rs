@@ -115,6 +115,8 @@ pub enum CommandError {
     KeysUsedUp,
     #[error("{0}")]
     Ingress(Box<IngressError>),
+    #[error("volume {0} is being moved; wait for the move to end, or cancel it")]
+    VolumeMoving(VolumeKey),
 }
 
 /// The reason why an action is not possible on a workload's newest deployment.

@@ -25,7 +25,7 @@ use serde::{Deserialize, Serialize};
 use super::ca_rotation::{ClusterMember, RotationPhase};
 use super::{
     AccessChange, Actor, ArtifactChange, AuditEntry, BackupStep, BuildStep, EnvironmentKey, IngressChange, ObjectRef, Pool, Quota,
-    QuotaKey, ReleaseOriginRecord, Rewrap, Sample, SecretKey, SecretScope, Volume, VolumeKey, WebhookChange, WrappedDataKey,
+    QuotaKey, ReleaseOriginRecord, Rewrap, Sample, SecretKey, SecretScope, Volume, VolumeKey, VolumeMoveStep, WebhookChange, WrappedDataKey,
 };
 
 /// A command with its timestamp and the data that makes a retry idempotent.
@@ -355,6 +355,12 @@ pub enum Command {
     },
     /// Changes ingress settings, certificates or ACME orders.
     Ingress(IngressChange),
+    /// Starts or advances the move `id` of a volume.
+    MoveVolume {
+        key: VolumeKey,
+        id: optimus_common::RunId,
+        step: VolumeMoveStep,
+    },
 }
 
 /// The highest [`Cluster::version`](super::Cluster::version) that this build supports.
@@ -395,6 +401,8 @@ impl Command {
             {
                 6
             }
+            Command::Backup { step: super::BackupStep::WalStatus { .. }, .. } => super::WAL_STATUS_SINCE_VERSION,
+            Command::MoveVolume { .. } | Command::ChangeNode { change: NodeChange::DrainWithVolumes { .. }, .. } => 6,
             Command::Ingress(_) => 5,
             // An older server would drop the network settings.
             Command::Deploy { items } | Command::DeployIf { items, .. } | Command::Promote { items, .. }
