@@ -48,7 +48,7 @@ resource "aws_s3_bucket_lifecycle_configuration" "backups" {
   }
 }
 
-# Optimus needs a static key, so it cannot use the instance's role. The key is created by hand to keep it out of the state file.
+# Backups use a static key unless node.toml allows the instance's role. The key is created by hand to keep it out of the state file.
 resource "aws_iam_user" "backups" {
   name = aws_s3_bucket.backups.bucket
 }
