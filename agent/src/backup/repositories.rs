@@ -69,9 +69,9 @@ impl Backups {
                 tunnels.spawn(tunnel.serve(self.link.subscribe(), request));
                 return Ok(RepositoryStorage::Node { name, socket });
             }
-            (Some(BackupDestination::S3(bucket)), Some(RepositoryAccess::Key { id, secret, token, region })) => {
+            (Some(BackupDestination::S3(bucket)), Some(RepositoryAccess::Key { id, secret, token })) => {
                 let credentials = S3Credentials::Key { id: id.clone(), secret: secret.clone(), token: token.clone() };
-                return Ok(bucket_storage(&backup_request.workload, bucket, region.as_deref(), credentials));
+                return Ok(bucket_storage(&backup_request.workload, bucket, None, credentials));
             }
             (Some(BackupDestination::S3(bucket)), None) => return self.storage_with_instance_role(&backup_request.workload, bucket),
             (Some(destination), _) => return Err(format!("the server sent no connection details for {destination}")),

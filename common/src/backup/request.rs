@@ -79,9 +79,6 @@ pub enum RepositoryAccess {
         /// The session token, if the key is temporary.
         #[serde(default, skip_serializing_if = "Option::is_none", serialize_with = "crate::secret::sent")]
         token: Option<SecretValue>,
-        /// The region to use if the destination names none.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        region: Option<String>,
     },
     /// Relayed through the servers to the node that hosts the repository.
     Servers,

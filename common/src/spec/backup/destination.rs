@@ -46,15 +46,10 @@ impl Bucket {
     pub fn secret_names(&self) -> [String; 3] {
         ["ACCESS_KEY_ID", "SECRET_ACCESS_KEY", "SESSION_TOKEN"].map(|name| format!("{}_{name}", self.credentials))
     }
-
-    /// Returns the name of the secret that holds the region if the destination names none.
-    pub fn region_secret_name(&self) -> String {
-        format!("{}_REGION", self.credentials)
-    }
 }
 
 /// Returns whether `region` can be part of a host name.
-pub fn is_valid_region(region: &str) -> bool {
+fn is_valid_region(region: &str) -> bool {
     !region.is_empty() && region.chars().all(|c| c.is_ascii_alphanumeric() || "-_".contains(c))
 }
 
@@ -154,7 +149,7 @@ mod tests {
         let BackupDestination::S3(bucket) = &custom else { panic!("expected an S3 destination") };
         assert_eq!(bucket.locate(None), ("http://10.0.0.7:9000".into(), "us-east-1".into()));
         assert_eq!(bucket.locate(Some("eu-1")).1, "eu-1");
-        assert_eq!((&*bucket.secret_names()[0], &*bucket.region_secret_name()), ("OFFSITE_ACCESS_KEY_ID", "OFFSITE_REGION"));
+        assert_eq!(bucket.secret_names()[0], "OFFSITE_ACCESS_KEY_ID");
         assert_eq!(custom.to_string(), "s3://acme");
     }
 

@@ -66,12 +66,7 @@ impl BackupKeys {
             (None, Some(_)) => return Err(missing(&id_name)),
             (Some(_), None) => return Err(missing(&key_name)),
         };
-        let region_name = bucket.region_secret_name();
-        let region = if bucket.region.is_none() { secret(&region_name)?.map(|region| region.reveal().trim().to_owned()) } else { None };
-        if region.as_deref().is_some_and(|region| !destination::is_valid_region(region)) {
-            return Err(format!("secret {region_name} of {environment} is not a region name such as eu-central-1"));
-        }
-        Ok(Some(RepositoryAccess::Key { id, secret: key, token: secret(&token_name)?, region }))
+        Ok(Some(RepositoryAccess::Key { id, secret: key, token: secret(&token_name)? }))
     }
 
     /// Builds the command that rotates the password of an environment's repositories.
