@@ -46,6 +46,12 @@ fn proxy_does_not_depend_on_the_agent_or_the_control_plane() {
 }
 
 #[test]
+fn importers_depend_only_on_common_and_detect() {
+    let own: BTreeSet<String> = dependency_tree("optimus-import").into_iter().filter(|name| name.starts_with("optimus")).collect();
+    assert_eq!(Vec::from_iter(own), ["optimus-common", "optimus-detect", "optimus-import"]);
+}
+
+#[test]
 fn runner_depends_only_on_libc() {
     assert_eq!(dependency_tree("optimus-runner"), ["optimus-runner", "libc"]);
 }

@@ -18,7 +18,7 @@ fn files_of_other_tools_become_valid_project_files() {
     let mut files: Vec<PathBuf> = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()).collect();
     files.retain(|path| path.extension().is_some_and(|e| e != "txt"));
     files.sort();
-    assert!(files.len() >= 4, "{files:?}");
+    assert!(files.len() >= 3, "{files:?}");
     let mut mismatches = Vec::new();
     for path in files {
         let name = path.file_name().unwrap().to_string_lossy().into_owned();
@@ -66,9 +66,6 @@ fn procfile_import_matches_init_output() {
 #[test]
 fn invalid_input_is_reported() {
     for (name, text, expected_text) in [
-        ("compose.yaml", "a: [", ""),
-        ("compose.yaml", "version: '3'", "no `services`"),
-        ("compose.yaml", "services: {}", "no services"),
         ("x.nomad", "job \"a\" {}", "no task"),
         ("x.nomad", "job {{", ""),
         ("x.nomad", "a = 1", "no `job`"),

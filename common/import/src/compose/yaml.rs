@@ -1,0 +1,125 @@
+//! Parses YAML with anchors, merge keys and Compose's `!reset` and `!override` tags.
+//!
+//! Every scalar except null stays text, because interpolation comes first and `22:22` or `1.10` must not change.
+
+use std::collections::BTreeMap;
+
+use serde_json::{Map, Value, json};
+use serde_saphyr::granit_parser::{Event, Parser, ScalarStyle};
+
+/// The key under which a mapping lists its keys that replace, instead of extend, those of earlier files.
+pub(super) const REPLACED_KEYS: &str = "\0replaced";
+/// Maximum size of a file's data after aliases are expanded.
+const EXPANDED_MAX: usize = 16 << 20;
+/// The size that each value counts for, in addition to its text.
+const VALUE_SIZE: usize = 32;
+const DEPTH_MAX: usize = 64;
+
+struct Reader<'t> {
+    events: std::vec::IntoIter<(Event<'t>, usize)>,
+    /// The value and expanded size of each anchor.
+    anchors: BTreeMap<usize, (Value, usize)>,
+    size: usize,
+    line: usize,
+}
+
+/// Returns the documents of a file.
+pub(super) fn parse(text: &str) -> Result<Vec<Value>, String> {
+    let events = Parser::new_from_str(text).map(|event| event.map(|(event, span)| (event, span.start.line())));
+    let events = events.collect::<Result<Vec<_>, _>>().map_err(|error| error.to_string())?;
+    let mut reader = Reader { events: events.into_iter(), anchors: BTreeMap::new(), size: 0, line: 1 };
+    let mut documents = Vec::new();
+    while let Some((document, _)) = reader.value(0).map_err(|cause| format!("line {}: {cause}", reader.line))? {
+        documents.push(document);
+    }
+    Ok(documents)
+}
+
+fn depth_of(value: &Value) -> usize {
+    let items = value.as_array().into_iter().flatten().chain(value.as_object().into_iter().flat_map(Map::values));
+    items.map(|item| 1 + depth_of(item)).max().unwrap_or(0)
+}
+
+impl Reader<'_> {
+    /// Returns the next value and its tag, or `None` at the end of the enclosing collection.
+    fn value(&mut self, depth: usize) -> Result<Option<(Value, String)>, String> {
+        let too_deep = || format!("the data is nested more than {DEPTH_MAX} levels deep");
+        if depth > DEPTH_MAX {
+            return Err(too_deep());
+        }
+        let size_before = self.size;
+        let (value, anchor, tag) = loop {
+            let Some((event, line)) = self.events.next() else { return Ok(None) };
+            self.line = line;
+            match event {
+                Event::SequenceEnd | Event::MappingEnd => return Ok(None),
+                Event::Scalar(text, _, _, _) if text.contains('\0') => return Err("a value contains a NUL character".into()),
+                Event::Scalar(text, style, anchor, tag) => {
+                    self.size += text.len();
+                    let is_plain = style == ScalarStyle::Plain && !tag.as_ref().is_some_and(|tag| tag.is_yaml_core_schema_tag("str"));
+                    let value = match &*text {
+                        "" | "~" | "null" | "Null" | "NULL" if is_plain => Value::Null,
+                        "True" | "TRUE" | "False" | "FALSE" if is_plain => json!(text.to_lowercase()),
+                        text => json!(text),
+                    };
+                    break (value, anchor, tag);
+                }
+                Event::Alias(id) => {
+                    let (value, size) = self.anchors.get(&id).ok_or("an alias refers to a value that contains it")?;
+                    if depth + depth_of(value) > DEPTH_MAX {
+                        return Err(too_deep());
+                    }
+                    self.size += size;
+                    break (value.clone(), 0, None);
+                }
+                Event::SequenceStart(_, anchor, tag) => {
+                    let mut items = Vec::new();
+                    while let Some((item, _)) = self.value(depth + 1)? {
+                        items.push(item);
+                    }
+                    break (Value::Array(items), anchor, tag);
+                }
+                Event::MappingStart(_, anchor, tag) => break (self.mapping(depth + 1)?, anchor, tag),
+                _ => {}
+            }
+        };
+        self.size += VALUE_SIZE;
+        if self.size > EXPANDED_MAX {
+            return Err(format!("the aliases expand to more than {} MiB", EXPANDED_MAX >> 20));
+        }
+        if anchor != 0 {
+            self.anchors.insert(anchor, (value.clone(), self.size - size_before));
+        }
+        Ok(Some((value, tag.map(|tag| tag.suffix().to_owned()).unwrap_or_default())))
+    }
+
+    fn mapping(&mut self, depth: usize) -> Result<Value, String> {
+        let (mut table, mut bases, mut replaced) = (Map::new(), Vec::new(), Vec::new());
+        while let Some((key, _)) = self.value(depth)? {
+            let Value::String(key) = key else { return Err("a key must be text; quote a value that starts with `{`".into()) };
+            if table.contains_key(&key) {
+                return Err(format!("the key `{key}` is defined twice"));
+            }
+            let (value, tag) = self.value(depth)?.unwrap_or_default();
+            if tag == "reset" || tag == "override" {
+                replaced.push(key.clone());
+            }
+            match value {
+                _ if tag == "reset" => {}
+                Value::Array(all) if key == "<<" => bases.extend(all),
+                one if key == "<<" => bases.push(one),
+                value => _ = table.insert(key, value),
+            }
+        }
+        for base in bases {
+            let Value::Object(base) = base else { return Err("`<<` can only merge mappings".into()) };
+            for (key, value) in base.into_iter().filter(|(key, _)| !replaced.contains(key)) {
+                table.entry(key).or_insert(value);
+            }
+        }
+        if !replaced.is_empty() {
+            table.insert(REPLACED_KEYS.into(), json!(replaced));
+        }
+        Ok(Value::Object(table))
+    }
+}

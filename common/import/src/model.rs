@@ -1,0 +1,190 @@
+//! The result of an import, and helpers that all converters share.
+
+use std::collections::BTreeMap;
+use std::fmt::Write as _;
+
+use optimus_common::ids::NAME_MAX;
+use optimus_common::secret::SecretValue;
+use optimus_common::spec::field_names;
+use serde::Serialize;
+use serde_json::{Map, Value, json};
+
+/// A table that is longer than this on one line is written as one dotted key per line.
+const INLINE_TABLE_MAX: usize = 110;
+
+/// The result of an import: the converted workloads and the warnings.
+#[derive(Debug, Default)]
+pub struct Imported {
+    /// The project name, if the source states one.
+    pub project: Option<String>,
+    pub workloads: Vec<ImportedWorkload>,
+    /// Settings that were dropped or changed in the conversion.
+    pub lost: Vec<ImportWarning>,
+    /// The secrets that the workloads refer to, by name. Their values are never part of the project file.
+    pub secrets: BTreeMap<String, ImportedSecret>,
+}
+
+/// A secret that the converted project needs.
+#[derive(Debug, Clone)]
+pub struct ImportedSecret {
+    /// The value found next to the source. Without one, the user must set the secret.
+    pub value: Option<SecretValue>,
+    /// Where the value was found, or where it was expected, such as `.env`.
+    pub origin: String,
+}
+
+/// One workload section of the project file.
+#[derive(Debug)]
+pub struct ImportedWorkload {
+    /// `service`, `job` or `daemon`
+    pub kind: &'static str,
+    pub name: String,
+    pub fields: Map<String, Value>,
+}
+
+/// A setting that was dropped or changed in the conversion.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct ImportWarning {
+    /// Location in the original file, such as `web.ports`.
+    pub what: String,
+    /// Explanation for the user.
+    pub why: String,
+}
+
+impl Imported {
+    /// Records a dropped or changed setting, unless the same warning exists.
+    pub(crate) fn warn(&mut self, what: impl Into<String>, why: impl Into<String>) {
+        let warning = ImportWarning { what: what.into(), why: why.into() };
+        if !self.lost.contains(&warning) {
+            self.lost.push(warning);
+        }
+    }
+
+    /// Renders the project file. `from` is the name of the original file.
+    pub fn to_project_file(&self, from: &str) -> String {
+        let mut text = format!("# Generated from {from} by `optimus import`.\n");
+        if let Some(project) = &self.project {
+            let _ = writeln!(text, "project = {}", json!(project));
+        }
+        let order = field_names();
+        for ImportedWorkload { kind, name, fields } in &self.workloads {
+            let _ = writeln!(text, "\n[{kind}.{name}]");
+            // Use the documented field order, as a hand-written file would.
+            let mut fields: Vec<_> = fields.iter().collect();
+            fields.sort_by_key(|(key, _)| order.iter().position(|known| known == key));
+            for (key, value) in fields {
+                let inline = inline_toml(value);
+                match value.as_object().filter(|_| inline.len() > INLINE_TABLE_MAX) {
+                    Some(table) => table.iter().for_each(|(name, value)| _ = writeln!(text, "{key}.{} = {}", toml_key(name), inline_toml(value))),
+                    None => _ = writeln!(text, "{key} = {inline}"),
+                }
+            }
+        }
+        text
+    }
+}
+
+fn toml_key(key: &str) -> String {
+    let is_bare = !key.is_empty() && key.chars().all(|c| c.is_ascii_alphanumeric() || "_-".contains(c));
+    if is_bare { key.to_owned() } else { inline_toml(&json!(key)) }
+}
+
+/// Formats a value as inline TOML.
+fn inline_toml(value: &Value) -> String {
+    match value {
+        Value::Null => "\"\"".into(),
+        Value::Bool(_) | Value::Number(_) => value.to_string(),
+        Value::String(_) => value.to_string().replace('\u{7f}', "\\u007F"), // JSON string escapes are valid in TOML
+        Value::Array(items) => format!("[{}]", items.iter().map(inline_toml).collect::<Vec<_>>().join(", ")),
+        Value::Object(fields) => {
+            let all: Vec<String> = fields.iter().map(|(name, value)| format!("{} = {}", toml_key(name), inline_toml(value))).collect();
+            format!("{{ {} }}", all.join(", "))
+        }
+    }
+}
+
+/// Converts text to the closest valid Optimus name.
+pub(crate) fn sanitize_name(text: &str) -> String {
+    let sanitize = |c: char| if c.is_ascii_lowercase() || c.is_ascii_digit() { c } else { '-' };
+    let text: String = text.to_lowercase().chars().map(sanitize).take(NAME_MAX).collect();
+    let text = text.trim_start_matches(|c: char| !c.is_ascii_lowercase()).trim_end_matches('-');
+    if text.is_empty() { "app".into() } else { text.to_owned() }
+}
+
+/// Returns the text of a string, number or boolean.
+pub(crate) fn scalar(value: &Value) -> Option<String> {
+    match value {
+        Value::String(text) => Some(text.clone()),
+        Value::Number(_) | Value::Bool(_) => Some(value.to_string()),
+        _ => None,
+    }
+}
+
+/// Sets `port` for a single port, or the `ports` table for several.
+pub(crate) fn set_ports(fields: &mut Map<String, Value>, ports: Vec<(String, Value)>) {
+    match ports.as_slice() {
+        [] => {}
+        [(_, one)] => {
+            fields.insert("port".into(), one.clone());
+        }
+        _ => {
+            fields.insert("ports".into(), Value::Object(ports.into_iter().collect()));
+        }
+    }
+}
+
+/// Parses a size such as `512m`, `1.5g`, `256MiB` or a byte count.
+pub(crate) fn parse_size(text: &str) -> Option<u64> {
+    let text = text.trim().to_lowercase();
+    let (number, unit) = text.split_at(text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len()));
+    let power = ["", "k", "m", "g", "t"].iter().position(|known| *known == unit.trim().trim_end_matches('b').trim_end_matches('i'))?;
+    Some((number.parse::<f64>().ok()? * (1u64 << (10 * power)) as f64) as u64)
+}
+
+/// Formats a size in project file syntax, rounded up to whole kibibytes.
+pub(crate) fn format_size(bytes: u64) -> String {
+    let exact = [(40, 'T'), (30, 'G'), (20, 'M')].into_iter().find(|(shift, _)| bytes > 0 && bytes.is_multiple_of(1u64 << shift));
+    exact.map_or_else(|| format!("{}K", bytes.div_ceil(1024)), |(shift, unit)| format!("{}{unit}", bytes >> shift))
+}
+
+/// Sets the field at a dotted path such as `container.ports`, and creates the tables that lead to it.
+pub(crate) fn set_field(fields: &mut Map<String, Value>, path: &str, value: Value) {
+    *field_mut(fields, path) = value;
+}
+
+/// Returns the field at a dotted path, which is null if it is new.
+pub(crate) fn field_mut<'f>(fields: &'f mut Map<String, Value>, path: &str) -> &'f mut Value {
+    let mut keys = path.split('.');
+    let first = fields.entry(keys.next().unwrap_or(path)).or_insert(Value::Null);
+    keys.fold(first, |table, key| &mut table[key])
+}
+
+/// Adds an entry to a workload's `files`, under an unused name that resembles the last part of `path`.
+pub(crate) fn add_file(fields: &mut Map<String, Value>, path: &str, file: Value) {
+    let sanitize = |c: char| if c.is_ascii_alphanumeric() || "._-".contains(c) { c } else { '-' };
+    let base: String = path.rsplit('/').next().unwrap_or(path).trim_start_matches('.').chars().map(sanitize).take(100).collect();
+    let base = if base.is_empty() { "file".to_owned() } else { base };
+    let files = field_mut(fields, "files");
+    let name = unused_name(&base, |name| files.get(name).is_some());
+    files[name] = file;
+}
+
+/// Returns `base`, or `base` with the lowest numeric suffix that is not taken.
+pub(crate) fn unused_name(base: &str, is_taken: impl Fn(&str) -> bool) -> String {
+    let mut candidates = std::iter::once(base.to_owned()).chain((2..).map(|n| format!("{base}{n}")));
+    candidates.find(|name| !is_taken(name)).unwrap_or_default()
+}
+
+/// Escapes text so that the template engine leaves it unchanged.
+pub(crate) fn escape_template(text: &str) -> String {
+    let mut escaped = String::new();
+    let mut chars = text.chars().peekable();
+    while let Some(c) = chars.next() {
+        if c == '{' && matches!(chars.peek(), Some('{' | '%' | '#')) {
+            escaped.push_str("{{ '{' }}");
+        } else {
+            escaped.push(c);
+        }
+    }
+    escaped
+}
