@@ -1,12 +1,14 @@
 //! Finds, reads and validates project files (`optimus.toml`).
 
-pub mod import;
+pub mod compose;
+mod identity;
 pub mod remote_source;
 mod scope;
 pub mod uploaded;
 
 pub use scope::Scope;
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::io::Read;
 use std::path::{Path, PathBuf};
@@ -15,6 +17,8 @@ use optimus_common::Name;
 use optimus_common::reason::code;
 use optimus_common::spec::{self, ParsedProject};
 use optimus_detect::{self as detect, Detected, Directory, Options};
+use optimus_import::ImportedSecret;
+use optimus_import::compose::{find_file, is_compose_file};
 
 use crate::ui::error::{Exit, Failure};
 
@@ -35,26 +39,49 @@ pub struct ProjectFile {
     pub detected: Option<Detected>,
     /// Whether the target cluster runs containers. If not, a Dockerfile is ignored.
     containers: bool,
+    /// The secrets that a converted Compose file refers to.
+    pub secrets: BTreeMap<String, ImportedSecret>,
+    /// Warnings from converting or choosing the file.
+    warnings: Vec<String>,
 }
 
 impl ProjectFile {
     /// Creates a project file from text in memory.
     pub fn new(display: String, text: String, base_dir: PathBuf) -> Self {
-        ProjectFile { display_name: display, text, base_dir, detected: None, containers: true }
+        ProjectFile { display_name: display, text, base_dir, detected: None, containers: true, secrets: BTreeMap::new(), warnings: Vec::new() }
     }
 
     /// Reads the file at `path`, or the `optimus.toml` in that directory. If the directory has none but holds a
-    /// recognised project, generates the file that `optimus init` would write.
+    /// recognised project, generates the file that `optimus init` would write. A Compose file is converted if `path`
+    /// names it, or if the directory holds nothing else to deploy.
     ///
     /// # Errors
     /// Exit code 2 if the file cannot be read, or is missing and cannot be generated.
     pub fn read(path: &Path) -> Result<Self, Failure> {
+        ProjectFile::read_with(path, None)
+    }
+
+    /// Like [`ProjectFile::read`], for a path in a checked-out `repository`. A Compose file in it gets neither the
+    /// shell's variables nor files from elsewhere on this machine.
+    pub fn read_in_repository(repository: &Path, path: &Path) -> Result<Self, Failure> {
+        ProjectFile::read_with(&repository.join(path), Some(repository))
+    }
+
+    fn read_with(path: &Path, repository: Option<&Path>) -> Result<Self, Failure> {
         let file = if path.is_dir() { path.join(FILE_NAME) } else { path.to_owned() };
-        if path.is_dir()
-            && matches!(file.try_exists(), Ok(false))
-            && let Some(found) = ProjectFile::from_detection(path, true)?
-        {
-            return Ok(found);
+        if is_compose_file(&file) {
+            return compose::project_file(path, repository);
+        }
+        if path.is_dir() && matches!(file.try_exists(), Ok(false)) {
+            match (ProjectFile::from_detection(path, true), find_file(path)) {
+                (Ok(Some(mut found)), compose_file) => {
+                    found.warnings.extend(compose_file.map(|name| format!("{name} is not used; specify that file to deploy its services")));
+                    return Ok(found);
+                }
+                (_, Some(_)) => return compose::project_file(path, repository),
+                (Err(failure), None) => return Err(failure),
+                (Ok(None), None) => {}
+            }
         }
         let display = file.strip_prefix("./").unwrap_or(&file).display().to_string();
         let fail = |cause: String| Failure::new(Exit::Usage, format!("cannot read {display}")).because(cause);
@@ -72,7 +99,7 @@ impl ProjectFile {
         if bytes.len() as u64 > FILE_MAX {
             return Err(fail(format!("it is larger than {} KiB", FILE_MAX / 1024)));
         }
-        let text = String::from_utf8(bytes).map_err(|_| fail("it is not UTF-8 text".into()))?;
+        let text = optimus_import::text::decode(&bytes).map_err(fail)?;
         let folder = file.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
         let base_dir = folder.canonicalize().map_err(|error| fail(error.to_string()))?;
         Ok(ProjectFile::new(display, text, base_dir))
@@ -86,13 +113,8 @@ impl ProjectFile {
                 let base_dir = dir.canonicalize().map_err(|error| failed(error.to_string()))?;
                 let name = project_name_from_dir(&base_dir).or_else(|| Name::new("app").ok());
                 let text = name.map(|name| detect::project_file(&name, &found)).unwrap_or_default();
-                Ok(Some(ProjectFile {
-                    display_name: format!("the project detected in {}", dir.display()),
-                    text,
-                    base_dir,
-                    detected: Some(found),
-                    containers,
-                }))
+                let file = ProjectFile::new(format!("the project detected in {}", dir.display()), text, base_dir);
+                Ok(Some(ProjectFile { detected: Some(found), containers, ..file }))
             }
             Err(error) if error.nothing => Ok(None),
             Err(error) => Err(failed(error.message).hint(error.hint)),
@@ -112,7 +134,7 @@ impl ProjectFile {
             Some(_) => ProjectFile::from_detection(&self.base_dir, false).ok()??,
             None => self.clone(),
         };
-        Some(ProjectFile { display_name: self.display_name.clone(), containers: false, ..variant })
+        Some(ProjectFile { display_name: self.display_name.clone(), containers: false, warnings: self.warnings.clone(), ..variant })
     }
 
     /// Validates the file for one environment and detects how to build its workloads.
@@ -121,6 +143,7 @@ impl ProjectFile {
     /// Exit code 2, listing every error with its location.
     pub fn parse(&self, environment: Option<&Name>, project: Option<&Name>) -> Result<ParsedProject, Failure> {
         let mut parsed = self.parse_declared(environment, project)?;
+        parsed.warnings.extend(self.warnings.iter().cloned());
         self.read_templates(&mut parsed)?;
         for (name, source) in &parsed.sources {
             let Some(spec) = parsed.spec.workloads.get_mut(name).filter(|_| source.detect) else { continue };

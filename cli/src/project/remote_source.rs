@@ -52,6 +52,11 @@ pub struct RemoteSource {
 }
 
 impl RemoteSourceArgs {
+    /// Returns the image that is deployed without a project file, if any.
+    pub fn image(&self) -> Option<&str> {
+        self.image.as_deref()
+    }
+
     /// Fetches or generates the requested source. Returns `None` for a local directory. `project` supplies the default
     /// project of an image, if there is one.
     ///
@@ -196,7 +201,7 @@ fn checkout(url: &str, reference: Option<&str>, path: &Path, terminal: &Terminal
     }
     let commit = git(&os_args(&["rev-parse", "HEAD"]))?;
     terminal.note(&format!("{public_url} at {}", &commit[..commit.len().min(12)]));
-    let mut source = ProjectFile::read(&dir.join(path))?;
+    let mut source = ProjectFile::read_in_repository(&dir, path)?;
     let relative_name = source.display_name.replace(&dir.display().to_string(), "");
     source.display_name =
         format!("{public_url}{}", if relative_name.starts_with('/') { relative_name } else { format!(": {relative_name}") });
