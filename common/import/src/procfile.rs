@@ -32,3 +32,26 @@ pub(super) fn read(_: &str, dir: &Path) -> Result<Imported, String> {
     }
     Ok(imported)
 }
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use crate::PROCFILE;
+
+    #[test]
+    fn encoding_and_line_ends_do_not_change_the_result() {
+        let import = |bytes: &[u8]| {
+            let dir = tempfile::tempdir().unwrap();
+            std::fs::write(dir.path().join("requirements.txt"), "gunicorn\n").unwrap();
+            std::fs::write(dir.path().join(PROCFILE), bytes).unwrap();
+            crate::read(&dir.path().join(PROCFILE)).unwrap().to_project_file(PROCFILE)
+        };
+        let text = "# Processes\nweb: ./serve 'a # b' $PORT # comment\nworker: export A=1; ./work\n";
+        let expected = import(text.as_bytes());
+        assert!(expected.contains("[service.worker]") && expected.contains("./serve 'a # b' $PORT"), "{expected}");
+        for variant in [format!("\u{feff}{text}"), text.replace('\n', "\r\n"), text.replace('\n', "\r")] {
+            assert_eq!(import(variant.as_bytes()), expected, "{variant:?}");
+        }
+        assert_eq!(import(&format!("\u{feff}{text}").encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<u8>>()), expected);
+    }
+}
