@@ -18,6 +18,7 @@ pub mod ids;
 pub mod injected_bugs;
 pub mod join_token;
 pub mod lease;
+pub mod log_cursor;
 pub mod log_pattern;
 pub mod metric;
 pub mod protocol;

@@ -4,10 +4,12 @@
 pub mod context;
 pub mod follow;
 mod http;
+pub mod imported_secrets;
 pub mod rollouts;
 mod session;
 pub mod short_id;
 pub mod socket;
+pub mod log_resume;
 pub mod target;
 mod token_refresh;
 pub mod upload;

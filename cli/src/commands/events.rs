@@ -9,8 +9,8 @@ use crate::client::Session;
 use crate::flags::{GlobalArgs, ScopeArgs};
 use crate::ui::error::{Exit, Failure, escape_control};
 use crate::ui::format::{ago, with_local_times};
-use crate::ui::output::{Paint, Terminal, clock_time, now};
-use crate::ui::remote_text::clean_line;
+use crate::ui::output::{Terminal, clock_time, now};
+use crate::ui::remote_text::plain_text;
 
 pub const EXAMPLES: &str = "Examples:
   optimus events      show recent events
@@ -96,6 +96,6 @@ fn format_event(event: &Event, terminal: Terminal, follow: bool) -> String {
     let kind = format!("{:<KIND_WIDTH$}", escape_control(kind));
     let kind = if reason.as_ref().is_some_and(|reason| !reason.detail.is_benign()) { paint.bad(&kind) } else { kind };
     let subject = format!("{:<OBJECT_WIDTH$}", escape_control(subject));
-    let message = with_local_times(&clean_line(&message.replace('\r', " "), Paint(false)));
+    let message = with_local_times(&plain_text(message));
     format!("{}  {index:>6}  {kind}  {}  {message}", paint.dim(&when), paint.bold(&subject))
 }

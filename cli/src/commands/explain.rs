@@ -11,6 +11,7 @@ use crate::ui::format::with_local_times;
 use crate::ui::output::{Terminal, clock_time, format_age, now, pluralize};
 use crate::ui::placement::print_failed_checks;
 use crate::ui::progress::stage;
+use crate::ui::remote_text::{clean_line, plain_text};
 
 pub const EXAMPLES: &str = "Examples:
   optimus explain web-0           # Diagnose a replica
@@ -132,7 +133,7 @@ fn render(explanation: &Explanation, terminal: Terminal) -> Vec<String> {
     let paint = terminal.stdout_paint();
     let Explanation { summary, allocation, workload, evidence, events, hint, placement: _ } = explanation;
     let now = now();
-    let mut lines = vec![paint.bold(&with_local_times(&escape_control(summary)))];
+    let mut lines = vec![paint.bold(&with_local_times(&plain_text(summary)))];
     if let Some(replica) = allocation {
         let node = replica.node_name.as_deref().map(|node| format!(" on {node}")).unwrap_or_default();
         lines.push(format!(
@@ -156,16 +157,16 @@ fn render(explanation: &Explanation, terminal: Terminal) -> Vec<String> {
             lines.extend(body.into_iter().map(|line| format!("  {line}")));
         }
     };
-    section("Evidence", evidence.iter().map(|text| with_local_times(&escape_control(text))).collect());
+    section("Evidence", evidence.iter().map(|text| with_local_times(&plain_text(text))).collect());
     section(
         "Events",
         events
             .iter()
-            .map(|event| format!("{:>4} ago  {}", format_age(now.since(event.at)), with_local_times(&escape_control(&event.message))))
+            .map(|event| format!("{:>4} ago  {}", format_age(now.since(event.at)), with_local_times(&plain_text(&event.message))))
             .collect(),
     );
     let last_lines =
-        allocation.as_ref().map(|replica| replica.last_lines.iter().map(|line| escape_control(line)).collect()).unwrap_or_default();
+        allocation.as_ref().map(|replica| replica.last_lines.iter().map(|line| clean_line(line, paint)).collect()).unwrap_or_default();
     section("Recent logs", last_lines);
     section("Next step", hint.iter().map(|hint| escape_control(hint)).collect());
     let code = allocation.as_ref().map_or(&workload.reason, |replica| &replica.reason).as_ref();

@@ -4,16 +4,18 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use optimus_common::api::v1::{LogRecord, Page};
-use optimus_common::{Span, Timestamp, WorkloadKey};
+use optimus_common::{Span, WorkloadKey};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
+use crate::client::log_resume::{LogResume, NOTICE_STREAM};
 use crate::client::{Client, JsonLines, Session, target};
 use crate::flags::{GlobalArgs, ScopeArgs};
 use crate::project::Scope;
-use crate::ui::error::{Exit, Failure, escape_control};
-use crate::ui::output::{Terminal, clock_time};
+use crate::ui::error::{Exit, Failure};
+use crate::ui::output::{Paint, Terminal, clock_time, now};
+use crate::ui::remote_text::clean_line;
 
 pub const EXAMPLES: &str = "Examples:
   optimus logs web                     show recent logs of all replicas of web
@@ -32,8 +34,6 @@ const QUEUE_MAX: usize = 1024;
 /// Delay before an interrupted stream is reopened, and how long to keep trying.
 const RECONNECT_DELAY: Duration = Duration::from_millis(500);
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(60);
-/// Stream name of notices from the server, such as why a replica's logs are missing.
-const NOTICE_STREAM: &str = "optimus";
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
@@ -223,14 +223,15 @@ async fn follow(client: &Client, log_queries: Vec<LogQuery>, printer: &mut Print
 type Received = Result<(WorkloadKey, LogRecord), Failure>;
 
 async fn read_with_reconnect(client: Client, mut log_query: LogQuery, records: mpsc::Sender<Received>) {
-    let mut cursor = ResumeCursor::default();
+    let mut cursor = LogResume::new(now(), log_query.since.as_deref(), log_query.tail);
     let mut broken_since: Option<Instant> = None;
     loop {
         let failure = match read_once(&client, &log_query, &mut cursor, &records).await {
             StreamEnd::Done => return,
-            StreamEnd::Broken(failure) => failure,
-            StreamEnd::BrokenAfterLines(failure) => {
+            StreamEnd::NotOpened(failure) => failure,
+            StreamEnd::Broken(failure) => {
                 broken_since = None;
+                (log_query.since, log_query.tail) = (Some(cursor.resume().to_string()), None);
                 failure
             }
         };
@@ -240,76 +241,32 @@ async fn read_with_reconnect(client: Client, mut log_query: LogQuery, records: m
             let _ = records.send(Err(failure)).await;
             return;
         }
-        if let Some(at) = cursor.at {
-            log_query.since = Some(at.to_string());
-            log_query.tail = None;
-        }
         tokio::time::sleep(RECONNECT_DELAY).await;
     }
 }
 
 enum StreamEnd {
     Done,
+    NotOpened(Failure),
     Broken(Failure),
-    BrokenAfterLines(Failure),
 }
 
-async fn read_once(client: &Client, log_query: &LogQuery, cursor: &mut ResumeCursor, records: &mpsc::Sender<Received>) -> StreamEnd {
+async fn read_once(client: &Client, log_query: &LogQuery, cursor: &mut LogResume, records: &mpsc::Sender<Received>) -> StreamEnd {
     let mut lines = match log_query.open(client).await {
         Ok(lines) => lines,
-        Err(failure) => return StreamEnd::Broken(failure),
+        Err(failure) => return StreamEnd::NotOpened(failure),
     };
-    cursor.begin_stream();
-    let mut received_lines = false;
     loop {
         match lines.next::<LogRecord>().await {
             Ok(Some(record)) => {
-                received_lines = true;
                 if cursor.is_new(&record) && records.send(Ok((log_query.key.clone(), record))).await.is_err() {
                     return StreamEnd::Done;
                 }
             }
             // Either the workload was removed or the server is shutting down. Reconnecting shows which.
-            Ok(None) => {
-                return StreamEnd::BrokenAfterLines(Failure::new(Exit::Unreachable, format!("the log stream of {} ended", log_query.key)));
-            }
-            Err(failure) if received_lines => return StreamEnd::BrokenAfterLines(failure),
+            Ok(None) => return StreamEnd::Broken(Failure::new(Exit::Unreachable, format!("the log stream of {} ended", log_query.key))),
             Err(failure) => return StreamEnd::Broken(failure),
         }
-    }
-}
-
-/// Deduplicates the lines with the newest timestamp, which a resumed stream sends again.
-#[derive(Default)]
-struct ResumeCursor {
-    at: Option<Timestamp>,
-    /// Count of each (replica, text) pair seen at that timestamp. Bounded by the output of one millisecond.
-    seen: BTreeMap<(String, String), u32>,
-    /// Lines that the resumed stream has yet to repeat.
-    expected_repeats: BTreeMap<(String, String), u32>,
-}
-
-impl ResumeCursor {
-    /// Prepares for a new stream, which starts at the newest timestamp if there is one.
-    fn begin_stream(&mut self) {
-        self.expected_repeats = self.seen.clone();
-    }
-
-    fn is_new(&mut self, record: &LogRecord) -> bool {
-        // Notices carry the server's time and are never repeated.
-        if record.stream == NOTICE_STREAM || self.at.is_some_and(|at| record.at < at) {
-            return true;
-        }
-        let line = (record.copy.clone(), record.text.clone());
-        if self.at != Some(record.at) {
-            *self = ResumeCursor { at: Some(record.at), ..ResumeCursor::default() };
-        }
-        if let Some(remaining) = self.expected_repeats.get_mut(&line).filter(|remaining| **remaining > 0) {
-            *remaining -= 1;
-            return false;
-        }
-        *self.seen.entry(line).or_default() += 1;
-        true
     }
 }
 
@@ -330,7 +287,7 @@ impl Printer {
         }
         if record.stream == NOTICE_STREAM {
             let paint = self.terminal.stderr_paint();
-            self.terminal.note(&paint.dim(&format!("{}: {}", record.copy, escape_control(&record.text))));
+            self.terminal.note(&paint.dim(&format!("{}: {}", record.copy, clean_line(&record.text, Paint(false)))));
             return Ok(());
         }
         let name = if self.several { format!("{}/{}", key.environment, record.copy) } else { record.copy.clone() };
@@ -339,72 +296,15 @@ impl Printer {
         let paint = self.terminal.stdout_paint();
         let time = if self.timestamps { format!("{} ", clock_time(record.at)) } else { String::new() };
         // Pass the text unchanged to a pipe. On a terminal, allow only colour escape sequences.
-        let text = if self.terminal.stdout_tty { sanitize_line(&record.text) } else { record.text.clone() };
+        let text = if self.terminal.stdout_tty { clean_line(&record.text, paint) } else { record.text.clone() };
         self.terminal.line(&format!("{} {time}{text}", paint.replica(colour, &format!("{name} |"))))?;
         Ok(())
     }
 }
 
-/// Keeps the colour sequences of a line and escapes other control characters, which could move the cursor or write
-/// elsewhere.
-fn sanitize_line(text: &str) -> String {
-    if !text.chars().any(|c| c.is_control() && c != '\t') {
-        return text.to_owned();
-    }
-    let mut sanitized = String::with_capacity(text.len());
-    let mut rest = text;
-    let mut coloured = false;
-    while let Some(c) = rest.chars().next() {
-        if let Some(parameters) = rest.strip_prefix("\x1b[")
-            && let Some(end) = parameters.find(|c: char| !matches!(c, '0'..='9' | ';' | ':'))
-            && parameters[end..].starts_with('m')
-        {
-            let length = 2 + end + 1;
-            sanitized.push_str(&rest[..length]);
-            rest = &rest[length..];
-            coloured = true;
-            continue;
-        }
-        if c.is_control() && c != '\t' {
-            sanitized.extend(c.escape_default());
-        } else {
-            sanitized.push(c);
-        }
-        rest = &rest[c.len_utf8()..];
-    }
-    if coloured {
-        sanitized.push_str("\x1b[0m");
-    }
-    sanitized
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn sanitizing_keeps_colours_and_escapes_other_controls() {
-        assert_eq!(sanitize_line("plain\ttext"), "plain\ttext");
-        assert_eq!(sanitize_line("\x1b[31mred\x1b[0m"), "\x1b[31mred\x1b[0m\x1b[0m");
-        assert_eq!(sanitize_line("a\x1b[2Jb\x1b]0;title\x07"), "a\\u{1b}[2Jb\\u{1b}]0;title\\u{7}");
-        assert_eq!(sanitize_line("a\rb"), "a\\rb");
-    }
-
-    #[test]
-    fn resumed_stream_prints_no_duplicates() {
-        let record = |at, text: &str| LogRecord { at: Timestamp(at), copy: "web-0".into(), stream: "stdout".into(), text: text.into() };
-        let mut cursor = ResumeCursor::default();
-        assert!(cursor.is_new(&record(1, "a")));
-        assert!(cursor.is_new(&record(2, "b")));
-        assert!(cursor.is_new(&record(2, "c")));
-        assert!(cursor.is_new(&record(2, "b")), "a line repeated within one millisecond is new");
-        cursor.begin_stream();
-        for text in ["b", "c", "b"] {
-            assert!(!cursor.is_new(&record(2, text)), "{text} must be skipped when the resumed stream repeats it");
-        }
-        assert!(cursor.is_new(&record(2, "b")), "a third occurrence was not seen before, so it is new");
-        assert!(cursor.is_new(&record(3, "b")));
-    }
 
     #[test]
     fn tail_and_since_are_checked() {

@@ -40,9 +40,14 @@ pub fn clean_line(text: &str, paint: Paint) -> String {
     clean
 }
 
+/// Returns a message on one line, without the colours of a log line that it quotes.
+pub fn plain_text(message: &str) -> String {
+    clean_line(&message.replace('\r', " "), Paint(false))
+}
+
 /// Returns the message of a reason on one line, with local times and without the colours of a quoted log line.
 pub fn reason_text(reason: &ReasonView) -> String {
-    let text = clean_line(&reason.message.replace('\r', " "), Paint(false));
+    let text = plain_text(&reason.message);
     match time_in(&reason.detail) {
         Some(at) => text.replace(&at.to_string(), &local_time(at)),
         None => text,

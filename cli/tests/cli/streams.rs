@@ -12,7 +12,7 @@ use crate::fake::{FakeApi, RecordedRequest, Reply};
 use crate::harness::*;
 
 fn record(at: u64, replica: &str, text: &str) -> String {
-    let record = LogRecord { at: Timestamp(1_700_000_000_000 + at), copy: replica.into(), stream: "stdout".into(), text: text.into() };
+    let record = LogRecord { at: Timestamp(1_700_000_000_000 + at), copy: replica.into(), stream: "stdout".into(), text: text.into(), allocation: None };
     serde_json::to_string(&record).unwrap()
 }
 
@@ -25,6 +25,7 @@ fn event(index: u64, n: u32) -> String {
         kind: "copy_ready".into(),
         subject: "shop/dev/web-0".into(),
         message: format!("event {index}.{n}"),
+        count: None,
         reason: None,
     };
     serde_json::to_string(&event).unwrap()
@@ -63,7 +64,7 @@ fn log_lines_are_prefixed_with_their_replica() {
     assert!(fake.requests_to("GET", &logs_of("web"))[0].target.contains("tail=100"));
     let terminal = cli.run_on_a_terminal(&["logs", "web"], "").expect(0);
     assert!(terminal.out.contains("\x1b[36mweb-0 |\x1b[0m first") && terminal.out.contains("\x1b[33mweb-1 |\x1b[0m"), "{:?}", terminal.out);
-    assert!(!terminal.out.contains("\x1b[2J"), "{:?}", terminal.out);
+    assert!(!terminal.out.contains("[2J"), "control sequences must be removed, not escaped: {:?}", terminal.out);
     let json: Vec<Value> = cli
         .run(&["logs", "web-0", "--json", "--since", "5m"])
         .expect(0)
@@ -74,6 +75,16 @@ fn log_lines_are_prefixed_with_their_replica() {
     assert_eq!(json[1]["text"], "second \x1b[2J");
     let asked = fake.requests_to("GET", &logs_of("web")).pop().unwrap().target;
     assert!(asked.contains("copy=web-0") && asked.contains("since=5m") && !asked.contains("tail"), "{asked}");
+}
+
+#[test]
+fn colours_in_logs_are_shown_on_a_terminal() {
+    let fake = FakeApi::start(|request| match request.path() {
+        "/v1/workloads" => workloads(&["web"]),
+        _ => Reply::lines(&[&record(1, "web-0", "\x1b[2K\x1b[32mgreen\x1b[0m\r")]),
+    });
+    let out = TestEnv::with(&fake).run_on_a_terminal(&["logs", "web"], "").expect(0).out;
+    assert!(out.contains(" \x1b[32mgreen\x1b[0m") && !out.contains("[2K") && !out.contains('\\'), "{out:?}");
 }
 
 #[test]

@@ -71,6 +71,9 @@ pub struct LogRecord {
     /// Either `stdout` or `stderr`.
     pub stream: String,
     pub text: String,
+    /// The replica's id. During a deployment, the old and the new replica have the same name.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub allocation: Option<AllocId>,
 }
 
 /// A device assigned exclusively to a replica.

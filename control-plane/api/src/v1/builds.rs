@@ -137,5 +137,5 @@ pub(crate) async fn build_logs(ctx: Ctx) -> Result<Response, ApiError> {
 
 fn record(line: LogLine) -> LogRecord {
     let LogLine { at, stderr, text } = line;
-    LogRecord { at, copy: "build".into(), stream: if stderr { "stderr" } else { "stdout" }.into(), text }
+    LogRecord { at, copy: "build".into(), stream: if stderr { "stderr" } else { "stdout" }.into(), text, allocation: None }
 }

@@ -278,6 +278,30 @@ async fn followed_logs_add_new_replicas_and_reopen_broken_streams() {
 }
 
 #[tokio::test]
+async fn followed_logs_include_the_last_lines_of_a_replica_that_ended_while_its_stream_was_broken() {
+    use optimus_common::protocol::{AllocStatus, Phase};
+
+    let server = start().await;
+    server.deploy(&["web"]).await;
+    let replica = server.place_replica("web", 0).await;
+    server.agents.outputs.lock().unwrap().insert(replica, FakeLogs::Lines(vec![(1000, "one")]));
+    let mut stream = server.request("GET", &format!("{WEB}/logs?follow=true")).send().await.unwrap();
+    let mut rest = Vec::new();
+    assert_eq!(next_line(&mut stream, &mut rest).await["allocation"], replica.to_string());
+
+    let node = server.store.state().allocs[&replica].node;
+    let stopped = AllocStatus { seq: 1, phase: Phase::Stopped, ..AllocStatus::unknown(replica) };
+    let plan = optimus_core::state::Plan { stop: vec![(replica, optimus_common::Reason::StopRequested)], ..Default::default() };
+    server.store.propose(Command::Plan(plan)).await.unwrap();
+    server.store.propose(Command::Report { node, statuses: vec![stopped], gone: vec![] }).await.unwrap();
+    assert!(server.store.state().allocs[&replica].has_ended());
+    server.agents.outputs.lock().unwrap().insert(replica, FakeLogs::Lines(vec![(1000, "one"), (1000, "last")]));
+    server.agents.open.lock().unwrap().clear();
+    assert_eq!(next_line(&mut stream, &mut rest).await["text"], "last");
+    server.stop().await;
+}
+
+#[tokio::test]
 async fn idle_streams_send_heartbeats() {
     let server = start().await;
     server.deploy(&["web"]).await;

@@ -5,10 +5,11 @@ use std::sync::Arc;
 
 use axum::response::Response;
 use futures_util::future::join_all;
+use optimus_common::NodeId;
 use optimus_common::api::v1::LogRecord;
+use optimus_common::log_cursor::LogCursor;
 use optimus_common::protocol::LogRequest;
 use optimus_common::routing::access_log_id;
-use optimus_common::{NodeId, Timestamp};
 use optimus_control_plane::agent_calls::{AgentCallError, AgentCalls};
 use optimus_control_plane::store::Store;
 use optimus_core::ingress::is_ingress_node;
@@ -16,7 +17,7 @@ use optimus_core::state::State;
 use tokio::time::{Instant, MissedTickBehavior};
 
 use super::merge::{LogMerger, MergeEvent};
-use super::{LogSelection, MERGE_DELAY, MERGE_DELAY_FOLLOWING, NOTICE_STREAM, OPEN_TIMEOUT, REOPEN_DELAY};
+use super::{LogSelection, NOTICE_STREAM, OPEN_TIMEOUT, REOPEN_DELAY};
 use crate::problem::ApiError;
 use crate::request::context::Ctx;
 use crate::request::lookup::find_node;
@@ -30,7 +31,7 @@ struct NodeLog {
     name: String,
     is_open: bool,
     /// The point from which a broken stream resumes.
-    position: Option<(Timestamp, u32)>,
+    cursor: LogCursor,
     /// Whether a notice about the missing log has been sent.
     notified: bool,
 }
@@ -49,7 +50,7 @@ struct AccessLogs {
 pub(super) async fn respond(ctx: &Ctx, state: &State, selection: LogSelection, node: Option<&str>) -> Result<Response, ApiError> {
     let only_node = node.map(|node| find_node(state, node)).transpose()?.map(|node| node.id);
     let began = ctx.store().env.clock.now();
-    let merge = LogMerger::new(if selection.follow { MERGE_DELAY_FOLLOWING } else { MERGE_DELAY });
+    let merge = LogMerger::new(selection.follow);
     let (store, agents) = (ctx.store().clone(), ctx.shared.deps.agents.clone());
     let mut logs = AccessLogs { store, agents, selection, only_node, nodes: BTreeMap::new(), merge };
     let left_out = logs.track_nodes(state);
@@ -90,7 +91,7 @@ impl AccessLogs {
                 continue;
             }
             if self.nodes.len() < NODES_MAX {
-                self.nodes.insert(node.id, NodeLog { name: node.facts.name.clone(), is_open: false, position: None, notified: false });
+                self.nodes.insert(node.id, NodeLog { name: node.facts.name.clone(), is_open: false, cursor: LogCursor::default(), notified: false });
             } else {
                 left_out += 1;
             }
@@ -106,7 +107,7 @@ impl AccessLogs {
             if log.is_open || !state.nodes.get(&id).is_some_and(|node| node.up) {
                 continue;
             }
-            let since = log.position.map(|(at, _)| at).or(selection.since);
+            let since = log.cursor.at().or(selection.since);
             let request = LogRequest { since, ..selection.request(access_log_id(&selection.key)) };
             opening.push(async move { (id, tokio::time::timeout(OPEN_TIMEOUT, agents.logs(id, request)).await) });
         }
@@ -117,7 +118,7 @@ impl AccessLogs {
             match result.unwrap_or(Err(AgentCallError::TimedOut)) {
                 Ok(receiver) => {
                     (log.is_open, log.notified) = (true, false);
-                    self.merge.add(id, receiver, log.position);
+                    self.merge.add(id, receiver, log.cursor.clone());
                 }
                 Err(_) if log.notified => {}
                 Err(error) => {
@@ -130,7 +131,7 @@ impl AccessLogs {
     }
 
     fn notice(&self, node: String, text: String) -> LogRecord {
-        LogRecord { at: self.store.env.clock.now(), copy: node, stream: NOTICE_STREAM.into(), text }
+        LogRecord { at: self.store.env.clock.now(), copy: node, stream: NOTICE_STREAM.into(), text, allocation: None }
     }
 
     fn unavailable_notices(&self, failures: Vec<(String, AgentCallError)>) -> Vec<LogRecord> {
@@ -162,12 +163,12 @@ impl AccessLogs {
                 Some(MergeEvent::Lines(batch)) => {
                     for (id, line) in batch {
                         let copy = self.nodes.get(&id).map_or_else(|| id.to_string(), |log| log.name.clone());
-                        records.push(LogRecord { at: line.at, copy, stream: "stdout".into(), text: line.text });
+                        records.push(LogRecord { at: line.at, copy, stream: "stdout".into(), text: line.text, allocation: None });
                     }
                 }
                 Some(MergeEvent::Ended(source)) => {
                     if let Some(log) = self.nodes.get_mut(&source.key) {
-                        (log.is_open, log.position) = (false, source.position);
+                        (log.is_open, log.cursor) = (false, source.cursor);
                     }
                 }
                 Some(MergeEvent::Empty) => {}

@@ -1,28 +1,37 @@
 //! Merges several time-ordered log streams into one.
 //!
-//! The order is exact while every stream either has a buffered line or has ended. A stream that is open but silent
-//! delays the others for at most [`LogMerger::max_delay`]. Its late lines then arrive out of order.
+//! The order is exact while every stream either has a buffered line or has ended. A stream that falls silent delays the
+//! others once, for at most [`LogMerger::max_delay`]. Its late lines then arrive out of order.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::task::Poll;
 use std::time::Duration;
 
-use optimus_common::Timestamp;
+use optimus_common::log_cursor::LogCursor;
 use optimus_common::protocol::{LogChunk, LogLine};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
+
+/// Maximum time that a silent stream delays the other streams' lines to keep them in order.
+const MERGE_DELAY: Duration = Duration::from_secs(5);
+const MERGE_DELAY_FOLLOWING: Duration = Duration::from_millis(200);
+/// Maximum time that a followed line waits for streams that keep sending older lines, as when node clocks differ.
+const HOLD_MAX_FOLLOWING: Duration = Duration::from_secs(1);
 
 /// One input stream.
 pub(crate) struct Source<K> {
     pub key: K,
     receiver: Option<mpsc::Receiver<LogChunk>>,
     buffered: VecDeque<LogLine>,
-    /// Timestamp of the last emitted line, and the number of lines emitted with that timestamp. A broken stream resumes
-    /// from here.
-    pub position: Option<(Timestamp, u32)>,
-    /// Lines to skip at the start, because they were emitted before the stream broke.
-    skip: Option<(Timestamp, u32)>,
+    /// The position after the last line received. A broken stream resumes from here.
+    pub cursor: LogCursor,
+    /// Whether the stream has returned a line that no earlier stream had.
+    pub has_new_lines: bool,
+    /// Time of the last chunk.
+    received_at: Instant,
+    /// Time since which the stream has had lines waiting without a break.
+    waiting_since: Option<Instant>,
 }
 
 /// The result of [`LogMerger::next`].
@@ -41,13 +50,14 @@ pub(crate) struct LogMerger<K> {
     sources: Vec<Source<K>>,
     /// Maximum time that a silent stream may delay the others.
     max_delay: Duration,
-    /// Time at which buffered lines started waiting for a silent stream.
-    held_since: Option<Instant>,
+    /// Maximum time that a line may wait for streams that are not silent.
+    max_hold: Option<Duration>,
 }
 
-impl<K: Copy> LogMerger<K> {
-    pub fn new(delay: Duration) -> Self {
-        LogMerger { sources: Vec::new(), max_delay: delay, held_since: None }
+impl<K: Copy + PartialEq> LogMerger<K> {
+    pub fn new(follow: bool) -> Self {
+        let max_delay = if follow { MERGE_DELAY_FOLLOWING } else { MERGE_DELAY };
+        LogMerger { sources: Vec::new(), max_delay, max_hold: follow.then_some(HOLD_MAX_FOLLOWING) }
     }
 
     pub fn is_empty(&self) -> bool {
@@ -58,9 +68,16 @@ impl<K: Copy> LogMerger<K> {
         self.sources.len()
     }
 
-    /// Adds a stream. Pass the `position` of an earlier stream from the same source to skip the lines already emitted.
-    pub fn add(&mut self, key: K, receiver: mpsc::Receiver<LogChunk>, position: Option<(Timestamp, u32)>) {
-        self.sources.push(Source { key, receiver: Some(receiver), buffered: VecDeque::new(), position, skip: position });
+    /// Adds a stream. Pass the `cursor` of an earlier stream from the same source to skip the lines already emitted.
+    pub fn add(&mut self, key: K, receiver: mpsc::Receiver<LogChunk>, mut cursor: LogCursor) {
+        cursor.resume();
+        let (receiver, received_at) = (Some(receiver), Instant::now());
+        self.sources.push(Source { key, receiver, buffered: VecDeque::new(), cursor, has_new_lines: false, received_at, waiting_since: None });
+    }
+
+    /// Stops reading a stream. It ends once its buffered lines are emitted.
+    pub fn close(&mut self, key: K) {
+        self.sources.iter_mut().filter(|source| source.key == key).for_each(|source| source.receiver = None);
     }
 
     /// Returns the next lines in order. Cancel-safe: lines stay buffered until they are returned.
@@ -73,22 +90,22 @@ impl<K: Copy> LogMerger<K> {
             if self.sources.is_empty() {
                 return MergeEvent::Empty;
             }
-            let silent = self.sources.iter().any(|source| source.buffered.is_empty());
-            let has_buffered = self.sources.iter().any(|source| !source.buffered.is_empty());
-            if !silent {
-                self.held_since = None;
-                return MergeEvent::Lines(self.take(false));
-            }
-            if !has_buffered {
-                self.held_since = None;
+            if self.sources.iter().all(|source| source.buffered.is_empty()) {
                 self.receive().await;
                 continue;
             }
-            let until = *self.held_since.get_or_insert_with(Instant::now) + self.max_delay;
-            if tokio::time::timeout_at(until, self.receive()).await.is_err() {
-                self.held_since = None;
+            let now = Instant::now();
+            let empty = self.sources.iter().filter(|source| source.buffered.is_empty());
+            let Some(silent_at) = empty.map(|source| source.received_at + self.max_delay).max().filter(|at| *at > now) else {
+                return MergeEvent::Lines(self.take(false));
+            };
+            let waiting_since = self.sources.iter().filter_map(|source| source.waiting_since).min();
+            let until = waiting_since.zip(self.max_hold).map_or(silent_at, |(since, hold)| silent_at.min(since + hold));
+            if until <= now {
                 return MergeEvent::Lines(self.take(true));
             }
+            // The next iteration handles both outcomes.
+            let _ = tokio::time::timeout_at(until, self.receive()).await;
         }
     }
 
@@ -100,10 +117,6 @@ impl<K: Copy> LogMerger<K> {
             // Ties go to the first stream, which keeps the order stable within one timestamp.
             let Some(source) = heads.min_by_key(|source| source.buffered.front().map(|line| line.at)) else { break };
             let Some(line) = source.buffered.pop_front() else { break };
-            source.position = Some(match source.position {
-                Some((at, count)) if at == line.at => (at, count.saturating_add(1)),
-                _ => (line.at, 1),
-            });
             lines.push((source.key, line));
             if source.buffered.is_empty() && !late && source.receiver.is_some() {
                 break; // this stream's next line may precede those of the others
@@ -118,7 +131,10 @@ impl<K: Copy> LogMerger<K> {
                 let Some(receiver) = &mut source.receiver else { break };
                 match receiver.try_recv() {
                     Ok(chunk) => source.push_chunk(chunk),
-                    Err(mpsc::error::TryRecvError::Empty) => break,
+                    Err(mpsc::error::TryRecvError::Empty) => {
+                        source.waiting_since = None;
+                        break;
+                    }
                     Err(mpsc::error::TryRecvError::Disconnected) => source.receiver = None,
                 }
             }
@@ -146,18 +162,11 @@ impl<K: Copy> LogMerger<K> {
 
 impl<K> Source<K> {
     fn push_chunk(&mut self, chunk: LogChunk) {
-        for line in chunk.lines {
-            if let Some((at, count)) = &mut self.skip {
-                if line.at < *at {
-                    continue;
-                }
-                if line.at == *at && *count > 0 {
-                    *count -= 1;
-                    continue;
-                }
-                self.skip = None;
-            }
-            self.buffered.push_back(line);
+        self.received_at = Instant::now();
+        self.buffered.extend(chunk.lines.into_iter().filter(|line| self.cursor.advance(line.at, &line.text)));
+        if !self.buffered.is_empty() {
+            self.has_new_lines = true;
+            self.waiting_since.get_or_insert(self.received_at);
         }
     }
 }
@@ -165,6 +174,8 @@ impl<K> Source<K> {
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
+    use optimus_common::Timestamp;
+
     use super::*;
 
     fn line(at: u64, text: &str) -> LogLine {
@@ -188,11 +199,11 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn ended_streams_merge_in_exact_order() {
-        let mut merge = LogMerger::new(Duration::from_secs(5));
+        let mut merge = LogMerger::new(false);
         let (a, ra) = mpsc::channel(8);
         let (b, rb) = mpsc::channel(8);
-        merge.add(0, ra, None);
-        merge.add(1, rb, None);
+        merge.add(0, ra, LogCursor::default());
+        merge.add(1, rb, LogCursor::default());
         send(&a, &[1, 4]).await;
         send(&a, &[9]).await;
         send(&b, &[2, 3, 5, 10]).await;
@@ -202,37 +213,74 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn silent_stream_delays_others_for_a_limited_time() {
-        let mut merge = LogMerger::new(Duration::from_millis(250));
+        let mut merge = LogMerger::new(true);
         let (a, ra) = mpsc::channel(8);
         let (_silent, rb) = mpsc::channel(8);
-        merge.add(0, ra, None);
-        merge.add(1, rb, None);
+        merge.add(0, ra, LogCursor::default());
+        merge.add(1, rb, LogCursor::default());
         send(&a, &[1, 2]).await;
         let began = Instant::now();
         assert!(matches!(merge.next().await, MergeEvent::Lines(lines) if lines.len() == 2));
-        assert!(began.elapsed() >= Duration::from_millis(250) && began.elapsed() < Duration::from_secs(1));
+        assert!(began.elapsed() >= MERGE_DELAY_FOLLOWING && began.elapsed() < Duration::from_secs(1));
     }
 
     #[tokio::test(start_paused = true)]
     async fn broken_stream_resumes_without_gaps_or_duplicates() {
-        let mut merge = LogMerger::new(Duration::from_millis(250));
+        let mut merge = LogMerger::new(true);
         let (a, ra) = mpsc::channel(8);
-        merge.add(0, ra, None);
+        merge.add(0, ra, LogCursor::default());
         send(&a, &[1, 5, 5]).await;
         drop(a);
         let mut line_count = 0;
-        let position = loop {
+        let cursor = loop {
             match merge.next().await {
                 MergeEvent::Lines(lines) => line_count += lines.len(),
-                MergeEvent::Ended(source) => break source.position,
+                MergeEvent::Ended(source) => break source.cursor,
                 MergeEvent::Empty => unreachable!(),
             }
         };
-        assert_eq!((line_count, position), (3, Some((Timestamp(5), 2))));
+        assert_eq!((line_count, cursor.at()), (3, Some(Timestamp(5))));
         let (a, ra) = mpsc::channel(8);
-        merge.add(0, ra, position);
+        merge.add(0, ra, cursor);
         send(&a, &[5, 5, 5, 6]).await;
         drop(a);
         assert_eq!(all(&mut merge).await, [(0, 5), (0, 6)]);
+    }
+
+    /// Follows streams that each send a line every 100 ms with the given clock offset, or nothing for `None`. Returns
+    /// the longest time that a line was delayed, on the paused clock.
+    async fn longest_delay(offsets: &[Option<u64>]) -> Duration {
+        let (mut merge, began) = (LogMerger::new(true), Instant::now());
+        for (key, &offset) in offsets.iter().enumerate() {
+            let (sender, receiver) = mpsc::channel(1000);
+            merge.add(key, receiver, LogCursor::default());
+            tokio::spawn(async move {
+                let Some(offset) = offset else { return sender.closed().await };
+                for tick in 0..200 {
+                    tokio::time::sleep_until(began + Duration::from_millis(tick * 100)).await;
+                    send(&sender, &[offset + tick * 100]).await;
+                }
+                sender.closed().await;
+            });
+        }
+        let (mut left, mut longest) = (200 * offsets.iter().flatten().count(), Duration::ZERO);
+        while left > 0 {
+            let MergeEvent::Lines(lines) = merge.next().await else { panic!("a stream ended") };
+            left -= lines.len();
+            for (key, line) in lines {
+                longest = longest.max(began.elapsed() - Duration::from_millis(line.at.0 - offsets[key].unwrap()));
+            }
+        }
+        longest
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn follow_stays_current_beside_a_silent_stream() {
+        assert!(longest_delay(&[None, Some(0), Some(0)]).await < 2 * MERGE_DELAY_FOLLOWING);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn follow_stays_current_if_node_clocks_differ() {
+        assert!(longest_delay(&[Some(0), Some(3_600_000)]).await < 2 * HOLD_MAX_FOLLOWING);
     }
 }

@@ -1,0 +1,284 @@
+//! Reads the logs of a workload's replicas from their nodes.
+//!
+//! While following, new replicas are added and broken streams are resumed. A replica that has ended is read to the end
+//! of its log and then releases its stream.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use futures_util::future::BoxFuture;
+use futures_util::stream::FuturesUnordered;
+use optimus_common::api::v1::LogRecord;
+use optimus_common::log_cursor::LogCursor;
+use optimus_common::protocol::{LogChunk, LogLine, LogRequest};
+use optimus_common::{AllocId, Timestamp};
+use optimus_control_plane::agent_calls::{AgentCallError, AgentCalls};
+use optimus_control_plane::store::Store;
+use optimus_core::state::Alloc;
+use tokio::sync::mpsc;
+use tokio::time::{Instant, MissedTickBehavior};
+
+use super::merge::{LogMerger, MergeEvent};
+use super::{LogSelection, NOTICE_STREAM, OPEN_TIMEOUT, REOPEN_DELAY, REPLICAS_MAX};
+use crate::request::ndjson::{HEARTBEAT_INTERVAL, NdjsonWriter};
+
+/// Maximum number of replicas tracked at once. Further replicas are added when others have been read to the end.
+const TRACKED_MAX: usize = 4 * REPLICAS_MAX;
+/// Interval between checks of the replicas while following.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// Time for which an ended replica is still followed, because its last output may reach the log after its status.
+const ENDED_GRACE: Duration = Duration::from_secs(2);
+/// Minimum interval between the checks that state changes trigger.
+const CHECK_INTERVAL_MIN: Duration = Duration::from_millis(20);
+
+type OpenResult = Result<mpsc::Receiver<LogChunk>, AgentCallError>;
+
+#[derive(Clone, Copy, PartialEq)]
+enum StreamState {
+    Closed { retry_at: Instant },
+    Opening,
+    Open,
+}
+
+/// One replica's log.
+struct ReplicaLog {
+    alloc: Arc<Alloc>,
+    stream: StreamState,
+    /// The position at which the current or next stream starts.
+    cursor: LogCursor,
+    /// Where the next stream starts if no line has been read yet.
+    since: Option<Timestamp>,
+    tail: Option<u32>,
+    /// Whether the current stream waits for new lines.
+    follows: bool,
+    /// Time from which the log of an ended replica no longer grows.
+    complete_at: Option<Instant>,
+    /// Whether a notice about the missing logs has been sent.
+    notified: bool,
+}
+
+/// The replica logs of one request.
+pub(super) struct ReplicaLogs {
+    store: Store,
+    agents: Arc<dyn AgentCalls>,
+    selection: LogSelection,
+    began: Timestamp,
+    replicas: BTreeMap<AllocId, ReplicaLog>,
+    /// Replicas that were left out or have been read to the end. They are forgotten when they leave the state.
+    finished: BTreeSet<AllocId>,
+    opening: FuturesUnordered<BoxFuture<'static, (AllocId, OpenResult)>>,
+    /// Number of the first streams that are still opening. Lines wait for them, so that the history is in order.
+    first_opening: usize,
+    merge: LogMerger<AllocId>,
+    /// Records waiting to be sent.
+    records: Vec<LogRecord>,
+}
+
+impl ReplicaLogs {
+    pub fn new(
+        store: Store,
+        agents: Arc<dyn AgentCalls>,
+        selection: LogSelection,
+        replicas: Vec<Arc<Alloc>>,
+        left_out: BTreeSet<AllocId>,
+    ) -> Self {
+        let mut logs = ReplicaLogs {
+            began: store.env.clock.now(),
+            merge: LogMerger::new(selection.follow),
+            store,
+            agents,
+            selection,
+            replicas: BTreeMap::new(),
+            finished: left_out,
+            opening: FuturesUnordered::new(),
+            first_opening: replicas.len(),
+            records: Vec::new(),
+        };
+        let tail = logs.selection.tail;
+        for alloc in replicas {
+            let complete_at = alloc.has_ended().then(Instant::now);
+            logs.track(alloc, tail, complete_at);
+        }
+        logs.open_due_streams();
+        logs
+    }
+
+    /// Waits until the first streams are open. If all of them failed, returns one replica's name and error.
+    pub async fn open_all(&mut self) -> Option<(String, AgentCallError)> {
+        let mut failure = None;
+        while let Some((id, result)) = self.opening.next().await {
+            if let (Err(error), Some(log), None) = (&result, self.replicas.get(&id), &failure) {
+                failure = Some((log.alloc.name(), error.clone()));
+            }
+            self.on_opened(id, result);
+        }
+        failure.filter(|_| self.merge.is_empty())
+    }
+
+    pub async fn stream(mut self, lines: NdjsonWriter) {
+        let follow = self.selection.follow;
+        let mut applied = self.store.applied();
+        let mut poll = tokio::time::interval(POLL_INTERVAL);
+        poll.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let started = Instant::now();
+        let (mut last_sent, mut last_check) = (started, started);
+        loop {
+            if !self.records.is_empty() {
+                if !lines.send(&self.records).await {
+                    return;
+                }
+                self.records.clear();
+                last_sent = Instant::now();
+            } else if follow && last_sent.elapsed() >= HEARTBEAT_INTERVAL {
+                if !lines.heartbeat().await {
+                    return;
+                }
+                last_sent = Instant::now();
+            }
+            if !follow && self.merge.is_empty() {
+                return;
+            }
+            let may_merge = !self.merge.is_empty() && (self.first_opening == 0 || started.elapsed() >= REOPEN_DELAY);
+            // Lines come last, so that a busy replica cannot delay the checks.
+            let should_check = tokio::select! {
+                biased;
+                () = lines.ended() => return,
+                Some((id, result)) = self.opening.next(), if !self.opening.is_empty() => {
+                    self.on_opened(id, result);
+                    false
+                }
+                _ = poll.tick(), if follow => true,
+                changed = applied.changed(), if follow && last_check.elapsed() >= CHECK_INTERVAL_MIN => {
+                    if changed.is_err() {
+                        return;
+                    }
+                    true
+                }
+                event = self.merge.next(), if may_merge => {
+                    self.on_merged(event);
+                    false
+                }
+            };
+            if should_check {
+                last_check = Instant::now();
+                if !self.check_replicas() {
+                    return;
+                }
+            }
+        }
+    }
+
+    fn track(&mut self, alloc: Arc<Alloc>, tail: Option<u32>, complete_at: Option<Instant>) {
+        let (stream, since) = (StreamState::Closed { retry_at: Instant::now() }, self.selection.since);
+        let log = ReplicaLog { alloc, stream, cursor: LogCursor::default(), since, tail, follows: false, complete_at, notified: false };
+        self.replicas.insert(log.alloc.id, log);
+    }
+
+    /// Handles new and ended replicas, and opens the streams that are due. Returns whether more lines can arrive.
+    fn check_replicas(&mut self) -> bool {
+        let (state, now) = (self.store.state(), Instant::now());
+        self.finished.retain(|id| state.allocs.contains_key(id));
+        for alloc in self.selection.matching_replicas(&state) {
+            if self.replicas.len() < TRACKED_MAX && !self.replicas.contains_key(&alloc.id) && !self.finished.contains(&alloc.id) {
+                self.track(alloc, None, None);
+            }
+        }
+        for (id, log) in &mut self.replicas {
+            if state.allocs.get(id).is_none_or(|alloc| alloc.has_ended()) {
+                let complete_at = *log.complete_at.get_or_insert(now + ENDED_GRACE);
+                if complete_at <= now && log.follows && log.stream == StreamState::Open {
+                    self.merge.close(*id);
+                }
+            }
+        }
+        self.open_due_streams();
+        state.workloads.contains_key(&self.selection.key) || !self.replicas.is_empty()
+    }
+
+    /// Starts opening streams. They open concurrently, so that a node that does not respond delays no other replica.
+    fn open_due_streams(&mut self) {
+        let now = Instant::now();
+        for (&id, log) in &mut self.replicas {
+            let is_due = matches!(log.stream, StreamState::Closed { retry_at } if retry_at <= now);
+            if !is_due || self.merge.len() + self.opening.len() >= REPLICAS_MAX {
+                continue;
+            }
+            (log.stream, log.follows) = (StreamState::Opening, self.selection.follow && log.complete_at.is_none_or(|at| at > now));
+            let since = log.cursor.at().or(log.since);
+            let request = LogRequest { since, tail: log.tail, follow: log.follows, ..self.selection.request(id) };
+            let (agents, node) = (Arc::clone(&self.agents), log.alloc.node);
+            self.opening.push(Box::pin(async move {
+                let opened = tokio::time::timeout(OPEN_TIMEOUT, agents.logs(node, request)).await;
+                (id, opened.unwrap_or(Err(AgentCallError::TimedOut)))
+            }));
+        }
+    }
+
+    fn on_opened(&mut self, id: AllocId, result: OpenResult) {
+        self.first_opening = self.first_opening.saturating_sub(1);
+        let Some(log) = self.replicas.get_mut(&id) else { return };
+        // `tail` applies to the first attempt only. Later streams must return all lines written since, but not the
+        // history that `tail` has excluded. An open stream that returns no line despite a tail has no history.
+        if log.tail.take().is_some_and(|tail| tail == 0 || result.is_err()) {
+            log.since = log.since.max(Some(self.began));
+        }
+        match result {
+            Ok(receiver) => {
+                (log.stream, log.notified) = (StreamState::Open, false);
+                self.merge.add(id, receiver, log.cursor.clone());
+            }
+            // The node has deleted the logs of the ended replica.
+            Err(AgentCallError::Refused(_)) if log.complete_at.is_some() => self.finish(id),
+            // The node has not received the new replica yet.
+            Err(AgentCallError::Refused(_)) if self.selection.follow && log.alloc.status.is_none() && !log.notified => {
+                log.stream = StreamState::Closed { retry_at: Instant::now() + POLL_INTERVAL };
+                if let Some(alloc) = self.store.state().allocs.get(&id) {
+                    log.alloc = Arc::clone(alloc);
+                }
+            }
+            Err(error) => {
+                log.stream = StreamState::Closed { retry_at: Instant::now() + REOPEN_DELAY };
+                if !std::mem::replace(&mut log.notified, true) {
+                    let text = format!("logs not available: {error}");
+                    self.records.push(record(&log.alloc, self.store.env.clock.now(), NOTICE_STREAM, text));
+                }
+                if !self.store.state().allocs.contains_key(&id) {
+                    self.finish(id);
+                }
+            }
+        }
+    }
+
+    fn on_merged(&mut self, event: MergeEvent<AllocId>) {
+        match event {
+            MergeEvent::Lines(batch) => {
+                for (id, LogLine { at, stderr, text }) in batch {
+                    let stream = if stderr { "stderr" } else { "stdout" };
+                    self.records.extend(self.replicas.get(&id).map(|log| record(&log.alloc, at, stream, text)));
+                }
+            }
+            MergeEvent::Ended(source) => {
+                let Some(log) = self.replicas.get_mut(&source.key) else { return };
+                // A broken stream ends like a complete one, so a log is complete only once a read adds no line.
+                log.cursor = source.cursor;
+                if !log.follows && !source.has_new_lines {
+                    return self.finish(source.key);
+                }
+                let delay = if log.complete_at.is_some() { Duration::ZERO } else { REOPEN_DELAY };
+                log.stream = StreamState::Closed { retry_at: Instant::now() + delay };
+            }
+            MergeEvent::Empty => {}
+        }
+    }
+
+    fn finish(&mut self, id: AllocId) {
+        self.replicas.remove(&id);
+        self.finished.insert(id);
+    }
+}
+
+fn record(alloc: &Alloc, at: Timestamp, stream: &str, text: String) -> LogRecord {
+    LogRecord { at, copy: alloc.name(), stream: stream.into(), text, allocation: Some(alloc.id) }
+}
