@@ -1,25 +1,17 @@
-//! Log retention: a size budget per allocation, and count and size limits for removed allocations.
+//! Log retention within one allocation.
 //!
-//! A runner keeps its own attempt within budget. This module bounds earlier attempts, and allocations that the node no
-//! longer holds.
+//! A runner keeps its own attempt within budget. This module bounds earlier attempts.
 
-use std::collections::BTreeSet;
 use std::fs;
 use std::io;
-use std::path::{Path, PathBuf};
-use std::time::SystemTime;
+use std::path::Path;
 
-use optimus_common::AllocId;
 use optimus_common::units::Bytes;
 
 use super::segments;
 
 /// Maximum number of attempt directories kept per allocation, regardless of size.
 pub const ATTEMPTS_KEPT_MAX: usize = 10;
-/// Maximum number of ended allocations whose logs are kept after the server has dropped them.
-pub const ENDED_KEPT_MAX: usize = 10;
-/// Maximum total log size of those allocations.
-pub const ENDED_BYTES_MAX: Bytes = Bytes::mib(256);
 
 /// Returns the log budget of the running attempt. The other half is for earlier attempts.
 pub fn attempt_budget(size: Bytes) -> Bytes {
@@ -42,30 +34,8 @@ pub fn trim_attempts(alloc_dir: &Path, next: u32, size: Bytes) -> io::Result<()>
     Ok(())
 }
 
-/// Deletes the logs of allocations not in `held`, except the newest within [`ENDED_KEPT_MAX`] and [`ENDED_BYTES_MAX`].
-/// Blocking.
-pub fn sweep_ended(allocs_dir: &Path, held: &BTreeSet<AllocId>) -> io::Result<()> {
-    let mut ended: Vec<(SystemTime, PathBuf)> = Vec::new();
-    for entry in fs::read_dir(allocs_dir)? {
-        let entry = entry?;
-        let Some(id) = entry.file_name().to_str().and_then(|name| name.parse::<AllocId>().ok()) else { continue };
-        if !held.contains(&id) {
-            ended.push((entry.metadata()?.modified()?, entry.path()));
-        }
-    }
-    ended.sort_unstable();
-    let mut used = 0;
-    for (age, (_, dir)) in ended.iter().rev().enumerate() {
-        used += dir_size(dir);
-        if age >= ENDED_KEPT_MAX || used > ENDED_BYTES_MAX.0 {
-            fs::remove_dir_all(dir)?;
-        }
-    }
-    Ok(())
-}
-
 /// Returns the size of the files in a directory and its direct subdirectories. Unreadable files count as zero.
-fn dir_size(dir: &Path) -> u64 {
+pub(super) fn dir_size(dir: &Path) -> u64 {
     let Ok(entries) = fs::read_dir(dir) else { return 0 };
     let sizes = entries.filter_map(Result::ok).map(|entry| match entry.metadata() {
         Ok(meta) if meta.is_dir() => {
@@ -83,7 +53,7 @@ fn dir_size(dir: &Path) -> u64 {
 mod tests {
     use super::*;
 
-    fn file(path: PathBuf, bytes: usize) {
+    fn file(path: std::path::PathBuf, bytes: usize) {
         fs::create_dir_all(path.parent().unwrap()).unwrap();
         fs::write(path, vec![b'x'; bytes]).unwrap();
     }
@@ -100,21 +70,5 @@ mod tests {
         assert_eq!(segments::attempts(dir.path()).unwrap(), [5]);
         trim_attempts(dir.path(), 5, Bytes(10)).unwrap();
         assert_eq!(segments::attempts(dir.path()).unwrap(), [5], "the attempt about to start must not be deleted");
-    }
-
-    #[test]
-    fn only_the_newest_ended_allocations_are_kept() {
-        let dir = tempfile::tempdir().unwrap();
-        let ids: Vec<AllocId> = (1..=14).map(|n| AllocId(uuid::Uuid::from_u128(n))).collect();
-        for (n, id) in ids.iter().enumerate() {
-            file(dir.path().join(format!("{id}/1/log.1")), 10);
-            let at = SystemTime::UNIX_EPOCH + std::time::Duration::from_secs(n as u64);
-            fs::File::open(dir.path().join(id.to_string())).unwrap().set_modified(at).unwrap();
-        }
-        fs::create_dir(dir.path().join("not an id")).unwrap();
-        sweep_ended(dir.path(), &BTreeSet::from([ids[0]])).unwrap();
-        let survived: Vec<bool> = ids.iter().map(|id| dir.path().join(id.to_string()).exists()).collect();
-        assert_eq!(survived.iter().filter(|l| **l).count(), 11);
-        assert!(survived[0] && !survived[1] && !survived[3] && survived[4] && dir.path().join("not an id").exists());
     }
 }

@@ -29,7 +29,7 @@ use crate::data_dir::{alloc_dir, make_dir};
 use crate::driver::{Driver, Run};
 use crate::ledger::{AllocRecord, LedgerContents, Sealer};
 use crate::link::handler::{AllocHandler, OlderGeneration};
-use crate::logs::retention;
+use crate::logs;
 
 /// File name of the encrypted copy of a desired allocation in its directory, from which a lost ledger can be rebuilt.
 pub(crate) const ALLOC_FILE: &str = "alloc";
@@ -154,7 +154,12 @@ impl Manager {
                     }
                 }
                 Step::Forget(id) => {
-                    inner.held.remove(&id);
+                    if let Some(handle) = inner.held.remove(&id) {
+                        let path = alloc_dir(&self.ctx.allocs_dir, id).join(logs::ended::WORKLOAD_FILE);
+                        if let Err(error) = fs::write(path, handle.alloc.key.to_string()) {
+                            tracing::debug!(alloc = %id, %error, "failed to record the workload of the logs");
+                        }
+                    }
                     self.ctx.ledger.record(id, None);
                     if let Err(error) = fs::remove_file(alloc_dir(&self.ctx.allocs_dir, id).join(ALLOC_FILE)) {
                         tracing::debug!(alloc = %id, %error, "failed to remove the allocation file");
@@ -170,7 +175,7 @@ impl Manager {
         if forgotten {
             let dir = self.ctx.allocs_dir.clone();
             self.ctx.runtime.spawn("retention", async move {
-                let swept = tokio::task::spawn_blocking(move || retention::sweep_ended(&dir, &keep)).await;
+                let swept = tokio::task::spawn_blocking(move || logs::ended::sweep(&dir, &keep)).await;
                 if let Ok(Err(error)) = swept {
                     tracing::warn!(%error, "failed to delete the logs of ended allocations");
                 }

@@ -12,8 +12,10 @@ use crate::jobs;
 use crate::scheduler::PlacementRequest;
 use crate::state::{Alloc, Command, DeploymentStep, JobRun, Placement, Release, RunPhase, State, Workload, is_node_reachable};
 
-/// Number of a job's newest ended allocations whose records are kept.
+/// Number of a job's newest ended allocations whose records are kept, even if their runs are no longer listed.
 pub const JOB_ENDED_ALLOCS_KEPT: usize = 20;
+/// Maximum number of ended allocations kept per job. The logs of a listed run are found through these records.
+const JOB_ENDED_ALLOCS_MAX: usize = optimus_common::spec::KEEP_MAX as usize;
 
 impl<'a> ReconcilePass<'a> {
     pub(super) fn reconcile_job(&mut self, workload: &'a Workload) {
@@ -105,10 +107,15 @@ impl<'a> ReconcilePass<'a> {
     }
 
     fn prune_job_allocs(&mut self, workload: &Workload) {
-        let keep_count = if workload.removing { 0 } else { JOB_ENDED_ALLOCS_KEPT };
-        let mut ended: Vec<AllocId> = self.state.allocs_of(&workload.key).filter(|a| a.has_ended()).map(|a| a.id).collect();
+        let mut ended: Vec<(AllocId, u32)> =
+            self.state.allocs_of(&workload.key).filter(|a| a.has_ended()).map(|a| (a.id, a.index)).collect();
         ended.sort_unstable();
-        self.outcome.plan.forget.extend(ended.iter().rev().skip(keep_count));
+        for (age, (id, slot)) in ended.into_iter().rev().enumerate() {
+            let is_listed = || age < JOB_ENDED_ALLOCS_MAX && self.state.run_of_slot(&workload.key, slot).is_some();
+            if workload.removing || (age >= JOB_ENDED_ALLOCS_KEPT && !is_listed()) {
+                self.outcome.plan.forget.push(id);
+            }
+        }
     }
 
     fn push_run_steps(&mut self, steps: Vec<crate::state::RunStep>) {

@@ -236,6 +236,19 @@ fn unschedulable_run_times_out_with_reason() {
 }
 
 #[test]
+fn listed_runs_keep_the_allocations_that_locate_their_logs() {
+    let mut fleet = Fleet::new(1);
+    let mut spec = cron("* * * * *");
+    spec.runs.as_mut().unwrap().keep = 30;
+    fleet.deploy("batch", spec);
+    fleet.advance_by(40 * 60, 10);
+    let runs = fleet.runs("batch");
+    let slots: Vec<u32> = fleet.state.allocs_of(&key("batch")).map(|alloc| alloc.index).collect();
+    assert!(runs.len() >= 30 && slots.len() <= runs.len(), "{} runs, slots {slots:?}", runs.len());
+    assert!(runs.iter().filter(|run| run.phase == RunPhase::Succeeded).all(|run| slots.contains(&run.first_index)), "{slots:?}");
+}
+
+#[test]
 fn removed_job_leaves_no_state() {
     let mut fleet = Fleet::new(1);
     fleet.deploy("batch", cron("* * * * *"));
