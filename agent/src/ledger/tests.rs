@@ -39,6 +39,7 @@ fn record(n: u128) -> AllocRecord {
         last_lines: vec![],
         limits: None,
         volumes: vec![],
+        child_oom_kills: None,
     };
     AllocRecord { attempt: 3, row: 2, skipped: 0, over: None, status }
 }

@@ -19,6 +19,22 @@ fn process_driver_conforms() {
     Suite { node: &mut Node::new(), spec: shell, reports_oom: true }.run();
 }
 
+#[test]
+fn oom_kill_of_a_child_process_is_reported_once() {
+    let mut node = Node::new();
+    let mut spec = shell("dd if=/dev/zero of=/dev/null bs=300M count=1; exec sleep 1000");
+    (spec.resources.memory_limit, spec.resources.memory_request) = (Bytes::mib(64), Bytes::mib(64));
+    let alloc = desired(1, &spec);
+    node.add_desired([alloc.clone()]);
+    let status = node.until(alloc.id, "out of memory", |s| s.child_oom_kills.is_some() || s.last_exit.is_some());
+    match &status.last_exit {
+        // On cgroup v2, the kernel kills the whole replica.
+        Some(exit) => assert!(exit.oom.is_some() && status.child_oom_kills.is_none(), "{status:?}"),
+        None => assert_eq!((status.phase, status.child_oom_kills), (Phase::Running, Some(1))),
+    }
+    node.drop_all();
+}
+
 /// A node, and the driver under test.
 pub struct Suite<'a> {
     pub node: &'a mut Node,

@@ -260,6 +260,7 @@ fn explain_shows_cause_evidence_and_what_to_do() {
                 kind: "copy_exited".into(),
                 subject: "shop/prod/api-0".into(),
                 message: "it ended".into(),
+                count: None,
                 reason: None,
             }],
             hint: Some("correct `run`".into()),
@@ -277,7 +278,7 @@ fn explain_shows_cause_evidence_and_what_to_do() {
         "api-0 cannot start",
         "Evidence\n  placed on host-1\n  looked in /usr/bin",
         "Events\n",
-        "Recent logs\n  Traceback\n  KeyError: \\u{1b}[2J",
+        "Recent logs\n  Traceback\n  KeyError: \n",
         "Next step\n  correct `run`",
         "optimus explain OPT-2101",
     ];

@@ -90,6 +90,9 @@ pub struct AllocStatus {
     /// The usage of the replica's volumes, measured periodically.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub volumes: Vec<VolumeUsage>,
+    /// The number of processes that were OOM-killed since `started_at` while the main process kept running.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub child_oom_kills: Option<u64>,
 }
 
 /// The space used by a volume.
@@ -124,6 +127,7 @@ impl AllocStatus {
             last_lines: vec![],
             limits: None,
             volumes: vec![],
+            child_oom_kills: None,
         }
     }
 

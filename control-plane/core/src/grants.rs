@@ -17,8 +17,8 @@ pub fn event_scope(event: &Event) -> Scope {
         CertificateIssued | CertificateFailed => return Scope::Everything,
         DeploymentStarted | DeploymentEnded | WorkloadScaled | WorkloadStopped | WorkloadRemoved | CopyPlaced | CopyStarted | CopyReady
         | CopyNotReady | CopyExited | CopyStopped | CopyFailed | DeploymentShifted | DeploymentPromoted | DeploymentPaused
-        | CopyUpdated | RunStarted | RunEnded | RunSkipped | SecretSet | CopyEntered | Backup | EnvironmentChanged | DeploymentHeld
-        | DeploymentApproved | Build => {}
+        | CopyUpdated | CopyOomKill | RunStarted | RunEnded | RunSkipped | SecretSet | CopyEntered | Backup | EnvironmentChanged
+        | DeploymentHeld | DeploymentApproved | Build => {}
     }
     // Subjects look like `shop/prod/web-0` or `shop/prod`.
     let mut names = event.subject.split('/').map(|name| Name::new(name).ok());

@@ -70,10 +70,13 @@ impl ReportQueue {
                 malformed += 1;
                 continue;
             }
-            let Ok(status) = blob.decode::<AllocStatus>() else {
+            let Ok(mut status) = blob.decode::<AllocStatus>() else {
                 malformed += 1;
                 continue;
             };
+            if state.cluster.as_ref().is_none_or(|cluster| cluster.version < optimus_core::state::EVENT_REPEATS_SINCE_VERSION) {
+                status.child_oom_kills = None; // an older server does not know this field
+            }
             match state.allocs.get(&status.id) {
                 Some(alloc) if alloc.node != node => foreign += 1,
                 Some(alloc) if alloc.status.as_ref().is_some_and(|s| s.seq >= status.seq) => {}
@@ -256,6 +259,7 @@ mod tests {
             last_lines: vec![],
             limits: None,
             volumes: vec![],
+            child_oom_kills: None,
         }
     }
 

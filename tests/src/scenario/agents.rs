@@ -163,6 +163,7 @@ impl Agents {
             last_lines: vec![],
             limits: None,
             volumes: vec![],
+            child_oom_kills: None,
         })
     }
 }

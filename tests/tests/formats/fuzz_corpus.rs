@@ -71,6 +71,7 @@ fn seeds() -> Vec<(&'static str, String, Vec<u8>)> {
         last_lines: vec!["boom".into()],
         limits: None,
         volumes: vec![],
+        child_oom_kills: None,
     };
     let key =
         WorkloadKey { project: project.project.clone(), environment: project.environment.clone(), workload: Name::new("web").unwrap() };

@@ -1,5 +1,5 @@
-//! Periodic checks of a running allocation for conditions that raise no event: dropped log lines, limit drift and disk
-//! usage.
+//! Periodic checks of a running allocation for conditions that raise no event: dropped log lines, OOM kills, limit drift
+//! and disk usage.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -62,6 +62,10 @@ impl Worker {
             None => {}
         }
         self.check_listening_ports(Arc::clone(&run)).await;
+        let polled = Arc::clone(&run);
+        if let Some(kills) = run_blocking(move || child_oom_kills(&*polled)).await.flatten().filter(|_| self.final_state.is_none()) {
+            self.status.child_oom_kills = Some(kills);
+        }
         self.polling.count = self.polling.count.wrapping_add(1);
         if self.polling.count.is_multiple_of(POLLS_PER_LOG_COMPACTION) {
             self.compact_logs(run.attempt()).await;
@@ -167,6 +171,16 @@ impl Worker {
 /// Whether the process is alive but outside its cgroup, which may even have been removed. Blocks briefly.
 fn is_outside_cgroup(run: &dyn Run) -> bool {
     // Check liveness second: a process that has exited meanwhile is also in no cgroup.
-    let is_out = !run.pids().contains(&run.pid());
-    is_out && optimus_runner::start_time(run.pid()).is_some_and(|(_, state)| !matches!(state, 'Z' | 'X'))
+    !run.pids().contains(&run.pid()) && is_alive(run)
+}
+
+/// Returns the number of OOM kills in the run's cgroup, if there were any and the main process survived. Blocks briefly.
+fn child_oom_kills(run: &dyn Run) -> Option<u64> {
+    let kills = optimus_runner::oom_kills(&std::fs::read_to_string(run.group_files()?.oom?).ok()?);
+    // Check liveness second: a kill of the main process is reported with its exit.
+    (kills > 0 && is_alive(run)).then_some(kills)
+}
+
+fn is_alive(run: &dyn Run) -> bool {
+    optimus_runner::start_time(run.pid()).is_some_and(|(_, state)| !matches!(state, 'Z' | 'X'))
 }

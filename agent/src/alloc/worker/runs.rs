@@ -160,6 +160,9 @@ impl Worker {
         self.has_run = true;
         // The status describes the workload, not its `after_stop` hook.
         let replica_run = self.final_state.is_none().then_some(&run);
+        if self.status.started_at != Some(run.started_at()) {
+            self.status.child_oom_kills = None; // each run has its own cgroup
+        }
         (self.status.pid, self.status.started_at) = (replica_run.map(|run| run.pid()), replica_run.map(|run| run.started_at()));
         self.status.unenforced = run.unenforced();
         self.status.unenforced.extend(self.ctx.networks.unenforced(self.alloc.id, &self.spec));

@@ -205,6 +205,12 @@ fn exit_reasons_are_exact_and_neighbour_is_unaffected() {
     assert_eq!(exit.code, Some(0));
     assert!(exit.oom.is_some(), "the OOM kill of a child process must be reported: {exit:?}");
 
+    let mut survivor = container_spec("dd if=/dev/zero of=/dev/null bs=300M count=1; exec sleep 1000");
+    (survivor.resources.memory_limit, survivor.resources.memory_request) = (Bytes::mib(64), Bytes::mib(64));
+    let survivor = replica(6, &survivor, None);
+    node.add_desired([survivor.clone()]);
+    assert_eq!(node.until(survivor.id, "a child was killed", |status| status.child_oom_kills.is_some()).restarts, 0);
+
     let after = node.ready(neighbour.id);
     assert_eq!((after.pid, after.restarts), (before.pid, 0));
 }

@@ -189,6 +189,7 @@ fn changed_since(state: &State, index: u64, matches_subject: impl Fn(&str) -> bo
         return true;
     }
     state.events.range((index + 1, 0)..).any(|(_, event)| matches_subject(&event.subject))
+        || state.event_series.values().any(|series| series.last_index > index && matches_subject(&series.subject))
 }
 
 /// Returns whether an event's subject is the workload or one of its replicas (`shop/prod/web`, `shop/prod/web-0`).

@@ -131,6 +131,7 @@ pub(crate) async fn test_webhook(mut ctx: Ctx) -> Result<Response, ApiError> {
         kind: "test".into(),
         subject: format!("webhook/{name}"),
         message: "this is a test event; no action is needed".into(),
+        count: None,
         reason: None,
     };
     let why = ctx.shared.deps.webhooks.send(&state, (&name, &*hook), vec![event], false, at).await.err();

@@ -42,6 +42,8 @@ impl Applier<'_> {
         if old.as_ref().is_some_and(|o| o.seq >= new.seq) {
             return false;
         }
+        // An older server does not know this field, and all servers must store the same status.
+        new.child_oom_kills = new.child_oom_kills.filter(|_| self.cluster_supports(EVENT_REPEATS_SINCE_VERSION));
         new.ready_since = new.ready.then(|| ready_since(old.as_deref(), &new, self.at));
         let (subject, slot, release) = (alloc.subject(), (alloc.key.clone(), alloc.index), alloc.release);
         let (was_ready, routable) = (alloc.is_ready(), alloc.run && crate::endpoints::has_ports(self.state, alloc));
@@ -90,24 +92,29 @@ impl Applier<'_> {
                 None => Reason::Exited { exit },
             });
             let reason = reason.filter(|r| !matches!(r, Reason::Starting | Reason::NotReady { .. })).or(exit);
-            self.event(EventKind::CopyExited, subject, EventDetail::CopyExited, reason);
+            self.replica_event(new.id, EventKind::CopyExited, subject, EventDetail::CopyExited, reason);
         }
         if new.started_at.is_some() && new.started_at != old.and_then(|o| o.started_at) {
-            self.event(EventKind::CopyStarted, subject, EventDetail::CopyStarted { pid: new.pid.unwrap_or(0) }, None);
+            self.replica_event(new.id, EventKind::CopyStarted, subject, EventDetail::CopyStarted { pid: new.pid.unwrap_or(0) }, None);
         }
         if new.ready && !was_ready {
-            self.event(EventKind::CopyReady, subject, EventDetail::CopyReady, None);
+            self.replica_event(new.id, EventKind::CopyReady, subject, EventDetail::CopyReady, None);
+        }
+        let known_kills = old.filter(|old| old.started_at == new.started_at).and_then(|old| old.child_oom_kills).unwrap_or(0);
+        if let Some(kills) = new.child_oom_kills.filter(|kills| *kills > known_kills && new.started_at.is_some()) {
+            let detail = EventDetail::ChildOomKill { kills: kills - known_kills, limit: new.limits.map(|limits| limits.memory_limit) };
+            self.replica_event(new.id, EventKind::CopyOomKill, subject, detail, None);
         }
         if was_ready && !new.ready && new.phase == Phase::Running {
-            self.event(EventKind::CopyNotReady, subject, EventDetail::CopyNotReady, new.reason.clone());
+            self.replica_event(new.id, EventKind::CopyNotReady, subject, EventDetail::CopyNotReady, new.reason.clone());
         }
         if new.phase != old_phase {
             match new.phase {
-                Phase::Stopped => self.event(EventKind::CopyStopped, subject, EventDetail::CopyStopped, None),
-                Phase::Failed => self.event(EventKind::CopyFailed, subject, EventDetail::CopyFailed, new.reason.clone()),
+                Phase::Stopped => self.replica_event(new.id, EventKind::CopyStopped, subject, EventDetail::CopyStopped, None),
+                Phase::Failed => self.replica_event(new.id, EventKind::CopyFailed, subject, EventDetail::CopyFailed, new.reason.clone()),
                 // A start that failed before creating a process has no exit to report.
                 Phase::Backoff if new.last_exit == old.and_then(|o| o.last_exit.clone()) => {
-                    self.event(EventKind::CopyExited, subject, EventDetail::CopyWaits, new.reason.clone());
+                    self.replica_event(new.id, EventKind::CopyExited, subject, EventDetail::CopyWaits, new.reason.clone());
                 }
                 _ => {}
             }

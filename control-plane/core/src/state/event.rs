@@ -5,6 +5,7 @@ use std::fmt;
 use optimus_common::api::v1::{BackupTask, DeploymentPhase};
 use optimus_common::backup::UnarchivedChanges;
 use optimus_common::join_token::Role;
+use optimus_common::units::Bytes;
 use optimus_common::{KeyId, Reason, Span, Timestamp, clock_skew};
 use serde::{Deserialize, Serialize};
 
@@ -80,6 +81,8 @@ pub enum EventKind {
     Build,
     CertificateIssued,
     CertificateFailed,
+    /// A process of a replica was OOM-killed, and the replica keeps running.
+    CopyOomKill,
 }
 
 /// The details of one event. New variants must be added at the end.
@@ -285,6 +288,18 @@ pub enum EventDetail {
         error: String,
         next_attempt: Timestamp,
     },
+
+    /// Processes other than the replica's main process were OOM-killed.
+    ChildOomKill {
+        kills: u64,
+        limit: Option<Bytes>,
+    },
+    /// Stands for `count` occurrences of an event. `last` is the newest of them.
+    Repeated {
+        count: u32,
+        last_at: Timestamp,
+        last: Box<EventDetail>,
+    },
 }
 
 impl<S: AsRef<str> + ?Sized> From<&S> for EventDetail {
@@ -294,6 +309,16 @@ impl<S: AsRef<str> + ?Sized> From<&S> for EventDetail {
 }
 
 impl EventDetail {
+    fn render(&self, reason: Option<&Reason>) -> String {
+        match (self, reason) {
+            (EventDetail::Repeated { count: 1, last_at, last }, _) => format!("{} (at {last_at})", last.render(reason)),
+            (EventDetail::Repeated { count, last_at, last }, _) => format!("{} ({count} times, last at {last_at})", last.render(reason)),
+            (EventDetail::CopyExited | EventDetail::CopyFailed, Some(reason)) => reason.to_string(),
+            (EventDetail::CopyWaits, Some(reason)) => reason.root_cause().to_string(),
+            _ => self.to_string(),
+        }
+    }
+
     /// Builds the detail for a rejected second host with a node's identity.
     pub fn duplicate_node(name: &str, address: &str) -> Self {
         EventDetail::Words(format!("rejected another host with this node's identity: {name} at {address}"))
@@ -303,13 +328,15 @@ impl EventDetail {
 impl Event {
     /// Returns the event's human-readable message.
     pub fn render_message(&self) -> String {
-        let Some(detail) = &self.what else { return self.message.clone() };
-        let reason = self.reason.as_ref().and_then(|reason| match detail {
-            EventDetail::CopyExited | EventDetail::CopyFailed => Some(reason),
-            EventDetail::CopyWaits => Some(reason.root_cause()),
+        self.what.as_ref().map_or_else(|| self.message.clone(), |detail| detail.render(self.reason.as_ref()))
+    }
+
+    /// Returns the number of occurrences, if the event stands for coalesced events.
+    pub fn count(&self) -> Option<u32> {
+        match self.what {
+            Some(EventDetail::Repeated { count, .. }) => Some(count),
             _ => None,
-        });
-        reason.map_or_else(|| detail.to_string(), Reason::to_string)
+        }
     }
 }
 
@@ -388,6 +415,17 @@ impl fmt::Display for EventDetail {
             CopyExited => "ended",
             CopyFailed => "failed",
             CopyWaits => "waiting to restart",
+            ChildOomKill { kills, limit } => {
+                match kills {
+                    1 => f.write_str("out of memory: a child process was killed")?,
+                    _ => write!(f, "out of memory: {kills} child processes were killed")?,
+                }
+                if let Some(limit) = limit {
+                    write!(f, " (limit {})", limit.human())?;
+                }
+                "; the replica is still running"
+            }
+            Repeated { .. } => return f.write_str(&self.render(None)),
 
             RunDue { number, at } => return write!(f, "run {number}, due at {at}"),
             RunDeployed { number, release } => return write!(f, "run {number} of release {release}"),

@@ -28,6 +28,7 @@ mod daemons_and_jobs;
 mod deployments;
 mod domains;
 mod drains;
+mod event_repeats;
 mod failed_checks;
 mod fleet;
 mod node_faults;
@@ -160,7 +161,9 @@ impl World {
 
     fn deploy(&mut self, name: &str, spec: WorkloadSpec) -> ApplyResult {
         let deployment = DeploymentId(self.next_id());
-        self.apply(Command::Deploy { items: vec![DeployItem { key: key(name), spec: Arc::new(spec), source: None, file: None, deployment }] })
+        self.apply(Command::Deploy {
+            items: vec![DeployItem { key: key(name), spec: Arc::new(spec), source: None, file: None, deployment }],
+        })
     }
 
     /// Runs one reconcile pass. Returns whether it produced a plan.
@@ -236,6 +239,7 @@ impl World {
             last_lines: vec![],
             limits: None,
             volumes: vec![],
+            child_oom_kills: None,
         })
     }
 

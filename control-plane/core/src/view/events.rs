@@ -16,6 +16,7 @@ pub fn event(row: &Event) -> api::Event {
         subject: subject.clone(),
         message: row.render_message(),
         reason: reason.as_ref().map(ReasonView::from),
+        count: row.count(),
     }
 }
 
@@ -51,6 +52,7 @@ fn serde_name(kind: &crate::state::EventKind) -> String {
         DeploymentPromoted => "deployment_promoted",
         DeploymentPaused => "deployment_paused",
         CopyUpdated => "copy_updated",
+        CopyOomKill => "copy_oom_kill",
         SecretSet => "secret_set",
         CopyEntered => "copy_entered",
         Backup => "backup",

@@ -340,6 +340,7 @@ pub fn status(id: AllocId, seq: u64) -> AllocStatus {
         last_lines: vec![],
         limits: None,
         volumes: vec![],
+        child_oom_kills: None,
     }
 }
 
