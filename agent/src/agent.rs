@@ -42,7 +42,7 @@ use crate::node;
 use crate::node::conditions::{self, Conditions};
 use crate::node::devices::Devices;
 use crate::node::fingerprint::{self, ConfiguredFacts};
-use crate::node::toolchains::{self, Toolchains};
+use crate::toolchains::Toolchains;
 use crate::proxy::{Proxy, ProxyConfig, RunNetworks};
 use crate::runtime::Runtime;
 use crate::storage::artifacts::Artifacts;
@@ -207,7 +207,9 @@ impl Agent {
         let container = Arc::new(container.map_err(|source| AgentError::File { step: "write to", path: data_dir.clone(), source })?);
         let backups = Backups::new(&data_dir, &volumes_dir, &cgroup_owner, node_info.node_config.backup.clone());
         let files = ConfigFileRenderer::new(&cgroup_owner, Some((data_dir.clone(), sealer.clone())));
+        let toolchains = Toolchains::open(node_info.node_config.toolchains.clone(), &data_dir, &cgroup_owner);
         let builds = BuildConfig {
+            toolchains: Arc::clone(&toolchains),
             data_dir: data_dir.clone(),
             runner: runner.clone(),
             allow_unenforced,
@@ -219,6 +221,7 @@ impl Agent {
         let builds = Builds::open(builds).map_err(|source| AgentError::File { step: "open", path: data_dir.join("builds"), source })?;
         let parent_cgroups = [containers_cgroup(&cgroup_owner), cgroup_owner.clone()];
         let process = ProcessConfig {
+            toolchains: Arc::clone(&toolchains),
             runner,
             allocs_dir: allocs_dir.clone(),
             allow_unenforced,
@@ -237,7 +240,7 @@ impl Agent {
             None => None,
         };
         let mut facts =
-            fingerprint::gather(&node_info, process.cgroup(), &[process.fingerprint(), container.fingerprint()], &Toolchains::new());
+            fingerprint::gather(&node_info, process.cgroup(), &[process.fingerprint(), container.fingerprint()], BTreeMap::new());
         facts.proxy = proxy.as_ref().map(|proxy| proxy.facts().borrow().clone());
 
         let history = HistoryConfig { dir: data_dir.join("metrics"), keep: METRICS_RETENTION, bytes_max: METRICS_BYTES_MAX };
@@ -271,7 +274,7 @@ impl Agent {
         backup::wal::listen(&data_dir, &ctx.backups, Arc::new(move |pid| owners.owner_of(pid)), &ctx.runtime);
         ctx.backups.run_pending_hooks(&ctx.for_backups());
         let agent = Agent { handlers, ctx, manager, process, container, _lock: lock };
-        agent.spawn_fingerprint_task(node_info, facts);
+        agent.spawn_fingerprint_task(node_info, toolchains, facts);
         agent.spawn_protection_task(parent_cgroups);
         Ok(agent)
     }
@@ -289,20 +292,19 @@ impl Agent {
     }
 
     /// Spawns the task that reports container engine availability, node conditions, proxy facts and installed toolchains
-    /// to the control plane. The toolchain scan runs in the background, so no workload waits for it.
-    fn spawn_fingerprint_task(&self, node_info: ConfiguredFacts, published: Arc<NodeFacts>) {
+    /// to the control plane. The toolchain scan runs in the background, so only workloads that need a toolchain wait for it.
+    fn spawn_fingerprint_task(&self, node_info: ConfiguredFacts, toolchains: Arc<Toolchains>, published: Arc<NodeFacts>) {
         let (process, container) = (Arc::clone(&self.process), Arc::clone(&self.container));
         let (detach, leave) = (self.ctx.runtime.detach.clone(), self.ctx.runtime.leave.clone());
         let clock = Arc::clone(&self.ctx.runtime.env.clock);
         let proxy_facts = self.proxy_facts();
         self.ctx.runtime.spawn("facts", async move {
             let drivers = || [process.fingerprint(), container.fingerprint()];
-            let gather = |tools: &Toolchains| fingerprint::gather(&node_info, process.cgroup(), &drivers(), tools);
+            let gather = || fingerprint::gather(&node_info, process.cgroup(), &drivers(), toolchains.attributes());
             let update_loop = || async {
                 let (mut changes, mut proxy_facts) = (container.changes(), proxy_facts.clone());
-                let mut tools = Toolchains::new();
-                let mut search: BoxFuture<'static, Toolchains> = Box::pin(toolchains::find());
-                let (mut facts, mut conditions) = (gather(&tools), Conditions::default());
+                let mut search: BoxFuture<'_, ()> = Box::pin(toolchains.scan_once());
+                let (mut facts, mut conditions) = (gather(), Conditions::default());
                 let mut load_sampled_at = clock.monotonic();
                 loop {
                     let engine = container.engine_available();
@@ -310,18 +312,18 @@ impl Agent {
                     facts.proxy = proxy_facts.as_mut().map(|facts| facts.borrow_and_update().clone());
                     published.set(facts.clone());
                     tokio::select! {
-                        found = &mut search => {
-                            tools = found;
-                            facts = gather(&tools);
-                            let clock = Arc::clone(&clock);
+                        () = &mut search => {
+                            facts = gather();
+                            let (clock, toolchains) = (Arc::clone(&clock), Arc::clone(&toolchains));
                             search = Box::pin(async move {
                                 clock.sleep(TOOLCHAIN_SCAN_INTERVAL).await;
-                                toolchains::find().await
+                                toolchains.scan().await;
                             });
                         }
+                        () = toolchains.changed() => facts = gather(),
                         Some(()) = async { proxy_facts.as_mut()?.changed().await.ok() } => {}
                         changed = changes.changed() => match changed {
-                            Ok(()) => facts = gather(&tools),
+                            Ok(()) => facts = gather(),
                             Err(_) => return,
                         },
                         () = clock.sleep(conditions::SAMPLE_INTERVAL) => if clock.monotonic() >= load_sampled_at + LOAD_REPORT_INTERVAL {

@@ -26,3 +26,4 @@ pub mod systemd;
 pub mod teardown;
 #[doc(hidden)]
 pub mod testing;
+pub mod toolchains;

@@ -462,6 +462,7 @@ fn command(topology: &Topology, host: usize, member: &Member, args: &[String]) -
         .env("XDG_CONFIG_HOME", member.dir.join("config"))
         .env("XDG_DATA_HOME", member.dir.join("data"))
         .env("NO_COLOR", "1")
+        .env("OPTIMUS_FETCH_TOOLCHAINS", "false")
         .envs(member.env.iter().cloned());
     command
 }

@@ -208,6 +208,7 @@ impl Sandbox {
             .env("XDG_CONFIG_HOME", self.path("config"))
             .env("XDG_DATA_HOME", self.path("data"))
             .env("NO_COLOR", "1")
+            .env("OPTIMUS_FETCH_TOOLCHAINS", "false")
             .stdin(Stdio::null());
         if matches!(args.first(), Some(&("agent" | "dev"))) {
             let is_given = |default: &String| args.iter().any(|arg| default.split('=').next() == arg.split('=').next());

@@ -21,7 +21,7 @@ use crate::data_dir::make_dir;
 use crate::driver::process::supervisor::{self, RunnerHandle};
 use crate::driver::{Run, StartError, process};
 use crate::logs;
-use crate::node::toolchains;
+use crate::toolchains::{Selection, ToolchainError};
 use optimus_host::net::namespace::NetworkNamespace;
 
 /// A build is stopped when free space falls below this, because the node's workloads use the same disk.
@@ -117,10 +117,11 @@ impl BuildExecutor<'_> {
     async fn run(&self) -> Result<BuildProduct, ExecuteError> {
         let BuildExecutor { builds, job: build_job, updates: progress, log } = *self;
         let tree = builds.config.artifacts.tree(build_job.source).await.map_err(|error| ExecuteError::NodeFault(error.to_string()))?;
+        let tools = self.select_tools().await?;
         let (this, job_clone) = (builds.clone(), build_job.clone());
         let (build_sandbox, egress, servers) = blocking(move || {
             this.sweep_caches();
-            let (build_sandbox, egress) = BuildSandbox::make(&this, &job_clone, &tree.path()).map_err(ExecuteError::NodeFault)?;
+            let (build_sandbox, egress) = BuildSandbox::make(&this, &job_clone, &tree.path(), tools).map_err(ExecuteError::NodeFault)?;
             Ok((Arc::new(build_sandbox), egress, sandbox::addresses(&job_clone.servers)))
         })
         .await?;
@@ -159,6 +160,18 @@ impl BuildExecutor<'_> {
             full = disk_is_full(log) => return Err(ExecuteError::NodeFault(full)),
         }
         self.pack(build_sandbox).await
+    }
+
+    async fn select_tools(&self) -> Result<Selection, ExecuteError> {
+        let log = |message: &str| self.log.log_message(0, message);
+        let tools = Box::pin(self.builds.config.toolchains.for_build(&self.job.plan, &log)).await.map_err(|error| match error {
+            ToolchainError::NoSuchVersion(why) => ExecuteError::failed(why),
+            ToolchainError::Node(why) => ExecuteError::NodeFault(why),
+        })?;
+        for (tool, version) in tools.versions() {
+            log(&format!("using {tool} {version}"));
+        }
+        Ok(tools)
     }
 
     /// Describes a step, as in `step 2 of 3 (npm ci)`.
@@ -215,7 +228,7 @@ impl BuildExecutor<'_> {
     async fn restore_caches(&self, sandbox: &Arc<BuildSandbox>) -> Result<Vec<CacheSlot>, ExecuteError> {
         let (builds, build_job, sandbox) = (self.builds.clone(), self.job.clone(), sandbox.clone());
         blocking(move || {
-            let (source, tools) = (join_optional(&sandbox.app, build_job.dir.as_deref()), toolchains::versions(&build_job.plan));
+            let (source, tools) = (join_optional(&sandbox.app, build_job.dir.as_deref()), sandbox.tools.cache_key());
             let restore_slot = |cache: &Cache| {
                 let storage_dir = builds.caches.path_for(&build_job.key, cache, &source, &tools)?;
                 let at = caches::path_in_build(cache, &sandbox.home, &source);
@@ -254,6 +267,7 @@ impl BuildExecutor<'_> {
     async fn pack(&self, build_sandbox: Arc<BuildSandbox>) -> Result<BuildProduct, ExecuteError> {
         let (file, dir) = (build_sandbox.dir.join(sandbox::ARTIFACT), self.job.dir.clone());
         let (to, leave_out) = (file.clone(), self.job.plan.leave_out.clone());
+        let tools = build_sandbox.tools.versions();
         let packed = blocking(move || {
             // A process that outlived its step could modify files while they are packed.
             if let Some(group) = &build_sandbox.group {
@@ -270,7 +284,7 @@ impl BuildExecutor<'_> {
         });
         let packed = packed.await?;
         upload_artifact(self.builds, self.job, &packed, &file).await?;
-        Ok(BuildProduct { artifact: packed.digest, image: None })
+        Ok(BuildProduct { artifact: packed.digest, image: None, tools })
     }
 }
 

@@ -35,6 +35,7 @@ use crate::logs::{self, LogError};
 use crate::node::config::BuildSection;
 use crate::runtime::Runtime;
 use crate::storage::artifacts::Artifacts;
+use crate::toolchains::Toolchains;
 
 /// Number of builds whose logs are kept.
 const LOGS_KEPT: usize = 100;
@@ -53,6 +54,7 @@ pub struct BuildConfig {
     pub settings: BuildSection,
     pub artifacts: Arc<Artifacts>,
     pub container: Arc<ContainerDriver>,
+    pub toolchains: Arc<Toolchains>,
 }
 
 /// Runs and tracks the builds on this node.

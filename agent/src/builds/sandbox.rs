@@ -22,8 +22,8 @@ use crate::driver::environment::{default_path, uninstalled_executable};
 use crate::driver::process::sandbox;
 use crate::driver::users;
 use crate::isolation::{ControlGroup, Limits};
-use crate::node::toolchains::{self, DEFAULT_PATH};
 use crate::storage::artifacts::{Owner, copy_tree};
+use crate::toolchains::{DEFAULT_PATH, Selection};
 use optimus_host::net::namespace::{EgressSockets, NetworkNamespace, RESOLVER};
 
 /// Maximum number of processes and threads in a build.
@@ -80,6 +80,7 @@ pub struct BuildSandbox {
     pub group: Option<Arc<ControlGroup>>,
     /// Warnings about isolation that is missing, where that is allowed.
     pub warnings: Vec<String>,
+    pub tools: Selection,
     template: StartFile,
     _user: Option<BuildUid>,
 }
@@ -115,7 +116,7 @@ pub fn clear(dir: &Path) {
 
 impl BuildSandbox {
     /// Creates the sandbox and copies the source into it. The error says what this node cannot do. Blocking.
-    pub fn make(builds: &Builds, job: &BuildJob, source: &Path) -> Result<(BuildSandbox, Option<EgressSockets>), String> {
+    pub fn make(builds: &Builds, job: &BuildJob, source: &Path, tools: Selection) -> Result<(BuildSandbox, Option<EgressSockets>), String> {
         let failed = |action: &'static str| move |error: io::Error| format!("failed to {action}: {error}");
         let root = users::current().uid == 0;
         let mut isolation_warnings = Vec::new();
@@ -170,9 +171,10 @@ impl BuildSandbox {
             isolation_warnings.push("cgroups are not available on this node: the build runs without resource limits".to_owned());
         }
         let limits = group.as_deref();
+        let path = tools.path(&job.plan.path, &join_optional(&sandbox_app, job.dir.as_deref()), &base_path);
         let template = StartFile {
             alloc: job.id.to_string(),
-            env: environment(builds, job, &sandbox_app, &home_in_sandbox, &tmp_in_sandbox, &base_path).into_iter().collect(),
+            env: environment(builds, job, &home_in_sandbox, &tmp_in_sandbox, path).into_iter().collect(),
             cwd: join_optional(&sandbox_app, job.dir.as_deref()).display().to_string(),
             user: user.as_ref().map(|_| User { uid: owner.0, gid: owner.1, groups: vec![owner.1] }),
             cgroup_procs: limits.map_or_else(Vec::new, ControlGroup::procs_files),
@@ -203,6 +205,7 @@ impl BuildSandbox {
                 network,
                 group,
                 warnings: isolation_warnings,
+                tools,
                 template,
                 _user: user,
             },
@@ -280,12 +283,11 @@ fn prepare_mounts(dir: &Path, owner: Owner, network: BuildNetwork) -> io::Result
 }
 
 /// Builds the steps' environment. The plan overrides the operator's settings, which override the defaults.
-fn environment(builds: &Builds, job: &BuildJob, app: &Path, home: &Path, tmp: &Path, base_path: &str) -> BTreeMap<String, String> {
-    let source = join_optional(app, job.dir.as_deref());
+fn environment(builds: &Builds, job: &BuildJob, home: &Path, tmp: &Path, path: String) -> BTreeMap<String, String> {
     let fixed = [("HOME", home), ("TMPDIR", tmp)].map(|(key, path)| (key.to_owned(), path.display().to_string()));
     let defaults = [("USER", "build"), ("LOGNAME", "build"), ("LANG", "C.UTF-8")].map(|(key, value)| (key.to_owned(), value.to_owned()));
     let configured = builds.config.settings.env.clone().into_iter().chain(job.plan.env.clone());
-    let path = ("PATH".to_owned(), toolchains::path(&job.plan, &source, base_path));
+    let path = ("PATH".to_owned(), path);
     defaults.into_iter().chain([path]).chain(configured).chain(fixed).collect()
 }
 

@@ -13,7 +13,7 @@ use optimus_common::{Bytes, Reason};
 use super::StartError;
 use super::users::User;
 use crate::network::ports::run_ports;
-use crate::node::toolchains::DEFAULT_PATH;
+use crate::toolchains::DEFAULT_PATH;
 
 /// Returns [`DEFAULT_PATH`] followed by this executable's directory, so that `optimus serve` is found even if Optimus
 /// is not installed.

@@ -158,6 +158,10 @@ pub trait Driver: Send + Sync + 'static {
     fn fetch(&self, _spec: Arc<WorkloadSpec>) -> BoxFuture<'static, Result<(), StartError>> {
         Box::pin(async { Ok(()) })
     }
+    /// Returns whether a start of the spec is waiting for a toolchain download.
+    fn is_fetching_toolchain(&self, _spec: &WorkloadSpec) -> bool {
+        false
+    }
     /// Recovers the newest attempt that a previous agent started for an allocation. Returns `None` if nothing was
     /// started.
     fn recover(&self, alloc: AllocId) -> BoxFuture<'static, Option<RecoveredRun>>;

@@ -12,6 +12,10 @@
 //!
 //! `[build]` holds the settings for every build on this node: see [`BuildSection`].
 //!
+//! `[toolchains]` says where toolchains are found and downloaded: see [`ToolchainSection`].
+//!
+//! `[container]` holds the defaults and permissions for containers: see [`ContainerSection`].
+//!
 //! `[backup.directories]` lists the host directories, including their subdirectories, that each project may back up:
 //! `shop = ["/srv/shop"]`.
 //!
@@ -28,7 +32,9 @@ use optimus_common::{Bytes, Millicores, Name};
 use serde::Deserialize;
 use tokio::io::AsyncReadExt;
 
+use super::container_config::ContainerSection;
 use super::nvml::{self, NvmlError};
+use crate::toolchains::ToolchainSection;
 
 const FILE_MAX: usize = 64 << 10;
 const COMMANDS_MAX: usize = 8;
@@ -43,7 +49,9 @@ pub struct NodeConfig {
     pub reserved: HostReserve,
     pub devices: Vec<DeviceGroup>,
     pub build: BuildSection,
+    pub toolchains: ToolchainSection,
     pub backup: BackupSection,
+    pub container: ContainerSection,
 }
 
 /// The `[build]` section: settings for every build on this node. They usually point to package mirrors.
@@ -54,6 +62,9 @@ pub struct BuildSection {
     pub env: BTreeMap<String, String>,
     /// A directory that is copied into every build's home, for files such as `.npmrc` and `.m2/settings.xml`.
     pub home: Option<PathBuf>,
+    /// The `dockerd` that builds images, instead of the one in `PATH`. Its directory is searched first for `containerd`
+    /// and `runc`.
+    pub dockerd: Option<PathBuf>,
 }
 
 /// The directories that each project may access, including everything below them.
@@ -64,6 +75,7 @@ pub type AllowedDirectories = BTreeMap<Name, Vec<PathBuf>>;
 #[serde(deny_unknown_fields, default)]
 pub struct BackupSection {
     pub directories: AllowedDirectories,
+    pub instance_role: Option<super::instance_role::InstanceRole>,
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -75,7 +87,9 @@ struct NodeToml {
     devices: Vec<Vec<String>>,
     nvidia: Nvidia,
     build: BuildSection,
+    toolchains: ToolchainSection,
     backup: BackupSection,
+    container: ContainerSection,
 }
 
 /// The `nvidia` key: whether NVIDIA GPUs are offered, or the path of the library that detects them.
@@ -116,7 +130,7 @@ pub async fn read(data_dir: &Path) -> io::Result<NodeConfig> {
     if text.len() > FILE_MAX {
         return Err(io::Error::new(io::ErrorKind::InvalidData, format!("longer than {FILE_MAX} bytes")));
     }
-    let NodeToml { pool, labels, reserved, devices: commands, nvidia, build, backup } =
+    let NodeToml { pool, labels, reserved, devices: commands, nvidia, container, build, backup, toolchains } =
         toml::from_str(&text).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error.message().to_owned()))?;
     if commands.len() > COMMANDS_MAX {
         return Err(io::Error::new(io::ErrorKind::InvalidData, format!("more than {COMMANDS_MAX} device commands")));
@@ -124,6 +138,7 @@ pub async fn read(data_dir: &Path) -> io::Result<NodeConfig> {
     if let Some(path) = backup.directories.values().flatten().find(|path| !path.is_absolute()) {
         return Err(io::Error::new(io::ErrorKind::InvalidData, format!("backup.directories: {} is not an absolute path", path.display())));
     }
+    toolchains.validate().map_err(|why| io::Error::new(io::ErrorKind::InvalidData, why))?;
     let mut devices = Vec::new();
     for command in commands {
         match run_device_command(&command).await {
@@ -133,7 +148,7 @@ pub async fn read(data_dir: &Path) -> io::Result<NodeConfig> {
     }
     devices.extend(detect_gpus(nvidia).await);
     let Reserved { cpu, memory, disk } = reserved;
-    Ok(NodeConfig { pool, labels, reserved: HostReserve { cpu, memory, disk }, devices, build, backup })
+    Ok(NodeConfig { pool, labels, reserved: HostReserve { cpu, memory, disk }, devices, container, build, backup, toolchains })
 }
 
 /// Detects GPUs through NVML. If the driver hangs, its devices are not offered and a thread leaks.
@@ -208,6 +223,8 @@ mod tests {
         assert_eq!(backup.directories[&"shop".parse::<Name>().unwrap()], [PathBuf::from("/srv/shop")]);
         std::fs::write(dir.path().join("node.toml"), "[backup.directories]\nshop = [\"srv\"]").unwrap();
         assert!(read(dir.path()).await.unwrap_err().to_string().contains("not an absolute path"));
+        std::fs::write(dir.path().join("node.toml"), "[toolchains]\nbackends = { pyton = \"conda:python\" }").unwrap();
+        assert!(read(dir.path()).await.unwrap_err().to_string().contains("`pyton` is not a known tool"));
         std::fs::write(dir.path().join("node.toml"), "pol = \"gpu\"").unwrap();
         assert!(read(dir.path()).await.unwrap_err().to_string().contains("unknown field `pol`"));
     }

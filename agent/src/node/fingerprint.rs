@@ -10,7 +10,6 @@ use optimus_common::units::{Bytes, Millicores};
 use procfs::Current;
 
 use crate::node::config::NodeConfig;
-use crate::node::toolchains::Toolchains;
 
 /// Capabilities of a driver on this host.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -36,8 +35,8 @@ pub struct ConfiguredFacts {
 }
 
 /// Collects the facts of this host. Unreadable values are logged and left empty, because a node with incomplete facts
-/// is better than none.
-pub fn gather(settings: &ConfiguredFacts, cgroup: &str, drivers: &[DriverFingerprint], tools: &Toolchains) -> NodeFingerprint {
+/// is better than none. `tools` are the attributes that describe its toolchains.
+pub fn gather(settings: &ConfiguredFacts, cgroup: &str, drivers: &[DriverFingerprint], tools: BTreeMap<String, String>) -> NodeFingerprint {
     let ConfiguredFacts { name, address, ports, labels, data_dir, node_config: config } = settings;
     let host = rustix::system::uname();
     let unenforced = drivers.iter().flat_map(|d| d.unenforced.iter().cloned()).collect();
@@ -45,7 +44,7 @@ pub fn gather(settings: &ConfiguredFacts, cgroup: &str, drivers: &[DriverFingerp
     let mut labels = labels.clone();
     labels.extend(config.labels.clone());
     let mut attributes = attributes(&host, cgroup, drivers);
-    attributes.extend(tools.iter().map(|(name, tool)| (format!("toolchain.{name}"), tool.version.clone())));
+    attributes.extend(tools);
     NodeFingerprint {
         attributes,
         pool: config.pool.clone(),
@@ -165,7 +164,6 @@ pub fn memory() -> Bytes {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::node::toolchains::Toolchain;
 
     #[test]
     fn gathers_cores_memory_and_boot_id() {
@@ -178,8 +176,8 @@ mod tests {
             node_config: NodeConfig::default(),
         };
         let driver = DriverFingerprint { name: "process", usable: true, unenforced: vec!["cpu: no controller".into()] };
-        let tools = Toolchains::from([("go", Toolchain { version: "1.22.1".into(), dir: "/usr/local/go/bin".into() })]);
-        let facts = gather(&settings, "v1", &[driver, DriverFingerprint { name: "container", usable: false, unenforced: vec![] }], &tools);
+        let tools = BTreeMap::from([("toolchain.go".to_owned(), "1.22.1".to_owned())]);
+        let facts = gather(&settings, "v1", &[driver, DriverFingerprint { name: "container", usable: false, unenforced: vec![] }], tools);
         assert!(facts.cpu.0 >= 1000 && facts.memory.0 > 1 << 20);
         assert!(facts.disk.0 > 0 && facts.load.is_multiple_of(LOAD_STEP));
         assert_eq!(facts.attributes["kernel.name"], "linux");

@@ -1,4 +1,4 @@
-//! Properties of this host: its configuration, hardware, devices, toolchains and conditions.
+//! Properties of this host: its configuration, hardware, devices and conditions.
 
 pub mod conditions;
 pub mod config;
@@ -7,4 +7,3 @@ pub mod devices;
 pub mod fingerprint;
 pub mod instance_role;
 mod nvml;
-pub mod toolchains;

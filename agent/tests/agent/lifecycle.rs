@@ -365,6 +365,7 @@ fn cancelled_start_leaves_no_process() {
     let allocs_dir = dir.path().join("allocs");
     fs::create_dir(&allocs_dir).unwrap();
     let config = ProcessConfig {
+        toolchains: optimus_agent::toolchains::Toolchains::open(Default::default(), dir.path(), &owner),
         runner: runner(),
         allocs_dir: allocs_dir.clone(),
         allow_unenforced: false,

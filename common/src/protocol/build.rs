@@ -1,5 +1,7 @@
 //! Frames and messages for running a build on an agent and uploading its artifact.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
 use super::Blob;
@@ -111,6 +113,9 @@ pub struct BuildProduct {
     /// The image ID, if the artifact is a container image.
     #[serde(default)]
     pub image: Option<String>,
+    /// The versions of the tools that the steps used. Older agents report none, and use the node's default versions.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub tools: BTreeMap<String, String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::Blob;
+use crate::spec::build::toolchains;
 use crate::units::{Bytes, Millicores};
 
 /// Reports that the node's fingerprint has changed since [`Hello`](super::Hello).
@@ -121,6 +122,9 @@ impl NodeFingerprint {
         }
         if version < 5 {
             self.proxy = None;
+        }
+        if version < toolchains::SINCE_VERSION {
+            self.attributes.retain(|name, _| !toolchains::is_extended_attribute(name));
         }
         self
     }

@@ -560,7 +560,7 @@ impl fmt::Display for Reason {
             StartFailed { step, error } => write!(f, "failed to {step}: {error}"),
             LogDiskFull { path, dropped_lines } => write!(f, "log disk at {path} is full; {dropped_lines} lines dropped"),
             Starting => write!(f, "starting"),
-            Fetching { total: Bytes(0), .. } => write!(f, "downloading the image or artifact"),
+            Fetching { total: Bytes(0), .. } => write!(f, "downloading the image, artifact or toolchain"),
             Fetching { done, total } => write!(f, "downloading the image or artifact: {done} of {total}"),
             NotReady { probe, last, listening, port } => {
                 write!(f, "{probe} not passing: {last}")?;

@@ -8,19 +8,19 @@
 //! Decisions are computed from the whole state, and the leader's loop sends the requests to the agents. An agent that
 //! already knows a build only reports its progress, so a new leader can simply resend the request.
 
-use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use optimus_common::api::v1::BuildPhase;
+use optimus_common::protocol::{BuildProduct, PROTOCOL_ATTRIBUTE};
 use optimus_common::reason::{InfeasibleNode, InfeasibleReason};
-use optimus_common::spec::Constraint;
+use optimus_common::spec::build::toolchains::{self, Availability, Requirement};
 use optimus_common::spec::build::{AtRun, BuildPlan, Tool};
 use optimus_common::spec::placement::architecture;
 use optimus_common::{BuildId, NodeId, Reason, Span, Timestamp};
 
 use crate::future_timestamps::wait_ends_at;
-use crate::scheduler::{self, attribute_value};
+use crate::scheduler;
 use crate::state::{Build, BuildStep, DEFAULT_POOL, Node, State};
 
 /// Maximum concurrent builds per node. Builds share the CPUs with the node's workloads.
@@ -34,6 +34,10 @@ pub const NO_ELIGIBLE_NODE_TIMEOUT: Span = Span::secs(30);
 pub const QUEUE_TIMEOUT: Span = Span::secs(3600);
 /// Time allowed in addition to the build steps, for fetching the source and for packing and storing the artifact.
 pub const TIMEOUT_MARGIN: Span = Span::secs(1800);
+/// Maximum length of a tool version that an agent reports.
+const VERSION_LENGTH_MAX: usize = 64;
+/// The cluster version from which a Dockerfile build can have a target or arguments.
+const DOCKERFILE_OPTIONS_SINCE_VERSION: u32 = 6;
 /// Maximum number of nodes listed in the reason when none is eligible.
 const MAX_NODES_IN_REASON: usize = 10;
 
@@ -113,9 +117,9 @@ fn schedule_waiting_build(
     };
     let until = wait_ends_at(build.since, timeout, now);
     if now >= until {
-        let why = match (reason, missing_tools(state, build)) {
+        let why = match (reason, advice_on_missing_tools(state, build)) {
             (None, _) => "timed out waiting for a node with free build capacity".to_owned(),
-            (Some(reason), Some(tools)) => format!("{reason}; install {tools} on a node"),
+            (Some(reason), Some(advice)) => format!("{reason}; {advice}"),
             (Some(reason), None) => reason.to_string(),
         };
         return steps(BuildStep::Fail { reason: Reason::BuildFailed { why, last_lines: vec![] } });
@@ -126,26 +130,40 @@ fn schedule_waiting_build(
     decision.wake(until);
 }
 
-/// Returns the programs that a node needs for a build.
-fn tools(plan: &BuildPlan) -> Cow<'_, [Tool]> {
-    match plan.dockerfile {
-        // The agent starts its own daemon, so the `docker` command need not be installed.
-        Some(_) => Cow::Owned(vec![Tool { name: "dockerd".into(), version: None, why: String::new(), at_run: AtRun::No }]),
-        None => Cow::Borrowed(&plan.tools),
-    }
+/// Returns the step that records the result of a successful build.
+pub fn success_step(state: &State, node: NodeId, product: BuildProduct) -> BuildStep {
+    let BuildProduct { artifact, image, mut tools } = product;
+    let is_recorded = cluster_supports(state, toolchains::SINCE_VERSION);
+    tools.retain(|_, version| is_recorded && version.len() <= VERSION_LENGTH_MAX);
+    BuildStep::Succeed { node, artifact, image, tools }
 }
 
-/// Lists the tools that no node has in a suitable version, such as `node >= 20`.
-fn missing_tools(state: &State, build: &Build) -> Option<String> {
-    if state.nodes.is_empty() {
+fn cluster_supports(state: &State, version: u32) -> bool {
+    state.cluster.as_ref().is_some_and(|cluster| cluster.version >= version)
+}
+
+/// Returns the programs that a node needs for a build.
+fn requirements(plan: &BuildPlan) -> Vec<Requirement> {
+    if plan.dockerfile.is_none() {
+        return Requirement::for_build(plan);
+    }
+    // The agent starts its own daemon, so the `docker` command need not be installed.
+    let dockerd = Tool { name: "dockerd".into(), version: None, why: String::new(), at_run: AtRun::No };
+    Requirement::for_build(&BuildPlan { tools: vec![dockerd], ..BuildPlan::default() })
+}
+
+/// Explains how to provide the tools that no node has in a suitable version, such as `node >= 20`.
+fn advice_on_missing_tools(state: &State, build: &Build) -> Option<String> {
+    let mut missing = requirements(&build.plan);
+    missing.retain(|tool| state.nodes.values().all(|node| tool.availability(&node.facts.attributes) == Availability::Missing));
+    if state.nodes.is_empty() || missing.is_empty() {
         return None;
     }
-    let is_on_any_node =
-        |rule: Constraint| state.nodes.values().any(|node| rule.test.evaluate(attribute_value(node, &rule.attribute).as_deref()));
-    let tools = tools(&build.plan);
-    let missing = tools.iter().filter(|tool| !tool.constraint().is_none_or(is_on_any_node));
-    let named = missing.map(|tool| tool.version.as_ref().map_or(tool.name.clone(), |version| format!("{} {version}", tool.name)));
-    Some(named.collect::<Vec<_>>().join(", ")).filter(|tools| !tools.is_empty())
+    let names = missing.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
+    Some(match missing.iter().any(|required| toolchains::FETCHABLE.contains(&required.tool.as_str())) {
+        true => format!("install {names} on a node, or install mise there to download runtimes ({})", toolchains::MISE_INSTALL_URL),
+        false => format!("install {names} on a node"),
+    })
 }
 
 enum PlacementFailure {
@@ -154,8 +172,8 @@ enum PlacementFailure {
     NoEligibleNode(Reason),
 }
 
-/// Selects the node with the fewest builds, then the most unreserved memory. A node where this build has already failed
-/// is the last choice.
+/// Selects the node with the fewest tools to download, then the fewest builds, then the most unreserved memory. A node
+/// where this build has already failed is the last choice.
 fn select_node(state: &State, build: &Build, busy: &BTreeMap<NodeId, u32>) -> Result<NodeId, PlacementFailure> {
     if state.nodes.is_empty() {
         return Err(PlacementFailure::NoEligibleNode(Reason::NoNodes));
@@ -163,7 +181,7 @@ fn select_node(state: &State, build: &Build, busy: &BTreeMap<NodeId, u32>) -> Re
     let mut infeasible = Vec::new();
     let mut eligible = Vec::new();
     for node in state.nodes.values() {
-        match check_eligible(node, build) {
+        match check_eligible(state, node, build).and_then(|()| crate::scheduler::check_disk(state, node)) {
             Ok(()) => eligible.push(node),
             Err(refusal) => infeasible.push(InfeasibleNode { node: node.facts.name.clone(), refusal }),
         }
@@ -174,7 +192,11 @@ fn select_node(state: &State, build: &Build, busy: &BTreeMap<NodeId, u32>) -> Re
     }
     let running_builds = |node: &Node| busy.get(&node.id).copied().unwrap_or(0);
     let free = |node: &Node| node.facts.memory.0.saturating_sub(scheduler::allocated_resources(state, node.id).memory);
-    let rank = |node: &&&Arc<Node>| (build.lost.contains(&node.id), running_builds(node), std::cmp::Reverse(free(node)), node.id);
+    let required = requirements(&build.plan);
+    let downloads =
+        |node: &Node| required.iter().filter(|tool| tool.availability(&node.facts.attributes) != Availability::Installed).count();
+    let rank =
+        |node: &&&Arc<Node>| (build.lost.contains(&node.id), downloads(node), running_builds(node), std::cmp::Reverse(free(node)), node.id);
     eligible.iter().filter(|node| running_builds(node) < PER_NODE_MAX).min_by_key(rank).map(|node| node.id).ok_or(PlacementFailure::Busy)
 }
 
@@ -188,7 +210,7 @@ fn runs_containers(node: &Node) -> bool {
 }
 
 /// Checks whether a node is eligible for a build, regardless of its load.
-fn check_eligible(node: &Node, build: &Build) -> Result<(), InfeasibleReason> {
+fn check_eligible(state: &State, node: &Node, build: &Build) -> Result<(), InfeasibleReason> {
     if !node.up {
         return Err(InfeasibleReason::NodeDown);
     }
@@ -207,11 +229,18 @@ fn check_eligible(node: &Node, build: &Build) -> Result<(), InfeasibleReason> {
     if build.plan.dockerfile.is_some() && !runs_containers(node) {
         return Err(InfeasibleReason::DriverMissing { driver: "container".into() });
     }
-    for rule in tools(&build.plan).iter().filter_map(|tool| tool.constraint()) {
-        let found = attribute_value(node, &rule.attribute);
-        if !rule.test.evaluate(found.as_deref()) {
-            return Err(InfeasibleReason::Constraint { rule: rule.to_string(), found: found.map(|found| found.into_owned()) });
-        }
+    // An older agent would ignore these options and build the wrong image.
+    let has_options = build.plan.dockerfile.is_some() && (build.plan.target.is_some() || !build.plan.env.is_empty());
+    if has_options && cluster_supports(state, DOCKERFILE_OPTIONS_SINCE_VERSION) && !node.facts.attributes.contains_key(PROTOCOL_ATTRIBUTE) {
+        let rule = format!("{PROTOCOL_ATTRIBUTE} >= 8 (required by `build.target` and `build.args`)");
+        return Err(InfeasibleReason::Constraint { rule, found: None });
     }
-    Ok(())
+    let missing = requirements(&build.plan).into_iter().find(|tool| tool.availability(&node.facts.attributes) == Availability::Missing);
+    match missing {
+        Some(tool) => {
+            let rule = tool.rules.iter().map(ToString::to_string).collect::<Vec<_>>().join(" and ");
+            Err(InfeasibleReason::Constraint { rule, found: scheduler::installed_versions(node, &tool.tool) })
+        }
+        None => Ok(()),
+    }
 }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use optimus_common::api::v1::BuildPhase;
-use optimus_common::protocol::{BaseImagePull, BuildFailure, BuildJob, BuildProduct, BuildRequest, BuildUpdate};
+use optimus_common::protocol::{BaseImagePull, BuildFailure, BuildJob, BuildRequest, BuildUpdate};
 use optimus_common::spec::PullPolicy;
 use optimus_common::{BuildId, NodeId, Reason};
 use optimus_core::builds;
@@ -117,7 +117,7 @@ async fn drive_build(
 async fn request_until_done(store: &Store, agents: &dyn AgentCalls, secrets: &dyn SecretBox, node: NodeId, build: &Build) {
     loop {
         let step = match stream_updates(store, agents, secrets, node, build).await {
-            Ok(BuildUpdate::Done(BuildProduct { artifact, image })) => BuildStep::Succeed { node, artifact, image },
+            Ok(BuildUpdate::Done(product)) => builds::success_step(&store.state(), node, product),
             Ok(BuildUpdate::Failed(BuildFailure { why, last_lines })) => {
                 BuildStep::Fail { reason: Reason::BuildFailed { why, last_lines } }
             }
@@ -146,7 +146,8 @@ fn base_image_pull(state: &State, secrets: &dyn SecretBox, build: &Build) -> Res
     let container = release.and_then(|release| release.spec.container()).filter(|_| build.plan.dockerfile.is_some());
     let (Some(release), Some(container)) = (release, container) else { return Ok(BaseImagePull::default()) };
     let open = |name: &String| {
-        let (key, version) = state.secret_of(release, name).ok_or_else(|| format!("secret {name} in `container.auth_secret` is not set"))?;
+        let (key, version) =
+            state.secret_of(release, name).ok_or_else(|| format!("secret {name} in `container.auth_secret` is not set"))?;
         secrets.open(state, &key, version).map_err(|error| format!("failed to decrypt secret {name}: {error}"))
     };
     let secret = container.auth_secret.as_ref().map(open).transpose()?;

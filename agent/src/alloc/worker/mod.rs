@@ -328,15 +328,17 @@ impl Worker {
 
     fn is_fetching(&self) -> bool {
         self.ctx.artifacts.as_ref().is_some_and(|artifacts| self.spec.artifacts().any(|digest| artifacts.is_fetching(digest)))
+            || self.driver.is_fetching_toolchain(&self.spec)
     }
 
-    /// Returns the artifact download progress, or the download error.
+    /// Returns the progress of the artifact or toolchain download, or the artifact's download error.
     fn fetch_status(&self, phase: Phase) -> Option<Reason> {
         let artifacts = self.ctx.artifacts.as_ref().filter(|_| phase == Phase::Starting)?;
         if let Some(why) = self.spec.artifacts().find_map(|digest| artifacts.fetch_error(digest)) {
             return Some(StartError::step("fetch the artifact", why).reason);
         }
-        let (done, total) = self.spec.artifacts().find_map(|digest| artifacts.progress(digest))?;
+        let progress = self.spec.artifacts().find_map(|digest| artifacts.progress(digest));
+        let (done, total) = progress.or_else(|| self.driver.is_fetching_toolchain(&self.spec).then(Default::default))?;
         Some(Reason::Fetching { done, total })
     }
 

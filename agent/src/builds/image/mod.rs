@@ -153,7 +153,7 @@ pub(super) async fn build(
     });
     let packed = packed.await?;
     upload_artifact(builds, job, &packed, &file).await?;
-    Ok(BuildProduct { artifact: packed.digest, image: Some(image) })
+    Ok(BuildProduct { artifact: packed.digest, image: Some(image), tools: Default::default() })
 }
 
 /// Returns the host's `/etc/hosts` entries as `name:address`, for use in the steps.

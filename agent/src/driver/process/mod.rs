@@ -42,6 +42,7 @@ use crate::node::devices::Devices;
 use crate::node::fingerprint::{self, DriverFingerprint};
 use crate::storage::artifacts::{ArtifactTree, Artifacts};
 use crate::storage::volumes;
+use crate::toolchains::{self, Selection, Toolchains};
 
 /// Number of log segments kept per attempt. Starting a new one deletes the oldest.
 const LOG_SEGMENTS: u32 = 4;
@@ -69,6 +70,7 @@ pub struct ProcessConfig {
     /// Holds the volumes; an absolute path.
     pub volumes_dir: PathBuf,
     pub artifacts: Arc<Artifacts>,
+    pub toolchains: Arc<Toolchains>,
 }
 
 /// Runs processes. Cheap to clone.
@@ -126,9 +128,14 @@ impl ProcessDriver {
             None => None,
         };
         let cancel = request.cancel.clone();
+        let tools = tokio::select! {
+            biased;
+            tools = Box::pin(self.config.toolchains.for_run(&request.spec)) => tools.map_err(|e| StartError::step("provide the toolchain", e))?,
+            () = cancel.cancelled() => return Err(StartError::step("start the process", "the start was aborted")),
+        };
         let started = tokio::task::spawn_blocking(move || {
             let tree = tree; // hold the cache entry until it is copied
-            let (runner_handle, enforced) = this.start_blocking(&request, tree.as_ref().map(ArtifactTree::path))?;
+            let (runner_handle, enforced) = this.start_blocking(&request, tree.as_ref().map(ArtifactTree::path), &tools)?;
             // If the start is cancelled just after this check, the canceller finds the run alive and kills it.
             if cancel.is_cancelled() {
                 supervisor::kill_and_reap_runner(runner_handle.pidfd.as_fd());
@@ -155,11 +162,11 @@ impl ProcessDriver {
     }
 
     /// Starts a run. `tree` is its unpacked artifact, of which the run gets a copy.
-    fn start_blocking(&self, request: &StartRequest, tree: Option<PathBuf>) -> Result<(RunnerHandle, Enforcement), StartError> {
+    fn start_blocking(&self, request: &StartRequest, tree: Option<PathBuf>, tools: &Selection) -> Result<(RunnerHandle, Enforcement), StartError> {
         let StartRequest { alloc, spec, attempt, files: _, lease: _, cancel: _, network } = request;
         let run_dir = self.run_dir(alloc.id, *attempt);
         let fresh = !run_dir.exists();
-        let started = prepare::prepare(request, &self.config, tree.as_deref()).and_then(|prepared| {
+        let started = prepare::prepare(request, &self.config, tree.as_deref(), tools).and_then(|prepared| {
             failpoint::hit("agent.prepared");
             let mut enforced =
                 self.enforcer.create(alloc.id, *attempt, &spec.resources, &prepared.denied_devices).map_err(StartError::retryable)?;
@@ -314,7 +321,7 @@ fn start_file(request: &StartRequest, prepared: &PreparedStart, group: Option<&C
 
 /// Removes the run's private directories.
 fn remove_private(run_dir: &Path) {
-    for part in [prepare::TMP, prepare::APP, prepare::ETC] {
+    for part in [prepare::TMP, prepare::APP, prepare::ETC, toolchains::IN_USE] {
         match fs::remove_dir_all(run_dir.join(part)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
                 tracing::warn!(run_dir = %run_dir.display(), part, %error, "failed to remove a private directory");
@@ -335,11 +342,15 @@ impl Driver for ProcessDriver {
         Box::pin(self.clone().start_run(request))
     }
     fn fetch(&self, spec: Arc<WorkloadSpec>) -> BoxFuture<'static, Result<(), StartError>> {
-        let artifacts = self.config.artifacts.clone();
+        let (artifacts, toolchains) = (self.config.artifacts.clone(), self.config.toolchains.clone());
         Box::pin(async move {
             let Some(digest) = spec.artifact else { return Ok(()) };
-            artifacts.tree(digest).await.map(drop).map_err(|e| StartError::step("fetch the artifact", e))
+            artifacts.tree(digest).await.map_err(|e| StartError::step("fetch the artifact", e))?;
+            toolchains.for_run(&spec).await.map(drop).map_err(|e| StartError::step("provide the toolchain", e))
         })
+    }
+    fn is_fetching_toolchain(&self, spec: &WorkloadSpec) -> bool {
+        self.config.toolchains.is_fetching(spec)
     }
     fn recover(&self, alloc: AllocId) -> BoxFuture<'static, Option<RecoveredRun>> {
         Box::pin(self.clone().recover_run(alloc))

@@ -24,10 +24,10 @@ use crate::driver::{StartError, StartRequest};
 use crate::isolation::DeviceNode;
 use crate::logs::retention;
 use crate::network::ports;
-use crate::node::toolchains;
 use crate::storage::artifacts::{Owner, copy_tree};
 use crate::storage::config_files::disk::{FileReader, RenderedFiles};
 use crate::storage::volumes;
+use crate::toolchains::Selection;
 
 /// A fully resolved start.
 #[derive(Debug, Clone, PartialEq)]
@@ -58,7 +58,7 @@ pub const ETC: &str = "etc";
 const USERS: &str = "users";
 
 /// Resolves a start and creates the run directory with its private tmp. `tree` is the unpacked artifact to copy.
-pub fn prepare(request: &StartRequest, config: &ProcessConfig, tree: Option<&Path>) -> Result<PreparedStart, StartError> {
+pub fn prepare(request: &StartRequest, config: &ProcessConfig, tree: Option<&Path>, tools: &Selection) -> Result<PreparedStart, StartError> {
     let StartRequest { alloc, spec, attempt, files, lease: _, cancel: _, network } = request;
     check_ports_free(alloc, spec)?;
     let ChosenUser { user, switch_user: switches_user, is_dynamic: uses_dynamic_user } = choose_user(request, config)?;
@@ -68,6 +68,8 @@ pub fn prepare(request: &StartRequest, config: &ProcessConfig, tree: Option<&Pat
         None => PathBuf::from(spec.dir.as_deref().unwrap_or("/")),
         Some(tree) => {
             let app = copy_artifact(request, config, tree, switches_user.then_some((user.uid, user.gid)))?;
+            let run_dir = alloc_dir(&config.allocs_dir, alloc.id).join(attempt.to_string());
+            tools.prepare_run(spec, &run_dir, &app).map_err(|e| StartError::step("provide the toolchain", e))?;
             spec.dir.as_deref().map_or_else(|| app.clone(), |subdir| app.join(subdir))
         }
     };
@@ -81,8 +83,7 @@ pub fn prepare(request: &StartRequest, config: &ProcessConfig, tree: Option<&Pat
     }
     let argv = spec.run.argv();
     // A built workload uses the same PATH as its build steps.
-    let base_path = environment::default_path();
-    let path = spec.build.as_ref().map_or_else(|| base_path.to_owned(), |plan| toolchains::path(plan, &dir, base_path));
+    let path = tools.path(spec.build.as_ref().map_or(&[][..], |plan| &plan.path), &dir, environment::default_path());
     let path = spec.env.get("PATH").cloned().unwrap_or(path);
     find_program(argv.first().map_or("", String::as_str), &dir, &path, &user).map_err(StartError::retryable)?;
 

@@ -3,6 +3,7 @@
 use optimus_common::BuildId;
 use optimus_common::api::v1::BuildPhase;
 use optimus_common::spec::WorkloadSpec;
+use optimus_common::spec::build::toolchains;
 
 use super::*;
 use crate::state::{BUILDS_KEPT, BUILDS_LIVE_MAX, Build, BuildOutputRecord, BuildStep, is_unbuilt, plan_digest};
@@ -96,7 +97,7 @@ impl Applier<'_> {
                 build.lost.push(node);
                 (build.step, build.reason) = (0, Some(Reason::Missing { what: why }));
             }
-            BuildStep::Succeed { node, artifact, image } if is_running_on(&build, node) => {
+            BuildStep::Succeed { node, artifact, image, tools: used } if is_running_on(&build, node) => {
                 let Some(row) = self.state.artifacts.get(&artifact) else {
                     return ApplyResult::Refused(CommandError::ArtifactNotStored(artifact));
                 };
@@ -105,7 +106,10 @@ impl Applier<'_> {
                 }
                 let facts = self.state.nodes.get(&node).map(|node| &node.facts);
                 let version = |tool: &optimus_common::spec::build::Tool| {
-                    let version = facts?.attributes.get(&format!("toolchain.{}", tool.name))?;
+                    let version = match used.is_empty() || !self.cluster_supports(toolchains::SINCE_VERSION) {
+                        true => facts?.attributes.get(&format!("toolchain.{}", tool.name))?,
+                        false => used.get(&tool.name)?,
+                    };
                     Some((tool.name.clone(), version.clone()))
                 };
                 let tools = build.plan.tools.iter().filter_map(version).collect();

@@ -122,7 +122,7 @@ impl PlacementBatch {
                     batch.buckets.push(values.clone());
                     (batch.buckets.len() - 1) as u32
                 });
-                let weight = constraint::affinity_weight(row.node, &spec.placement.affinity);
+                let weight = constraint::affinity_weight(row.node, &spec.placement.affinity) + constraint::toolchain_weight(row.node, spec);
                 batch.class_results[slot] =
                     Some(ClassResult { eligible: constraint::check_constraints(row.node, spec), affinity: weight, bucket });
             }

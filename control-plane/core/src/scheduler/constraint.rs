@@ -5,11 +5,15 @@ use std::sync::Arc;
 
 use optimus_common::protocol::PROTOCOL_ATTRIBUTE;
 use optimus_common::reason::InfeasibleReason;
+use optimus_common::spec::build::toolchains::{self, Availability, Requirement};
 use optimus_common::spec::placement::architecture;
 use optimus_common::spec::{Affinity, Attribute, Constraint, Driver, NodeField, Placement, WorkloadSpec};
 
 use super::report::Report;
 use crate::state::{DEFAULT_POOL, Node, Release, State, Workload};
+
+/// The affinity weight of a node that must download a toolchain before it can start a replica.
+const DOWNLOAD_WEIGHT: i32 = -50;
 
 /// Returns a node's value for an attribute.
 pub fn attribute_value<'n>(node: &'n Node, attribute: &Attribute) -> Option<Cow<'n, str>> {
@@ -82,10 +86,35 @@ pub(super) fn report_constraints(node: &Node, spec: &WorkloadSpec, report: &mut 
     }
     let built = spec.build.as_ref().and_then(|plan| plan.made.as_ref()).map_or(&[][..], |made| &made.needs);
     for rule in constraints.iter().chain(built).filter(|rule| !meets(node, rule)) {
-        let found = attribute_value(node, &rule.attribute).map(Cow::into_owned);
-        report(InfeasibleReason::Constraint { rule: rule.to_string(), found })?;
+        let required = toolchains::required_tool(rule).and_then(|tool| Requirement::for_run(spec).into_iter().find(|r| r.tool == tool));
+        let (rule, found) = match required {
+            Some(required) if required.availability(&node.facts.attributes) != Availability::Missing => continue,
+            Some(required) => (describe_missing_tool(node, rule, &required.tool), installed_versions(node, &required.tool)),
+            None => (rule.to_string(), attribute_value(node, &rule.attribute).map(Cow::into_owned)),
+        };
+        report(InfeasibleReason::Constraint { rule, found })?;
     }
     Ok(())
+}
+
+/// Describes an unmet toolchain constraint, and mentions mise if the node's agent could use it.
+fn describe_missing_tool(node: &Node, rule: &Constraint, tool: &str) -> String {
+    match toolchains::FETCHABLE.contains(&tool) && node.facts.attributes.contains_key(PROTOCOL_ATTRIBUTE) {
+        true => format!("{rule} (install it, or mise to download it: {})", toolchains::MISE_INSTALL_URL),
+        false => rule.to_string(),
+    }
+}
+
+/// Returns a node's versions of a tool, for messages.
+pub(crate) fn installed_versions(node: &Node, tool: &str) -> Option<String> {
+    let attributes = &node.facts.attributes;
+    attributes.get(&toolchains::versions_attribute(tool)).or_else(|| attributes.get(&format!("toolchain.{tool}"))).cloned()
+}
+
+/// Returns the weight that makes a node with the spec's toolchains preferable to one that must download them.
+pub(crate) fn toolchain_weight(node: &Node, spec: &WorkloadSpec) -> i32 {
+    let must_download = Requirement::for_run(spec).iter().any(|tool| tool.availability(&node.facts.attributes) == Availability::Fetchable);
+    if must_download { DOWNLOAD_WEIGHT } else { 0 }
 }
 
 /// Returns a feature of the spec that an agent without a proxy would ignore.

@@ -37,5 +37,5 @@ pub use score::Score;
 pub use view::{NodeEvaluation, PlacementRequest, SchedulerView};
 
 pub(crate) use conditions::{avoids_node_faults, check_conditions, check_disk, is_node_fault};
-pub(crate) use constraint::affinity_weight;
+pub(crate) use constraint::{affinity_weight, installed_versions};
 pub(crate) use fit::capacity;

@@ -105,6 +105,9 @@ pub enum BuildStep {
         node: NodeId,
         artifact: Digest,
         image: Option<String>,
+        /// The versions of the tools that the steps used. If empty, they are the node's default versions.
+        #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+        tools: BTreeMap<String, String>,
     },
     Fail {
         reason: Reason,

@@ -2,10 +2,12 @@
 
 use optimus_common::api::v1::BuildPhase;
 use optimus_common::artifact::Digest;
+use optimus_common::protocol::{BuildProduct, PROTOCOL_ATTRIBUTE};
+use optimus_common::spec::build::toolchains::FETCHES_ATTRIBUTE;
 use optimus_common::spec::build::{AtRun, BuildPlan, Tool};
 
 use super::*;
-use crate::builds::{NO_ELIGIBLE_NODE_TIMEOUT, TRIES_MAX, decide};
+use crate::builds::{NO_ELIGIBLE_NODE_TIMEOUT, TRIES_MAX, decide, success_step};
 use crate::state::{ArtifactChange, Build, BuildStep};
 
 const SOURCE: Digest = Digest([1; 32]);
@@ -78,7 +80,7 @@ fn deployment_waits_for_build_and_reuses_its_output() {
     assert!(shown.reason.unwrap().message.starts_with("building on host-"), "the deployment's reason must show the build");
 
     let (id, node) = (build.id, *node);
-    world.apply(Command::Build { id, step: BuildStep::Succeed { node, artifact: BUILD_OUTPUT, image: None } });
+    world.apply(Command::Build { id, step: BuildStep::Succeed { node, artifact: BUILD_OUTPUT, image: None, tools: BTreeMap::new() } });
     world.run(5);
     for name in ["web", "worker"] {
         assert_eq!((world.newest(name).phase, world.ready(name)), (DeploymentPhase::Succeeded, 3), "{name}");
@@ -110,7 +112,10 @@ fn lost_build_is_retried_a_limited_number_of_times() {
     assert_ne!(first, second);
     // The first node's result arrives too late.
     let id = world.newest_build().id;
-    world.apply(Command::Build { id, step: BuildStep::Succeed { node: first, artifact: BUILD_OUTPUT, image: None } });
+    world.apply(Command::Build {
+        id,
+        step: BuildStep::Succeed { node: first, artifact: BUILD_OUTPUT, image: None, tools: BTreeMap::new() },
+    });
     assert_eq!(world.newest_build().phase, BuildPhase::Working);
     for _ in 1..TRIES_MAX {
         world.apply(Command::Build { id, step: BuildStep::Lose { node: second, why: "the disk is full".into() } });
@@ -174,7 +179,7 @@ fn unschedulable_build_names_missing_tools() {
     let why = world.newest_build().reason.unwrap().to_string();
     assert!(
         why.contains(
-            "host-0: constraint toolchain.node version >= 20 not met: the node has no such attribute; install node >= 20 on a node"
+            "host-0: constraint toolchain.node version >= 20 not met: the node has no such attribute; install node >= 20 on a node, or install mise"
         ),
         "{why}"
     );
@@ -209,4 +214,66 @@ fn failed_first_build_is_reported_in_the_status() {
     assert!(shown.reason.unwrap().message.contains("step 1 failed"));
     let status = view::status(&world.state, Some(1), 1, 1, &view::SummaryCache::default(), |_| true).unwrap();
     assert!(status.summary.ends_with("web has not started because its build failed"), "{}", status.summary);
+}
+
+fn facts_with(n: u128, attributes: &[(&str, &str)]) -> NodeFingerprint {
+    let attributes = attributes.iter().map(|(name, value)| (name.to_string(), value.to_string())).collect();
+    let drivers = vec!["process".into(), "container".into()];
+    NodeFingerprint { attributes, drivers, arch: "x86_64".into(), ..facts(&format!("host-{n}")) }
+}
+
+fn set_attributes(world: &mut World, n: u128, attributes: &[(&str, &str)]) {
+    world.apply(Command::NodeUp { node: NodeId(id(100 + n)), facts: facts_with(n, attributes) });
+}
+
+#[test]
+fn node_with_a_side_by_side_version_is_preferred_and_the_version_is_recorded() {
+    let mut world = world(3);
+    set_attributes(&mut world, 0, &[("toolchain.node", "18.0.0")]);
+    set_attributes(&mut world, 1, &[(FETCHES_ATTRIBUTE, "go,node")]);
+    set_attributes(&mut world, 2, &[("toolchain.node", "18.0.0"), ("toolchain.node.versions", "22.3.0,18.0.0")]);
+    world.deploy("web", unbuilt_spec(SOURCE));
+    let (node, build) = world.schedule_builds().remove(0);
+    assert_eq!(node, NodeId(id(102)));
+
+    let tools = BTreeMap::from([("node".to_owned(), "22.3.0".to_owned())]);
+    let step = success_step(&world.state, node, BuildProduct { artifact: BUILD_OUTPUT, image: None, tools: tools.clone() });
+    world.apply(Command::Build { id: build.id, step });
+    assert_eq!(world.newest_build().made.unwrap().tools, tools);
+    let spec = &world.state.release(&key("web"), 1).unwrap().spec;
+    let fits = [100, 101, 102].map(|n| crate::scheduler::check_constraints(&world.state.nodes[&NodeId(id(n))], spec).is_ok());
+    assert_eq!(fits, [false, true, true]);
+}
+
+#[test]
+fn only_uploaded_sources_are_placed_on_nodes_that_must_download_their_runtime() {
+    let mut world = world(1);
+    set_attributes(&mut world, 0, &[(FETCHES_ATTRIBUTE, "node")]);
+    let mut spec = spec();
+    spec.placement.constraints = vec!["toolchain.node version >= 22".parse().unwrap()];
+    let fits = |spec: &WorkloadSpec| crate::scheduler::check_constraints(&world.state.nodes[&NodeId(id(100))], spec).is_ok();
+    assert!(!fits(&spec));
+    assert!(fits(&WorkloadSpec { artifact: Some(SOURCE), ..spec }));
+}
+
+#[test]
+fn extended_toolchain_attributes_need_cluster_version_6() {
+    let facts = facts_with(0, &[("toolchain.node", "18.0.0"), ("toolchain.node.versions", "22.3.0"), (FETCHES_ATTRIBUTE, "node")]);
+    assert_eq!(facts.clone().at_version(5).attributes.into_keys().collect::<Vec<_>>(), ["toolchain.node"]);
+    assert_eq!(facts.at_version(6).attributes.len(), 3);
+}
+
+#[test]
+fn image_build_with_arguments_skips_older_agents() {
+    let mut world = world(2);
+    set_attributes(&mut world, 0, &[("toolchain.dockerd", "26.1.0")]);
+    let env = BTreeMap::from([("VERSION".to_owned(), "1".to_owned())]);
+    let plan = BuildPlan { dockerfile: Some("Dockerfile".into()), env, ..BuildPlan::default() };
+    world.deploy("web", WorkloadSpec { artifact: Some(SOURCE), build: Some(plan), ..spec() });
+    assert!(world.schedule_builds().is_empty());
+    let why = world.newest_build().reason.unwrap().to_string();
+    assert!(why.contains("required by `build.target` and `build.args`"), "{why}");
+
+    set_attributes(&mut world, 1, &[("toolchain.dockerd", "26.1.0"), (PROTOCOL_ATTRIBUTE, "8")]);
+    assert_eq!(world.schedule_builds()[0].0, NodeId(id(101)));
 }

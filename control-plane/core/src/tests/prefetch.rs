@@ -42,7 +42,7 @@ fn old_replicas_run_until_prefetch_completes() {
         let prefetches = world.prefetches.clone();
         let shown = view::deployment(&world.state, &world.deployment("web"));
         assert_eq!((world.ready("web"), prefetches.len(), shown.phase), (2, 2, DeploymentPhase::Preparing));
-        assert_eq!(shown.reason.unwrap().message, "downloading the image or artifact");
+        assert_eq!(shown.reason.unwrap().message, "downloading the image, artifact or toolchain");
         assert!(world.replicas("web").iter().all(|a| a.release == 1));
         assert!(!world.reconcile(), "waiting for a prefetch must not produce a plan");
 

@@ -2,6 +2,7 @@
 //! need other toolchains are in [`languages`].
 
 mod languages;
+mod toolchains;
 
 use std::fs;
 use std::io::{Read as _, Write as _};

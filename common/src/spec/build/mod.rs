@@ -1,9 +1,9 @@
 //! Build plans, which turn a source directory into an artifact. A plan is the contract between its author (language
 //! detection, or a user in `optimus.toml`) and its executor (a node's agent).
 //!
-//! A plan is self-contained, and the executor has no language-specific logic. A build proceeds as follows:
+//! A plan is self-contained: the executor adds no steps of its own. A build proceeds as follows:
 //!
-//! 1. A node is chosen that has every program in `tools` (see [`Tool::constraint`]).
+//! 1. A node is chosen that has, or can download, every program in `tools` (see [`toolchains`]).
 //! 2. The source (the spec's `artifact`; the steps run in its `dir`) is unpacked into an empty directory, and `caches`
 //!    are put in place. Caches are directories, never mounts, because a step may delete them.
 //! 3. The `steps` run in order in that directory as an unprivileged user, with `env`, and with `HOME` and `TMPDIR` set
@@ -12,11 +12,13 @@
 //! 4. The resulting directory, minus `leave_out`, is the artifact. It may run at a different path, so a shebang that
 //!    points inside the directory (`#!/build/1/.venv/bin/python`) is rewritten to find the interpreter relative to the
 //!    script.
-//! 5. The artifact runs in its own directory, with the same `PATH` as the steps, on nodes that have the tools needed at
-//!    runtime (see [`Tool::run_constraint`]).
+//! 5. The artifact runs in its own directory, with the same `PATH` as the steps, on nodes that provide the tools needed at
+//!    runtime (see [`Tool::run_constraint`]). A Python virtual environment in `path` is linked to that node's interpreter.
 //!
 //! An artifact can be reused for the same source, plan and tool versions. The command to start, its port, health checks
 //! and environment are in the workload's spec, not in the plan.
+
+pub mod toolchains;
 
 use std::collections::BTreeMap;
 

@@ -1,0 +1,71 @@
+//! The toolchain versions that one build or run uses.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::{fs, io};
+
+use optimus_common::spec::WorkloadSpec;
+
+use super::cache::{Entry, IN_USE, create_public_dir};
+use super::{DEFAULT_PATH, Toolchain, probe, venv};
+
+/// The chosen toolchains. Downloaded ones are not evicted while this value exists.
+#[derive(Debug, Default)]
+pub struct Selection {
+    pub(super) tools: BTreeMap<String, Toolchain>,
+    /// The directories that put the tools first in `PATH`.
+    dirs: Vec<PathBuf>,
+    pub(super) downloaded: Vec<Arc<Entry>>,
+}
+
+impl Selection {
+    /// Adds a tool. `links` is where a directory of symlinks is created if the tool needs one.
+    pub(super) fn add(&mut self, tool: &str, toolchain: Toolchain, links: &Path) -> io::Result<()> {
+        let (dir, name) = (toolchain.program.parent().unwrap_or(Path::new("/")), probe::program_of(tool).unwrap_or(tool));
+        // Moving a system directory forward would also promote unrelated programs.
+        let is_system_dir = std::env::split_paths(DEFAULT_PATH).any(|entry| entry == dir);
+        if !toolchain.is_default && (is_system_dir || !toolchain.program.ends_with(name)) {
+            let dir = links.join(toolchain.program.to_string_lossy().replace('/', "_"));
+            create_public_dir(&dir)?;
+            for name in [name, tool] {
+                match std::os::unix::fs::symlink(&toolchain.program, dir.join(name)) {
+                    Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
+                    _ => {}
+                }
+            }
+            self.dirs.insert(0, dir);
+        } else if !is_system_dir {
+            // The directory of a default version may also hold the default version of another tool.
+            self.dirs.insert(if toolchain.is_default { self.dirs.len() } else { 0 }, dir.to_owned());
+        }
+        self.tools.insert(tool.to_owned(), toolchain);
+        Ok(())
+    }
+
+    /// Returns `PATH`: the directories `own` of the source in `dir`, then the tools, then `usual`.
+    pub fn path(&self, own: &[String], dir: &Path, usual: &str) -> String {
+        let first = own.iter().map(|relative| dir.join(relative)).chain(self.dirs.iter().cloned());
+        first.map(|dir| dir.display().to_string()).chain([usual.to_owned()]).collect::<Vec<_>>().join(":")
+    }
+
+    pub fn versions(&self) -> BTreeMap<String, String> {
+        self.tools.iter().map(|(name, tool)| (name.clone(), tool.version.clone())).collect()
+    }
+
+    /// Returns the part of a build cache's key that identifies the tools. It includes their paths, which caches record.
+    pub fn cache_key(&self) -> String {
+        self.tools.iter().map(|(name, tool)| format!("{name} {} {}\n", tool.version, tool.program.display())).collect()
+    }
+
+    /// Protects the tools from eviction while the run exists, and adapts its copy of the artifact in `app`. Blocking.
+    pub fn prepare_run(&self, spec: &WorkloadSpec, run_dir: &Path, app: &Path) -> io::Result<()> {
+        for entry in &self.downloaded {
+            fs::create_dir_all(run_dir.join(IN_USE))?;
+            fs::write(run_dir.join(IN_USE).join(entry.name()), "")?;
+        }
+        let (Some(plan), Some(python)) = (&spec.build, self.tools.get("python")) else { return Ok(()) };
+        let dir = Path::new(spec.dir.as_deref().unwrap_or_default());
+        plan.path.iter().try_for_each(|bin| venv::relink(app, &dir.join(bin), &python.program))
+    }
+}
