@@ -42,11 +42,11 @@ use crate::node;
 use crate::node::conditions::{self, Conditions};
 use crate::node::devices::Devices;
 use crate::node::fingerprint::{self, ConfiguredFacts};
-use crate::toolchains::Toolchains;
 use crate::proxy::{Proxy, ProxyConfig, RunNetworks};
 use crate::runtime::Runtime;
 use crate::storage::artifacts::Artifacts;
 use crate::storage::config_files::ConfigFileRenderer;
+use crate::toolchains::Toolchains;
 
 /// Maximum time a detaching agent waits for its own tasks. A start in progress is allowed to finish.
 const DETACH_DEADLINE: Duration = Duration::from_secs(35);

@@ -61,7 +61,8 @@ async fn main() -> Result<()> {
 
     // Every process of this user counts as the workload `client`, which may connect to the services.
     let network = RunNetwork::Host { dedicated_uid: Some(rustix::process::geteuid().as_raw()), procs_file: None };
-    let run = Run { alloc: AllocId(Uuid::now_v7()), workload: workload("client")?, pid: std::process::id(), network, ports: vec![], bind: None };
+    let run =
+        Run { alloc: AllocId(Uuid::now_v7()), workload: workload("client")?, pid: std::process::id(), network, ports: vec![], bind: None };
     client.attach(run).await?;
     let address = control::service_address(subnet, 2);
     let facts = client.set_addresses(vec![(address, workload("app-0")?)]).await?.facts;

@@ -53,7 +53,13 @@ pub enum JoinError {
 
 /// Like [`join_or_open`], but also looks for servers at the `host:port` addresses in `servers`. A node that has already
 /// joined stores those and the token's addresses, so that it can follow servers that have moved.
-pub async fn join_or_update(token: Option<&str>, servers: &[String], name: &str, data_dir: &Path, env: &Env) -> Result<AgentIdentity, JoinError> {
+pub async fn join_or_update(
+    token: Option<&str>,
+    servers: &[String],
+    name: &str,
+    data_dir: &Path,
+    env: &Env,
+) -> Result<AgentIdentity, JoinError> {
     let token = token.map(JoinToken::decode).transpose()?;
     let from_token = token.iter().flat_map(|token| &token.servers).filter(|address| !servers.contains(address));
     let addresses: Vec<String> = servers.iter().chain(from_token).cloned().collect();

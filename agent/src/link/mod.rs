@@ -261,7 +261,11 @@ impl SessionEndLogger {
                 tracing::error!(server, code, reason = text, "the control plane rejected this node; running workloads are not affected");
             }
             SessionEnd::Refused { .. } | SessionEnd::Failed { .. } => {
-                tracing::warn!(server, reason = text, "failed to connect to the control plane; retrying (if the servers have moved, pass --server)")
+                tracing::warn!(
+                    server,
+                    reason = text,
+                    "failed to connect to the control plane; retrying (if the servers have moved, pass --server)"
+                )
             }
             SessionEnd::Lost { .. } => tracing::warn!(server, reason = text, "lost the connection to the control plane; reconnecting"),
             SessionEnd::Renewed => {}

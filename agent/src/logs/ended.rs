@@ -112,7 +112,11 @@ mod tests {
                 sizes.iter().enumerate().map(|(age, size)| (PathBuf::from(format!("{name}{age}")), *size)).collect()
             };
             let workloads = vec![logs("a", &[40, 40, 40]), logs("b", &[1])];
-            let dirs = over_budget(workloads, Budget { allocs: 9, size: Bytes(workload_size) }, Budget { allocs: node_allocs, size: Bytes(node_size) });
+            let dirs = over_budget(
+                workloads,
+                Budget { allocs: 9, size: Bytes(workload_size) },
+                Budget { allocs: node_allocs, size: Bytes(node_size) },
+            );
             dirs.iter().map(|dir| dir.display().to_string()).collect::<Vec<_>>().join(" ")
         };
         assert_eq!(deleted(120, 4, 121), "");

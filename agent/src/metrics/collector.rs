@@ -179,7 +179,11 @@ impl State {
                     continue;
                 }
             };
-            let fds = if count_files || sampled.previous.is_none() { sampled.sampler.fds(&mut self.buffer) } else { sampled.previous.and_then(|b| b.stats.fds) };
+            let fds = if count_files || sampled.previous.is_none() {
+                sampled.sampler.fds(&mut self.buffer)
+            } else {
+                sampled.previous.and_then(|b| b.stats.fds)
+            };
             let reading = Reading { at, mono, stats: ResourceStats { fds, ..read } };
             self.history.append(Subject::Alloc(*id), rates::row(sampled.previous.as_ref(), &reading));
             sampled.previous = Some(reading);

@@ -90,7 +90,8 @@ mod tests {
     #[test]
     fn section_is_parsed_and_bad_values_are_named() {
         let parse = |text: &str| toml::from_str::<ContainerSection>(text);
-        let section = parse("bind = \"node\"\ncapabilities = [\"cap_net_admin\"]\nregistries.\"gcr.io\" = { helper = \"gcloud\" }").unwrap();
+        let section =
+            parse("bind = \"node\"\ncapabilities = [\"cap_net_admin\"]\nregistries.\"gcr.io\" = { helper = \"gcloud\" }").unwrap();
         assert_eq!((section.bind, &section.registries["gcr.io"]), (Some(BindAddress::Node), &RegistryAuth::Helper("gcloud".into())));
         assert_eq!(["NET_ADMIN", "CHOWN", "SYS_ADMIN", "ALL"].map(|name| section.allows_capability(name)), [true, true, false, false]);
         assert!(parse("capabilities = [\"ALL\"]").unwrap().allows_capability("SYS_ADMIN"));

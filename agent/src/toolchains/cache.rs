@@ -107,7 +107,10 @@ impl Cache {
             }
         }
         if total > self.size_max.0 {
-            return Err(format!("it does not fit beside the toolchains in use; raise `toolchains.cache_size` ({}) in node.toml", self.size_max));
+            return Err(format!(
+                "it does not fit beside the toolchains in use; raise `toolchains.cache_size` ({}) in node.toml",
+                self.size_max
+            ));
         }
         entries.retain(|entry| !evicted.contains(&entry.name()));
         drop(entries);
@@ -134,7 +137,9 @@ fn children(dir: &Path) -> impl Iterator<Item = PathBuf> + use<> {
 /// Deletes a directory, if it exists.
 pub fn remove(dir: &Path) {
     match fs::remove_dir_all(dir) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => tracing::warn!(dir = %dir.display(), %error, "failed to delete a directory"),
+        Err(error) if error.kind() != io::ErrorKind::NotFound => {
+            tracing::warn!(dir = %dir.display(), %error, "failed to delete a directory")
+        }
         _ => {}
     }
 }

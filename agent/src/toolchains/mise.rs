@@ -3,10 +3,10 @@
 //! mise runs as an unprivileged user, in an empty home directory and with its configuration files disabled. Its only
 //! inputs from a project are a known tool's name and a version number that mise itself has listed.
 
+use std::io;
 use std::os::unix::fs::chown;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
-use std::io;
 
 use optimus_common::spec::build::toolchains::Requirement;
 use rustix::process::{Pid, Signal};
@@ -78,7 +78,10 @@ impl Mise<'_> {
             return Ok(usual);
         }
         let dirs = self.run(&["bin-paths", &release], data).await?;
-        dirs.lines().map(|dir| Path::new(dir).join(program)).find(is_installed).ok_or_else(|| format!("{release} has no program `{program}`"))
+        dirs.lines()
+            .map(|dir| Path::new(dir).join(program))
+            .find(is_installed)
+            .ok_or_else(|| format!("{release} has no program `{program}`"))
     }
 
     /// Runs mise and returns its standard output. Dropping the future kills mise and its children.

@@ -196,7 +196,8 @@ impl Toolchains {
             }
             let must_include: Vec<&str> = unmet.iter().filter(|(_, runtime)| *runtime == required.tool).map(|(tool, _)| *tool).collect();
             let is_complete = |toolchain: &Toolchain| {
-                must_include.is_empty() || (!toolchain.is_default && must_include.iter().all(|tool| toolchain.program.with_file_name(tool).exists()))
+                must_include.is_empty()
+                    || (!toolchain.is_default && must_include.iter().all(|tool| toolchain.program.with_file_name(tool).exists()))
             };
             let (toolchain, entry) = match self.best(required, is_complete) {
                 Some(found) => found,
@@ -225,7 +226,9 @@ impl Toolchains {
     /// Returns the best acceptable version on this node: the preferred one, else the default, else the highest.
     fn best(&self, required: &Requirement, is_usable: impl Fn(&Toolchain) -> bool) -> Option<(Toolchain, Option<Arc<Entry>>)> {
         let usable = self.versions_of(&required.tool).into_iter().filter(|(tool, _)| required.accepts(&tool.version) && is_usable(tool));
-        usable.max_by_key(|(tool, _)| (required.preferred.as_ref() == Some(&tool.version), tool.is_default, probe::version_parts(&tool.version)))
+        usable.max_by_key(|(tool, _)| {
+            (required.preferred.as_ref() == Some(&tool.version), tool.is_default, probe::version_parts(&tool.version))
+        })
     }
 }
 

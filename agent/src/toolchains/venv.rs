@@ -41,7 +41,8 @@ pub fn relink(root: &Path, bin: &Path, python: &Path) -> io::Result<()> {
         return Ok(());
     }
     let home = python.parent().unwrap_or(&python).display();
-    let is_path = |line: &&str| line.split_once('=').is_some_and(|(key, _)| matches!(key.trim(), "home" | "executable" | "base-executable"));
+    let is_path =
+        |line: &&str| line.split_once('=').is_some_and(|(key, _)| matches!(key.trim(), "home" | "executable" | "base-executable"));
     let text = text.lines().filter(|line| !is_path(line)).fold(format!("home = {home}\n"), |text, line| text + line + "\n");
     // The file is replaced, because it may be a hard link into a cache.
     let path = path_of(&venv).join(CONFIG);

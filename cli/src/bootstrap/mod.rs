@@ -42,7 +42,9 @@ impl Options {
         }
         let cannot_join = || {
             let dir = config.data_dir.display();
-            anyhow!("{dir} holds no cluster, and --join-only forbids creating one; restore the data, pass a join token, or list another server in --join-via")
+            anyhow!(
+                "{dir} holds no cluster, and --join-only forbids creating one; restore the data, pass a join token, or list another server in --join-via"
+            )
         };
         if self.join_via.is_empty() {
             return if self.join_only { Err(cannot_join()) } else { Ok(()) };

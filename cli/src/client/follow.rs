@@ -145,7 +145,7 @@ fn resume_hint(states: &BTreeMap<DeploymentId, Progress>) -> String {
 
 fn unfinished(states: &BTreeMap<DeploymentId, Progress>) -> String {
     let headlines: Vec<String> =
-        states.values().filter(|progress| !progress.deployment.phase.is_final()).map(|progress| headline(&progress.deployment)).collect();
+        states.values().filter(|progress| !progress.deployment.phase.is_final()).map(Progress::status_line).collect();
     headlines.join("; ")
 }
 

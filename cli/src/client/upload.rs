@@ -35,6 +35,8 @@ pub struct SourceDirs {
     pub base: PathBuf,
     /// The build source of each workload.
     pub built: BTreeMap<Name, BuildSource>,
+    /// The secrets that a Compose file refers to, with the values that were found in these directories.
+    pub secrets: BTreeMap<String, optimus_import::ImportedSecret>,
 }
 
 /// Uploads the sources that the workloads run from or are built from, and records the artifacts in `spec`.
@@ -42,7 +44,7 @@ pub struct SourceDirs {
 /// # Errors
 /// Fails if a directory cannot be packed or the cluster rejects it.
 pub async fn upload_sources(session: &Session, spec: &mut ProjectSpec, sources: &SourceDirs) -> Result<(), Failure> {
-    let SourceDirs { base, built } = sources;
+    let SourceDirs { base, built, secrets: _ } = sources;
     let mut images: BTreeMap<&Path, Digest> = BTreeMap::new();
     for (name, workload) in &mut spec.workloads {
         let builds_image = workload.build.as_ref().is_some_and(|plan| plan.dockerfile.is_some()) && workload.artifact.is_none();

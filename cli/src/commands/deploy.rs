@@ -164,12 +164,22 @@ async fn build_request_from_source(
         terminal.note(&format!(
             "no optimus.toml: detected {title}{evidence}; run `optimus init` to save these settings (add --explain for details)"
         ));
+        for note in &found.notes {
+            terminal.note(&format!("note: {note}"));
+        }
     }
     for warning in &parsed.warnings {
         terminal.note(&format!("{} {warning}", terminal.stderr_paint().busy("warning:")));
     }
     Ok((
-        DeployRequest { spec: parsed.spec, source: Some(source.text.clone()), if_revision: None, if_plan: None, unsaid: parsed.inherited, file: Some(source.identity()) },
+        DeployRequest {
+            spec: parsed.spec,
+            source: Some(source.text.clone()),
+            if_revision: None,
+            if_plan: None,
+            unsaid: parsed.inherited,
+            file: Some(source.identity()),
+        },
         SourceDirs { base: source.base_dir.clone(), built: parsed.sources, secrets: source.secrets.clone() },
     ))
 }

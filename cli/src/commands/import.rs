@@ -113,7 +113,8 @@ pub fn run(args: &Args, terminal: &Terminal) -> Result<(), Failure> {
         terminal.note("secrets to set before you deploy, with `optimus secret set NAME` or `optimus secret import FILE`:");
         for (name, secret) in &imported.secrets {
             let origin = escape_control(&secret.origin);
-            let source = if secret.value.is_some() { format!("its value is in {origin}") } else { format!("no value was found for {origin}") };
+            let source =
+                if secret.value.is_some() { format!("its value is in {origin}") } else { format!("no value was found for {origin}") };
             terminal.note(&format!("  {}: {source}", terminal.stderr_paint().bold(name)));
         }
     }

@@ -154,7 +154,8 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
             let warning = format!("This will permanently delete secret {name} and all its versions.{rollbacks}");
             confirm_if_interactive(&terminal, *yes, &warning)?;
             let query = if *force { vec![("force", "true".to_owned())] } else { vec![] };
-            let response = session.client.delete_query::<RemoveResponse>(&path, &query, &format!("cannot remove secret {name}")).await?.value;
+            let response =
+                session.client.delete_query::<RemoveResponse>(&path, &query, &format!("cannot remove secret {name}")).await?.value;
             if terminal.json {
                 terminal.json_document(&response)?;
                 return Ok(());

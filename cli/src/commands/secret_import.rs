@@ -25,9 +25,9 @@ pub async fn run(session: &Session, file: &Path, restart: bool) -> Result<(), Fa
         return Err(Failure::usage("cannot determine the project and environment of the secrets")
             .hint("pass --project and --env, or run this in the project's directory"));
     };
-    let secrets = read(file).and_then(|bytes| validate(&bytes)).map_err(|cause| {
-        Failure::usage(format!("cannot import {}; no secret was set", file.display())).because(escape_control(&cause))
-    })?;
+    let secrets = read(file)
+        .and_then(|bytes| validate(&bytes))
+        .map_err(|cause| Failure::usage(format!("cannot import {}; no secret was set", file.display())).because(escape_control(&cause)))?;
     let base = format!("/v1/projects/{project}/envs/{environment}/secrets");
     let mut responses = Vec::new();
     for (name, value) in &secrets {

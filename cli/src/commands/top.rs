@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use optimus_common::AllocId;
 use optimus_common::api::usage::{UsageList, UsageRow};
 use optimus_common::api::v1::Allocation;
-use optimus_common::AllocId;
 
-use crate::client::{Session, rollouts, target};
 use crate::client::short_id::NodeArg;
+use crate::client::{Session, rollouts, target};
 use crate::flags::{GlobalArgs, ScopeArgs};
 use crate::ui::error::Failure;
 use crate::ui::output::{Terminal, format_age, pluralize};

@@ -16,7 +16,7 @@ pub const EXAMPLES: &str = "Examples:
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// Directory with an optimus.toml, or a project file
+    /// Project directory, project file or Compose file
     #[arg(value_name = "FILE|DIR", default_value = ".")]
     path: PathBuf,
     /// Validate only this environment

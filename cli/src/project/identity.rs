@@ -37,7 +37,8 @@ fn identity_of(file: &Path) -> String {
 fn origin_name(root: &Path) -> Option<String> {
     let config = String::from_utf8(optimus_host::files::read_bounded(&root.join(".git/config"), GIT_CONFIG_MAX).ok()?).ok()?;
     let section = config.lines().map(str::trim).skip_while(|line| *line != "[remote \"origin\"]").skip(1);
-    let url = section.take_while(|line| !line.starts_with('[')).find_map(|line| line.strip_prefix("url")?.trim_start().strip_prefix('='))?;
+    let url =
+        section.take_while(|line| !line.starts_with('[')).find_map(|line| line.strip_prefix("url")?.trim_start().strip_prefix('='))?;
     Some(url.trim().trim_end_matches('/').rsplit(['/', ':']).next()?.trim_end_matches(".git").to_owned())
 }
 

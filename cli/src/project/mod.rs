@@ -48,7 +48,15 @@ pub struct ProjectFile {
 impl ProjectFile {
     /// Creates a project file from text in memory.
     pub fn new(display: String, text: String, base_dir: PathBuf) -> Self {
-        ProjectFile { display_name: display, text, base_dir, detected: None, containers: true, secrets: BTreeMap::new(), warnings: Vec::new() }
+        ProjectFile {
+            display_name: display,
+            text,
+            base_dir,
+            detected: None,
+            containers: true,
+            secrets: BTreeMap::new(),
+            warnings: Vec::new(),
+        }
     }
 
     /// Reads the file at `path`, or the `optimus.toml` in that directory. If the directory has none but holds a
@@ -148,7 +156,7 @@ impl ProjectFile {
         for (name, source) in &parsed.sources {
             let Some(spec) = parsed.spec.workloads.get_mut(name).filter(|_| source.detect) else { continue };
             let language = spec.build.as_ref().and_then(|plan| plan.language.clone());
-            match detect::detect(&Directory(source.dir.clone()), &Options { language, containers: self.containers }) {
+            match detect::detect_build(&Directory(source.dir.clone()), &Options { language, containers: self.containers }, source) {
                 Ok(found) => detect::complete(spec, source, found),
                 Err(_) if source.has_explicit_steps() => {}
                 Err(error) => {

@@ -84,8 +84,14 @@ impl SourceAnalyzer for UploadedSourceReader {
             attach_artifact(workload, built, digest)
                 .map_err(|cause| unreadable(format!("{name}: {cause}"), "run `optimus deploy` in the directory instead"))?;
         }
-        let request =
-            DeployRequest { spec: project, source: Some(text.clone()), if_revision: None, if_plan: None, unsaid: inherited_fields };
+        let request = DeployRequest {
+            spec: project,
+            source: Some(text.clone()),
+            if_revision: None,
+            if_plan: None,
+            file: None,
+            unsaid: inherited_fields,
+        };
         Ok(ReadFileResponse { request, warnings, source: Some(text), found })
     }
 }
@@ -100,7 +106,7 @@ fn detect_builds(
         let Some(workload) = parsed.spec.workloads.get_mut(name).filter(|_| source.detect) else { continue };
         let language = workload.build.as_ref().and_then(|plan| plan.language.clone());
         let subdir = source.dir.strip_prefix(BASE).ok().and_then(Path::to_str).unwrap_or_default().to_owned();
-        match detect::detect(&UploadedDir { files, prefix: subdir }, &Options { language, containers }) {
+        match detect::detect_build(&UploadedDir { files, prefix: subdir }, &Options { language, containers }, source) {
             Ok(found) => detect::complete(workload, source, found),
             Err(_) if source.has_explicit_steps() => {}
             Err(error) => return Err(unreadable(format!("cannot detect how to build {name}: {}", error.message), error.hint)),

@@ -44,8 +44,14 @@ fn api(
         ("GET", path) if path.ends_with("/allocations") => Reply::json(page(replicas_at(poll_count.load(Ordering::SeqCst)))),
         ("GET", path) if path.ends_with("/logs") => {
             let record = |text: &str| {
-                serde_json::to_string(&LogRecord { at: Timestamp(1), copy: "web-0".into(), stream: "stderr".into(), text: text.into(), allocation: None })
-                    .unwrap()
+                serde_json::to_string(&LogRecord {
+                    at: Timestamp(1),
+                    copy: "web-0".into(),
+                    stream: "stderr".into(),
+                    text: text.into(),
+                    allocation: None,
+                })
+                .unwrap()
             };
             Reply::lines(&[&record("reading the settings"), &record("fatal: no database")])
         }

@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod commands;
+mod compose;
 mod confirmation;
 mod deploy;
 mod diagnostics;

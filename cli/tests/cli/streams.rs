@@ -12,7 +12,13 @@ use crate::fake::{FakeApi, RecordedRequest, Reply};
 use crate::harness::*;
 
 fn record(at: u64, replica: &str, text: &str) -> String {
-    let record = LogRecord { at: Timestamp(1_700_000_000_000 + at), copy: replica.into(), stream: "stdout".into(), text: text.into(), allocation: None };
+    let record = LogRecord {
+        at: Timestamp(1_700_000_000_000 + at),
+        copy: replica.into(),
+        stream: "stdout".into(),
+        text: text.into(),
+        allocation: None,
+    };
     serde_json::to_string(&record).unwrap()
 }
 

@@ -14,7 +14,6 @@ pub mod text;
 use std::path::Path;
 
 pub use model::{ImportWarning, Imported, ImportedSecret, ImportedWorkload};
-use model::{sanitize_name, scalar, set_ports};
 
 pub const PROCFILE: &str = "Procfile";
 

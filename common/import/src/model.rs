@@ -75,7 +75,9 @@ impl Imported {
             for (key, value) in fields {
                 let inline = inline_toml(value);
                 match value.as_object().filter(|_| inline.len() > INLINE_TABLE_MAX) {
-                    Some(table) => table.iter().for_each(|(name, value)| _ = writeln!(text, "{key}.{} = {}", toml_key(name), inline_toml(value))),
+                    Some(table) => {
+                        table.iter().for_each(|(name, value)| _ = writeln!(text, "{key}.{} = {}", toml_key(name), inline_toml(value)))
+                    }
                     None => _ = writeln!(text, "{key} = {inline}"),
                 }
             }

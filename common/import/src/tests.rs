@@ -65,11 +65,8 @@ fn procfile_import_matches_init_output() {
 
 #[test]
 fn invalid_input_is_reported() {
-    for (name, text, expected_text) in [
-        ("x.nomad", "job \"a\" {}", "no task"),
-        ("x.nomad", "job {{", ""),
-        ("x.nomad", "a = 1", "no `job`"),
-    ] {
+    for (name, text, expected_text) in [("x.nomad", "job \"a\" {}", "no task"), ("x.nomad", "job {{", ""), ("x.nomad", "a = 1", "no `job`")]
+    {
         let error = reader(Path::new(name)).unwrap()(text, Path::new("/")).unwrap_err();
         assert!(error.contains(expected_text) && !error.is_empty(), "{name}: {error}");
     }

@@ -223,6 +223,7 @@ mod tests {
             last_lines: vec!["boom".into()],
             limits: None,
             volumes: vec![],
+            child_oom_kills: None,
         };
         assert_eq!(Blob::encode(&status).decode::<AllocStatus>().unwrap(), status);
     }

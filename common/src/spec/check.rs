@@ -190,7 +190,7 @@ pub(super) fn check_workload(spec: &WorkloadSpec) -> Vec<Violation> {
     rules.driver(spec);
     rules.dir(dir.as_deref(), artifact.is_some(), in_container);
     rules.user(user.as_deref(), in_container);
-    rules.env(env);
+    rules.env(env, in_container);
     rules.require(copies.unwrap_or(0) <= 10_000, "replicas", || "`replicas` must be from 0 to 10000".into());
     rules.ports(ports);
     super::network::check(&mut rules, spec);
@@ -413,10 +413,12 @@ impl Validator {
         });
     }
 
-    fn env(&mut self, env: &BTreeMap<String, String>) {
+    fn env(&mut self, env: &BTreeMap<String, String>, in_container: bool) {
         self.require(env.len() <= LIST_MAX, "env", || format!("at most {LIST_MAX} environment variables are allowed"));
         for (key, value) in env {
-            self.require_key(is_variable_name(key), "env", key, || format!("`{}` {NOT_A_VARIABLE}", printable(key)));
+            // Images such as Elasticsearch take settings like `discovery.type` from the environment.
+            let is_valid = is_variable_name(key) || (in_container && is_variable_name(&key.replace(['.', '-'], "_")));
+            self.require_key(is_valid, "env", key, || format!("`{}` {NOT_A_VARIABLE}", printable(key)));
             self.require_key(!is_reserved_variable(key), "env", key, || format!("`{}` is set by Optimus", printable(key)));
             self.require_entry(value.len() <= TEXT_MAX, "env", key, || format!("`{}` is longer than {TEXT_MAX} bytes", printable(key)));
             self.require_entry(!value.contains('\0'), "env", key, || format!("`{}` contains a NUL byte", printable(key)));

@@ -70,7 +70,7 @@ fields! {
         "Builds the source on a node and runs the result. \"auto\" detects the build from `dir` (see `optimus init --explain`). \
          Command lines replace the detected steps. false disables the build, for use in an overlay. In a table, omitted fields keep \
          their detected values.";
-    "build.language", "go, rust, java, dotnet, python, node, docker, static or shell", "detected", "build = { language = \"node\" }", true, "The language of the source. Set it when detection is ambiguous.";
+    "build.language", "go, rust, java, dotnet, python, ruby, php, deno, node, docker, static or shell", "detected", "build = { language = \"node\" }", true, "The language of the source. Set it when detection is ambiguous.";
     "build.steps", "a command line, or a list of them", "detected", "build = { steps = [\"npm ci\", \"npm run build\"] }", true, "The build commands. They run in order in the source directory.";
     "build.dockerfile", "a path inside the source directory", "none", "build = { dockerfile = \"Dockerfile\" }", true, "Builds an image from this Dockerfile and runs it.";
     "build.target", "the name of a stage", "the last stage", "build = { dockerfile = \"Dockerfile\", target = \"runtime\" }", true, "The stage of the Dockerfile to build.";

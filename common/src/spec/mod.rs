@@ -53,7 +53,7 @@ pub use error::{FieldError, SpecError, SpecErrors};
 pub use fields::{explain_field, field, field_names};
 pub use files::{ConfigFile, OnChange, TEMPLATE_MAX};
 pub use inherited::InheritedFields;
-pub use job::{MissedRunPolicy, OverlapPolicy, PayloadRule, RunInput, RunOn, RunPolicy, Schedule};
+pub use job::{KEEP_MAX, MissedRunPolicy, OverlapPolicy, PayloadRule, RunInput, RunOn, RunPolicy, Schedule};
 pub use mounts::{Mount, MountSource, Upload};
 pub use placement::{Affinity, AssignedDevice, Attribute, Constraint, DeviceRequest, NodeField, Placement, Spread, VolumeMount};
 pub use promote::{PromotedSpec, promote_spec};

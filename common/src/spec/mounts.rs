@@ -160,7 +160,10 @@ impl Validator {
                 self.text(at, path);
                 let mut parts = path.split('/');
                 self.require(parts.next() == Some(".") && parts.all(|part| !matches!(part, "" | "..")), at, || {
-                    format!("a relative mount source must start with `./` and be inside the directory of the project file: `{}`", printable(path))
+                    format!(
+                        "a relative mount source must start with `./` and be inside the directory of the project file: `{}`",
+                        printable(path)
+                    )
                 });
             }
             MountSource::Volume(name) => self.require(is_file_name(name), at, || {

@@ -9,8 +9,8 @@ use super::InheritedFields;
 use super::aliases::{released_key, standard_key, standard_path, written_path};
 use super::check::{check_workload, dependency_cycle_error, warnings};
 use super::container_options::PortProtocol;
-use super::network::NetworkSpec;
 use super::error::{SpecError, nearest, parse, printable};
+use super::network::NetworkSpec;
 use super::node::{Entry, Node, Value};
 use super::read_build::BuildSource;
 use super::suggest::{misplaced_key_hint, suggest_key};
@@ -591,7 +591,8 @@ fn without_overlays(entry: &Entry) -> Entry {
 /// Returns the default readiness check of a service with ports: a connection to its first TCP port, if it has one.
 fn default_readiness(driver: Option<&Driver>, ports: &[Port], network: &NetworkSpec) -> Option<Probe> {
     let probe = default_probe(Check::Tcp);
-    let is_udp = |port: &Port| matches!(driver, Some(Driver::Container(c)) if c.protocols.get(port.name.as_str()) == Some(&PortProtocol::Udp));
+    let is_udp =
+        |port: &Port| matches!(driver, Some(Driver::Container(c)) if c.protocols.get(port.name.as_str()) == Some(&PortProtocol::Udp));
     if !ports.first().is_some_and(is_udp) {
         return Some(probe);
     }

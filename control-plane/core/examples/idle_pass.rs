@@ -56,7 +56,11 @@ fn main() {
     for n in 0..workloads {
         let key = WorkloadKey { project: name("shop"), environment: name("prod"), workload: name(&format!("w{n}")) };
         let deployment = DeploymentId(Uuid::from_u128(1_000_000 + u128::from(n)));
-        apply(&mut state, now, Command::Deploy { items: vec![DeployItem { key, spec: spec.clone(), source: None, file: None, deployment }] });
+        apply(
+            &mut state,
+            now,
+            Command::Deploy { items: vec![DeployItem { key, spec: spec.clone(), source: None, file: None, deployment }] },
+        );
     }
     let mut ids = 1u128 << 64;
     let mut seq = 0;

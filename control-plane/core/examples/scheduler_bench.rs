@@ -117,7 +117,9 @@ impl Bench {
         for n in 0..workloads {
             let key = key(&format!("w{n}"));
             let deployment = DeploymentId(self.id());
-            self.apply(Command::Deploy { items: vec![DeployItem { key: key.clone(), spec: spec.clone(), source: None, file: None, deployment }] });
+            self.apply(Command::Deploy {
+                items: vec![DeployItem { key: key.clone(), spec: spec.clone(), source: None, file: None, deployment }],
+            });
             let ids: Vec<AllocId> = (0..copies).map(|_| AllocId(self.id())).collect();
             let started = Instant::now();
             let mut view = SchedulerView::new(&self.state, NOW);

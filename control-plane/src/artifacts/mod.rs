@@ -143,7 +143,8 @@ impl Artifacts {
     /// Whether a node needs an artifact for a replica, its replacement or a build. Agents are served no other
     /// artifacts.
     pub fn is_needed_by(state: &State, node: optimus_common::NodeId, digest: Digest) -> bool {
-        let uses_artifact = |key: &WorkloadKey, release| state.release(key, release).is_some_and(|r| r.spec.artifacts().any(|d| d == digest));
+        let uses_artifact =
+            |key: &WorkloadKey, release| state.release(key, release).is_some_and(|r| r.spec.artifacts().any(|d| d == digest));
         // A node prefetches the next release's artifact while the previous release still runs there.
         let target_uses_artifact = |key: &WorkloadKey| state.workload(key).is_some_and(|workload| uses_artifact(key, workload.release));
         let is_build_source = || state.builds.values().any(|build| is_building_on(build, node) && build.source == digest);

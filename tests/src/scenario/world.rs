@@ -245,7 +245,10 @@ impl World {
             continuous: false,
             copy_of: None,
         };
-        BackupOutcome { point: matches!(run.task, BackupTask::Backup | BackupTask::Transfer { .. }).then_some(point), ..BackupOutcome::default() }
+        BackupOutcome {
+            point: matches!(run.task, BackupTask::Backup | BackupTask::Transfer { .. }).then_some(point),
+            ..BackupOutcome::default()
+        }
     }
 
     /// Makes the agent of every node that is up report its status changes. Returns whether any did.

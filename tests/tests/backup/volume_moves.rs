@@ -27,7 +27,9 @@ fn volume_moves_on_request_with_a_drain_and_from_a_backup() {
     let (on_a, on_b) = (sandbox.path("host-a/volumes/shop/prod/data"), sandbox.path("host-b/volumes/shop/prod/data"));
     let node = |sandbox: &Sandbox| sandbox.run(&["volume", "inspect", VOLUME, "--json"]).expect(0).json()["node_name"].clone();
     let wait_for_starts = |dir: &std::path::Path, count: usize| {
-        wait_for("the replica to write to its volume", || (fs::read_to_string(dir.join("starts")).ok()?.lines().count() == count).then_some(()));
+        wait_for("the replica to write to its volume", || {
+            (fs::read_to_string(dir.join("starts")).ok()?.lines().count() == count).then_some(())
+        });
     };
     assert_eq!(node(&sandbox), "host-a");
     wait_for_starts(&on_a, 1);

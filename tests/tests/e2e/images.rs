@@ -228,7 +228,8 @@ fn private_base_image_is_pulled_with_the_secret() {
     let login = sandbox.path("login");
     fs::write(&login, format!("{}:{}", Registry::USER, Registry::PASSWORD)).unwrap();
     sandbox.run(&["secret", "set", "shop/prod/LOGIN", "--file", login.to_str().unwrap()]).expect(0);
-    let settings = "project = \"shop\"\nbuild = { dockerfile = \"Dockerfile\" }\ncontainer.pull = \"always\"\ncontainer.auth_secret = \"LOGIN\"";
+    let settings =
+        "project = \"shop\"\nbuild = { dockerfile = \"Dockerfile\" }\ncontainer.pull = \"always\"\ncontainer.auth_secret = \"LOGIN\"";
     deploy_image(&sandbox, "web", settings, &[("Dockerfile", &format!("FROM {base}\n{SERVE}"))]);
     assert_eq!(served_file(&sandbox, "web", "/mark").as_deref(), Some("current"));
     assert!(!sandbox.run(&["builds", "web"]).expect(0).all().contains(Registry::PASSWORD));

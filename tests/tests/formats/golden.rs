@@ -78,6 +78,7 @@ fn status() -> AllocStatus {
         last_lines: vec!["boom".into()],
         limits: None,
         volumes: vec![],
+        child_oom_kills: None,
     }
 }
 
@@ -240,6 +241,7 @@ fn commands() -> Vec<(&'static str, Command)> {
         ("set_secret", Command::SetSecret { key: secret_key(), sealed: vec![3; 60], vault: vault() }),
         ("remove_secret", Command::RemoveSecret { key: secret_key() }),
         ("if", Command::If { row: ObjectRef::Workload(key()), stamp: Some(41), then: Box::new(Command::StopWorkload { key: key() }) }),
+        ("flush_events", Command::FlushEvents { allocs: vec![AllocId(uuid(7))] }),
         ("ack_events", Command::AckEvents { subscriber: "admin/ci-42".into(), seq: 300 }),
         ("enter_copy", Command::EnterCopy { alloc, by: "admin".into(), what: "ran `sh`".into() }),
         (
@@ -311,7 +313,10 @@ fn commands() -> Vec<(&'static str, Command)> {
         ("build_begin", build(BuildStep::Begin { node })),
         ("build_reach", build(BuildStep::Reach { node, step: 2 })),
         ("build_lose", build(BuildStep::Lose { node, why: "the disk is full".into() })),
-        ("build_succeed", build(BuildStep::Succeed { node, artifact: Digest([7; 32]), image: Some("optimus-build:1".into()) })),
+        (
+            "build_succeed",
+            build(BuildStep::Succeed { node, artifact: Digest([7; 32]), image: Some("optimus-build:1".into()), tools: Default::default() }),
+        ),
         ("build_fail", build(BuildStep::Fail { reason: Reason::BuildFailed { why: "exited".into(), last_lines: vec!["boom".into()] } })),
         ("build_cancel", build(BuildStep::Cancel { reason: Reason::CalledOff { why: None } })),
     ]
@@ -584,6 +589,7 @@ fn name_of(command: &Command) -> &'static str {
         Command::SetSecret { .. } => "set_secret",
         Command::RemoveSecret { .. } => "remove_secret",
         Command::AckEvents { .. } => "ack_events",
+        Command::FlushEvents { .. } => "flush_events",
         Command::EnterCopy { .. } => "enter_copy",
         Command::Artifact(ArtifactChange::Held { .. }) => "artifact_held",
         Command::Artifact(ArtifactChange::Lost { .. }) => "artifact_lost",

@@ -18,8 +18,7 @@ pub(super) const RECOVERY_SETTINGS: &str = "optimus_wal/recovery.conf";
 pub(super) const SETTINGS: &str = "postgresql.auto.conf";
 const SETTINGS_MAX: u64 = 16 << 20;
 /// The starts of the lines that an earlier restore may have left in [`SETTINGS`].
-const LEFTOVERS: [&str; 4] =
-    ["# How a restore by Optimus", "restore_command", "recovery_end_command", "recovery_target_"];
+const LEFTOVERS: [&str; 4] = ["# How a restore by Optimus", "restore_command", "recovery_end_command", "recovery_target_"];
 
 /// Renders the recovery settings. Without `until`, recovery runs to the end of the WAL.
 pub(super) fn render(timeline: u32, until: Option<Timestamp>) -> String {

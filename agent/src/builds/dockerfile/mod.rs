@@ -148,7 +148,8 @@ fn platform_args(platform: &str) -> BuildArgs {
 
 /// Evaluates the `ARG` instructions before the first stage, which may appear in image references.
 fn global_args(instructions: &[Instruction], predefined: &BuildArgs, given: &BuildArgs) -> BuildArgs {
-    let mut variables: BuildArgs = predefined.iter().map(|(name, value)| (name.clone(), given.get(name).unwrap_or(value).clone())).collect();
+    let mut variables: BuildArgs =
+        predefined.iter().map(|(name, value)| (name.clone(), given.get(name).unwrap_or(value).clone())).collect();
     for word in instructions.iter().take_while(|instruction| instruction.name == "ARG").flat_map(|instruction| &instruction.words) {
         let (name, default) = word.split_once('=').map_or((word.as_str(), None), |(name, default)| (name, Some(default)));
         if let Some(value) = given.get(name).cloned().or_else(|| default.map(|default| expand(default, &variables))) {
@@ -183,7 +184,8 @@ struct Stage<'i> {
 }
 
 fn stages<'i>(instructions: &'i [Instruction], variables: &BuildArgs) -> Vec<Stage<'i>> {
-    let chunks: Vec<&[Instruction]> = instructions.chunk_by(|_, next| next.name != "FROM").filter(|chunk| chunk[0].name == "FROM").collect();
+    let chunks: Vec<&[Instruction]> =
+        instructions.chunk_by(|_, next| next.name != "FROM").filter(|chunk| chunk[0].name == "FROM").collect();
     let names: Vec<Option<String>> = chunks.iter().map(|chunk| chunk[0].words.get(2).map(|name| name.to_lowercase())).collect();
     let mut stages = Vec::new();
     for (index, instructions) in chunks.into_iter().enumerate() {

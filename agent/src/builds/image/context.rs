@@ -26,7 +26,14 @@ pub struct BuildContext {
 }
 
 /// Writes the context to `to` as a tar, for an engine of the given version. Blocking.
-pub fn write(source: &Path, to: &Path, file: &str, job: &BuildJob, node_env: &BuildArgs, version: &str) -> Result<BuildContext, ExecuteError> {
+pub fn write(
+    source: &Path,
+    to: &Path,
+    file: &str,
+    job: &BuildJob,
+    node_env: &BuildArgs,
+    version: &str,
+) -> Result<BuildContext, ExecuteError> {
     let find = |path: &str| {
         bundle::find_file(File::open(source)?, path).map_err(|error| match error.kind() {
             io::ErrorKind::FileTooLarge => ExecuteError::failed(error.to_string()),

@@ -30,7 +30,10 @@ pub fn ulimits(container: &Container) -> Vec<ResourcesUlimits> {
     let open_files = getrlimit(Resource::Nofile).maximum.unwrap_or(OPEN_FILES_MAX).min(OPEN_FILES_MAX).cast_signed();
     let mut limits = BTreeMap::from([("nofile".to_owned(), Ulimit { soft: open_files, hard: open_files })]);
     limits.extend(container.ulimits.clone());
-    limits.into_iter().map(|(name, Ulimit { soft, hard })| ResourcesUlimits { name: Some(name), soft: Some(soft), hard: Some(hard) }).collect()
+    limits
+        .into_iter()
+        .map(|(name, Ulimit { soft, hard })| ResourcesUlimits { name: Some(name), soft: Some(soft), hard: Some(hard) })
+        .collect()
 }
 
 #[cfg(test)]

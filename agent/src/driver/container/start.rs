@@ -100,7 +100,12 @@ impl Shared {
         loaded
     }
 
-    async fn start_steps(self: &Arc<Self>, request: &StartRequest, container: &Container, uploads: Vec<(usize, ArtifactTree)>) -> Result<Arc<dyn Run>, StartError> {
+    async fn start_steps(
+        self: &Arc<Self>,
+        request: &StartRequest,
+        container: &Container,
+        uploads: Vec<(usize, ArtifactTree)>,
+    ) -> Result<Arc<dyn Run>, StartError> {
         let (alloc, attempt, spec) = (request.alloc.id, request.attempt, &request.spec);
         let facts = self.engine.connection().map_err(engine_start_error)?.facts;
         let device_access = self.config.devices.access_for(&spec.placement.given);
@@ -153,7 +158,8 @@ impl Shared {
         let (owner, node) = (&self.owner, &self.config.node);
         let gate = request.lease.as_ref().map(|_| lease::gate(&self.run_dir(alloc, attempt)));
         let (devices, network) = (device_access, &request.network);
-        let context = CreateContext { owner, node, cgroup_parent, devices, volumes, files, payload, inbox, gate, image, network, bind, uploads };
+        let context =
+            CreateContext { owner, node, cgroup_parent, devices, volumes, files, payload, inbox, gate, image, network, bind, uploads };
         let body = create::body(&request.alloc, spec, container, attempt, &context);
         let id = Box::pin(self.create(&record.name, body)).await?;
         let record = ContainerRecord { stop_signal, bind, ..record };
@@ -203,7 +209,9 @@ impl Shared {
 
     async fn save_record(&self, request: &StartRequest, record: &ContainerRecord) -> Result<(), StartError> {
         let (run_dir, record) = (self.run_dir(request.alloc.id, request.attempt), record.clone());
-        run_blocking(move || record::write(&run_dir, CONTAINER_FILE, &record)).await.map_err(|e| StartError::step("record the container", e))
+        run_blocking(move || record::write(&run_dir, CONTAINER_FILE, &record))
+            .await
+            .map_err(|e| StartError::step("record the container", e))
     }
 
     /// Creates the run directory, its record, the cgroup and the log store. Blocking.

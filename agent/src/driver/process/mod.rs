@@ -162,7 +162,12 @@ impl ProcessDriver {
     }
 
     /// Starts a run. `tree` is its unpacked artifact, of which the run gets a copy.
-    fn start_blocking(&self, request: &StartRequest, tree: Option<PathBuf>, tools: &Selection) -> Result<(RunnerHandle, Enforcement), StartError> {
+    fn start_blocking(
+        &self,
+        request: &StartRequest,
+        tree: Option<PathBuf>,
+        tools: &Selection,
+    ) -> Result<(RunnerHandle, Enforcement), StartError> {
         let StartRequest { alloc, spec, attempt, files: _, lease: _, cancel: _, network } = request;
         let run_dir = self.run_dir(alloc.id, *attempt);
         let fresh = !run_dir.exists();

@@ -58,7 +58,12 @@ pub const ETC: &str = "etc";
 const USERS: &str = "users";
 
 /// Resolves a start and creates the run directory with its private tmp. `tree` is the unpacked artifact to copy.
-pub fn prepare(request: &StartRequest, config: &ProcessConfig, tree: Option<&Path>, tools: &Selection) -> Result<PreparedStart, StartError> {
+pub fn prepare(
+    request: &StartRequest,
+    config: &ProcessConfig,
+    tree: Option<&Path>,
+    tools: &Selection,
+) -> Result<PreparedStart, StartError> {
     let StartRequest { alloc, spec, attempt, files, lease: _, cancel: _, network } = request;
     check_ports_free(alloc, spec)?;
     let ChosenUser { user, switch_user: switches_user, is_dynamic: uses_dynamic_user } = choose_user(request, config)?;

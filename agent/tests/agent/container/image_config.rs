@@ -36,7 +36,19 @@ impl Image<'_> {
     /// Builds the image, and returns a spec that runs its entrypoint.
     fn build(&self, engine: &Engine) -> WorkloadSpec {
         let (name, script) = (self.name, format!("{BASE}\n{}", self.setup));
-        engine.docker(&["run", "--name", name, "--network=none", "--stop-signal", self.stop_signal, IMAGE, "sh", "-ec", &script, self.entrypoint]);
+        engine.docker(&[
+            "run",
+            "--name",
+            name,
+            "--network=none",
+            "--stop-signal",
+            self.stop_signal,
+            IMAGE,
+            "sh",
+            "-ec",
+            &script,
+            self.entrypoint,
+        ]);
         let reference = format!("optimus-test/{name}:1");
         let mut commit = vec!["commit", "--change", r#"ENTRYPOINT ["/entry"]"#, "--change", "CMD []"];
         commit.extend(self.changes.iter().flat_map(|change| ["--change", *change]));
@@ -124,7 +136,8 @@ fn named_user_can_write_to_its_volume() {
     let engine = Engine::new();
     let mut node = node(&engine);
     let changes = &["USER db", "ENV DATA=/not/in/image"];
-    let spec = Image { name: "app", entrypoint: DATABASE, stop_signal: "SIGTERM", setup: "", changes, path: "/not/in/image" }.build(&engine);
+    let spec =
+        Image { name: "app", entrypoint: DATABASE, stop_signal: "SIGTERM", setup: "", changes, path: "/not/in/image" }.build(&engine);
     let users = [(None, "up as 999, start 1", (999, 998)), (Some("web:db"), "up as 101, start 2", (101, 998))];
     for ((user, line, (uid, gid)), n) in users.into_iter().zip(1..) {
         let alloc = replica(n, &WorkloadSpec { user: user.map(str::to_owned), ..spec.clone() }, None);

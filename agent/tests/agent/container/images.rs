@@ -66,7 +66,8 @@ fn images_are_pulled_with_a_secret_or_a_credential_helper() {
     node.logged(with_secret.id, "first unset");
 
     let helper = node.dir.path().join("helper");
-    fs::write(&helper, format!("#!/bin/sh\necho '{{\"Username\":\"{}\",\"Secret\":\"{}\"}}'\n", Registry::USER, Registry::PASSWORD)).unwrap();
+    fs::write(&helper, format!("#!/bin/sh\necho '{{\"Username\":\"{}\",\"Secret\":\"{}\"}}'\n", Registry::USER, Registry::PASSWORD))
+        .unwrap();
     fs::set_permissions(&helper, fs::Permissions::from_mode(0o755)).unwrap();
     optimus_agent::testing::wait_until_executable(&helper);
     node.configure(&format!("[container.registries]\n{:?} = {{ helper = {helper:?} }}", registry.address));

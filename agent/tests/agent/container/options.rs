@@ -95,8 +95,10 @@ fn each_replica_mounts_its_own_copy_of_an_upload() {
         fs::create_dir_all(path.parent().unwrap()).unwrap();
         fs::write(path, "given\n").unwrap();
     }
-    let mount = |digest, target: &str, read_only| {
-        Mount { source: MountSource::Upload(Upload { path: "./conf".into(), digest }), target: target.into(), read_only }
+    let mount = |digest, target: &str, read_only| Mount {
+        source: MountSource::Upload(Upload { path: "./conf".into(), digest }),
+        target: target.into(),
+        read_only,
     };
     let mounts = vec![mount(Some(directory), "/conf", false), mount(Some(file), "/one.conf", true)];
     let mut spec = container_spec_with("exec sleep 1000", |container| container.mounts = mounts);

@@ -77,7 +77,13 @@ fn list_wal_destinations(session: &Session, workloads: &[WorkloadBackups]) -> Re
                 None => (paint.bad("no backup"), "-".to_owned()),
             };
             let name = escape_control(&format_destination(Some(node), destination.to.as_deref()));
-            rows.push(vec![backups.key.to_string(), name, status, recovery_point, escape_control(destination.message.as_deref().unwrap_or(""))]);
+            rows.push(vec![
+                backups.key.to_string(),
+                name,
+                status,
+                recovery_point,
+                escape_control(destination.message.as_deref().unwrap_or("")),
+            ]);
         }
     }
     if !rows.is_empty() {

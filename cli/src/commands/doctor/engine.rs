@@ -45,8 +45,16 @@ mod tests {
     #[test]
     fn an_engine_is_optional_but_must_work_if_present() {
         let socket = Some(Path::new("/run/docker.sock"));
-        let up =
-            |unenforced| Ok(EngineInfo { version: "28.0".into(), api: "1.48".into(), cgroupfs: false, root_dir: "/".into(), image_dir: "/".into(), unenforced });
+        let up = |unenforced| {
+            Ok(EngineInfo {
+                version: "28.0".into(),
+                api: "1.48".into(),
+                cgroupfs: false,
+                root_dir: "/".into(),
+                image_dir: "/".into(),
+                unenforced,
+            })
+        };
         assert_eq!(judge(socket, up(vec![]), true), Verdict::ok("version 28.0 at /run/docker.sock"));
         assert_eq!(judge(socket, up(vec!["memory: unsupported".into()]), true).status, Status::Warning);
         assert_eq!(judge(None, Err("not found".into()), true).status, Status::Skipped);

@@ -26,7 +26,9 @@ pub fn set_server_addresses(service: &mut Service, request: &Request, state: &Ro
 pub fn move_listeners(server: &mut Service, old: &str, new: &Address, port: u16) {
     let old = ip_of(old);
     for key in ["api_listen", "agent_listen"] {
-        let Some(listen) = server.drop_in.get(key).and_then(Value::as_str).and_then(|text| text.parse::<SocketAddr>().ok()) else { continue };
+        let Some(listen) = server.drop_in.get(key).and_then(Value::as_str).and_then(|text| text.parse::<SocketAddr>().ok()) else {
+            continue;
+        };
         let ip = match new.ip() {
             Some(new) if Some(listen.ip()) == old => new,
             Some(IpAddr::V6(_)) if listen.ip() == Ipv4Addr::UNSPECIFIED => Ipv6Addr::UNSPECIFIED.into(),

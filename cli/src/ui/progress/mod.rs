@@ -356,7 +356,8 @@ mod tests {
     #[test]
     fn status_line_names_an_old_replica_that_is_slow_to_stop() {
         let old = Allocation { desired_run: false, ..allocation(0, 1, Phase::Stopping, false) };
-        let progress = Progress { deployment: deployment(DeploymentPhase::Health, 2), replicas: vec![allocation(0, 2, Phase::Running, true), old] };
+        let progress =
+            Progress { deployment: deployment(DeploymentPhase::Health, 2), replicas: vec![allocation(0, 2, Phase::Running, true), old] };
         assert_eq!(progress.status_line(), "shop/dev/web release 2: 2/2 ready; web-0: release 1 is stopping");
     }
 

@@ -6,8 +6,8 @@ use std::os::unix::fs::{FileTypeExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use ignore::WalkBuilder;
-use optimus_common::spec::Upload;
 use optimus_common::artifact::{ARTIFACT_MAX, BUILT_FILES_MAX, BUILT_MAX, Digest, SOURCE_FILES_MAX, SOURCE_MAX};
+use optimus_common::spec::Upload;
 use optimus_common::units::Bytes;
 use sha2::Digest as _;
 

@@ -53,7 +53,9 @@ fn write(dir: &Path, path: &str, text: &str) {
 #[test]
 fn mounted_file_or_directory_is_one_entry_and_keeps_git_ignored_files() {
     let dir = tempfile::tempdir().unwrap();
-    for (path, text) in [(".gitignore", "*.pem"), (".optimusignore", "notes"), ("conf/a.pem", "1"), ("conf/notes", "no"), ("conf/.git/x", "no")] {
+    for (path, text) in
+        [(".gitignore", "*.pem"), (".optimusignore", "notes"), ("conf/a.pem", "1"), ("conf/notes", "no"), ("conf/.git/x", "no")]
+    {
         write(&dir.path().join("from"), path, text);
     }
     let unpacked = |path: &str, to: &str| {

@@ -105,7 +105,11 @@ fn through_shell(service: &mut Service<'_>, arguments: &[String]) -> Vec<String>
             let Some(secret) = secret else { continue };
             let value = placeholder(secret);
             let is_usable = |name: &str| service.env.get(name).is_none_or(|existing| *existing == value);
-            let name = if service.env.get(secret) == Some(&value) { secret.into() } else { unused_name(&format!("SECRET_{secret}"), |name| !is_usable(name)) };
+            let name = if service.env.get(secret) == Some(&value) {
+                secret.into()
+            } else {
+                unused_name(&format!("SECRET_{secret}"), |name| !is_usable(name))
+            };
             script.push_str(&format!("\"${name}\""));
             service.env.insert(name, value);
         }

@@ -58,7 +58,8 @@ pub(super) fn read_files(project: &mut Project<'_>, list: &Node<'_>, scope: &Sco
 /// Writes `service.env` to the workload.
 pub(super) fn write(project: &mut Project<'_>, service: &mut Service<'_>) {
     for (name, value) in std::mem::take(&mut service.env) {
-        let is_valid = name.chars().all(|c| c.is_ascii_alphanumeric() || "_.-".contains(c)) && name.starts_with(|c: char| !c.is_ascii_digit());
+        let is_valid =
+            name.chars().all(|c| c.is_ascii_alphanumeric() || "_.-".contains(c)) && name.starts_with(|c: char| !c.is_ascii_digit());
         let node = service.node.get("environment").get(&name);
         if !is_valid {
             project.report(&node, "skipped, because variable names can contain only letters, digits and _ . -");

@@ -30,7 +30,9 @@ pub(super) fn convert(project: &mut Project<'_>, service: &mut Service<'_>) {
         Some((line, [])) if check.get("test").peek().is_string() => shell(line.clone()),
         Some((kind, arguments @ [_, ..])) if kind == "CMD" => arguments.to_vec(),
         Some((kind, words @ [_, ..])) if kind == "CMD-SHELL" => [shell(words[0].clone()), words[1..].to_vec()].concat(),
-        _ if check.exists() => return project.report(&check, "`test` is not a command, and the image's HEALTHCHECK is not used; set `health`"),
+        _ if check.exists() => {
+            return project.report(&check, "`test` is not a command, and the image's HEALTHCHECK is not used; set `health`");
+        }
         _ => return,
     };
     service.commands.insert("health.command", command);

@@ -92,7 +92,8 @@ fn collect_hosts(project: &mut Project<'_>, services: &[Service<'_>]) -> Hosts {
         if node.key() == "hostname" {
             project.warn(&node, format!("the container's host name is not set, and other services reach it as `{name}`"));
         } else if !alias.eq_ignore_ascii_case(name) {
-            let why = format!("`{alias}` does not resolve; variables and commands now use `{name}`, but code, files and secrets are unchanged");
+            let why =
+                format!("`{alias}` does not resolve; variables and commands now use `{name}`, but code, files and secrets are unchanged");
             project.warn(&node, why);
         }
     }

@@ -12,7 +12,8 @@ pub(super) fn convert<'s>(project: &mut Project<'s>, service: &mut Service<'s>) 
     let node = service.node.clone();
     let image = node.get("image").text();
     // A service can run the image that another service builds.
-    let builds_image = |other: &Node<'_>| image.as_ref().is_some_and(|image| other.peek()["image"] == **image) && other.get("build").exists();
+    let builds_image =
+        |other: &Node<'_>| image.as_ref().is_some_and(|image| other.peek()["image"] == **image) && other.get("build").exists();
     let builder = Some(node.clone()).filter(|node| node.get("build").exists());
     let build = builder.or_else(|| project.root.get("services").entries().into_iter().find(builds_image)).map(|node| node.get("build"));
     let is_built = match (&build, build.as_ref().map(|build| convert_build(project, service, build, image.is_some()))) {
@@ -69,7 +70,8 @@ fn convert_build(project: &mut Project<'_>, service: &mut Service<'_>, build: &N
     service.set_some("build.target", build.get("target").text().filter(|target| !target.is_empty()));
     service.set_some("build.network", build.get("network").accept(&["none"]).then_some("none"));
     for argument in build.get("args").entries() {
-        let inherited = || service.scope.contains_key(argument.key()).then(|| project.interpolator.inherit(argument.key(), service.scope))?;
+        let inherited =
+            || service.scope.contains_key(argument.key()).then(|| project.interpolator.inherit(argument.key(), service.scope))?;
         if let Some(value) = argument.text().or_else(inherited).and_then(|text| project.public_text(&argument, text)) {
             field_mut(&mut service.fields, "build.args")[argument.key()] = json!(value);
         }

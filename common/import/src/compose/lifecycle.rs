@@ -45,7 +45,8 @@ pub(super) fn convert(service: &mut Service<'_>) {
             "" => Some(DEFAULT_RETRIES),
             count => count.strip_prefix(':')?.parse().ok(),
         });
-        let on_failure = || policy.get("condition").accept(&["on-failure"]).then(|| policy.get("max_attempts").parse().unwrap_or(DEFAULT_RETRIES));
+        let on_failure =
+            || policy.get("condition").accept(&["on-failure"]).then(|| policy.get("max_attempts").parse().unwrap_or(DEFAULT_RETRIES));
         service.set_some("runs.retries", retries.or_else(on_failure).map(|retries| retries.min(100)));
     } else {
         restart.accept(&["always", "unless-stopped"]);

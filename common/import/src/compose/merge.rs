@@ -50,7 +50,8 @@ fn normalize_service(service: &mut Value, base: &str) {
         };
         *value = Value::Object(items.into_iter().map(entry).collect());
     }
-    for (key, field) in [("env_file", "path"), ("label_file", "path"), ("secrets", "source"), ("configs", "source"), ("volumes", "source")] {
+    for (key, field) in [("env_file", "path"), ("label_file", "path"), ("secrets", "source"), ("configs", "source"), ("volumes", "source")]
+    {
         let Some(list) = service.get_mut(key) else { continue };
         if list.is_string() {
             *list = json!([list.take()]);

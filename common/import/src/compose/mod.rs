@@ -92,7 +92,8 @@ pub fn read(dir: &Path, options: &Options) -> Result<Imported, String> {
 
     let mut document = loader.load(&files, ".", &scope, 0)?;
     merge::remove_tags(&mut document);
-    let profiles = if options.profiles.is_empty() { profiles.split(',').map(|name| name.trim().into()).collect() } else { options.profiles.clone() };
+    let profiles =
+        if options.profiles.is_empty() { profiles.split(',').map(|name| name.trim().into()).collect() } else { options.profiles.clone() };
     select_services(&mut document, &profiles, &mut imported)?;
 
     let source = Source::new(document);
@@ -102,7 +103,8 @@ pub fn read(dir: &Path, options: &Options) -> Result<Imported, String> {
     let name = project_name.or(root.get("name").text()).or((!has_valid_default).then_some(dir_name));
     imported.project = name.map(|name| sanitize_name(&name));
     let Loader { interpolator, included_scopes, .. } = loader;
-    let mut project = Project { dir: &dir, root, interpolator, imported, allow_missing_files: options.allow_missing_files, has_domains: false };
+    let mut project =
+        Project { dir: &dir, root, interpolator, imported, allow_missing_files: options.allow_missing_files, has_domains: false };
     let mut services = new_services(&mut project, |name| included_scopes.get(name).unwrap_or(&scope));
     convert(&mut project, &mut services)?;
     unsupported::report(&mut project, &source);
@@ -133,7 +135,8 @@ fn select_services(document: &mut Value, enabled: &[String], imported: &mut Impo
         let profiles: Vec<&str> = service["profiles"].as_array().into_iter().flatten().filter_map(Value::as_str).collect();
         let is_enabled = profiles.is_empty() || enabled.iter().any(|profile| profile == "*" || profiles.contains(&profile.as_str()));
         if !is_enabled {
-            imported.warn(format!("{name}.profiles"), format!("the service is skipped; set COMPOSE_PROFILES={} to include it", profiles[0]));
+            imported
+                .warn(format!("{name}.profiles"), format!("the service is skipped; set COMPOSE_PROFILES={} to include it", profiles[0]));
         }
         is_enabled
     });
@@ -148,7 +151,8 @@ fn new_services<'s>(project: &mut Project<'s>, scope_of: impl Fn(&str) -> &'s Sc
     let nodes = project.root.get("services").entries();
     let mut services: Vec<Service<'s>> = Vec::new();
     for node in &nodes {
-        let is_taken = |name: &str| services.iter().any(|s| s.name == name) || (name != node.key() && nodes.iter().any(|n| n.key() == name));
+        let is_taken =
+            |name: &str| services.iter().any(|s| s.name == name) || (name != node.key() && nodes.iter().any(|n| n.key() == name));
         let name = unused_name(&sanitize_name(node.key()), is_taken);
         if node.get("profiles").peek().is_array() {
             node.get("profiles").mark_used();
@@ -186,7 +190,9 @@ fn convert<'s>(project: &mut Project<'s>, services: &mut [Service<'s>]) -> Resul
         command::write(project, service);
         environment::write(project, service);
     }
-    if !project.has_domains && !services.iter().any(|service| service.node.get("ports").exists() || service.node.get("network_mode").exists()) {
+    if !project.has_domains
+        && !services.iter().any(|service| service.node.get("ports").exists() || service.node.get("network_mode").exists())
+    {
         project.imported.warn("ports", "no service publishes a port or has a domain, so none can be reached from outside");
     }
     Ok(())

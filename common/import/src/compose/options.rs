@@ -24,7 +24,9 @@ pub(super) fn convert(project: &mut Project<'_>, service: &mut Service<'_>) {
     mode.accept(&["bridge"]);
     service.set_some("container.network", mode.read(|mode| matches!(mode, "host" | "none").then(|| mode.to_owned())));
     for capability in node.get("cap_add").items() {
-        let Some(name) = capability.read(|name| Some(name.to_uppercase().replace("CAP_", "")).filter(|name| name != "ALL")) else { continue };
+        let Some(name) = capability.read(|name| Some(name.to_uppercase().replace("CAP_", "")).filter(|name| name != "ALL")) else {
+            continue;
+        };
         service.push("container.capabilities", name);
         project.warn(&node.get("cap_add"), "the node's configuration must allow these capabilities");
     }

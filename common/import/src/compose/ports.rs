@@ -73,7 +73,10 @@ pub(super) fn convert(project: &mut Project<'_>, service: &mut Service<'_>) {
         service.set("health", "none");
     }
     if let Some(client) = service.clients.first().filter(|_| first.is_none()) {
-        project.warn(&node, format!("{client} may connect to it, but its port is unknown; list the port in `expose` to make its name resolve"));
+        project.warn(
+            &node,
+            format!("{client} may connect to it, but its port is unknown; list the port in `expose` to make its name resolve"),
+        );
     }
 }
 

@@ -139,7 +139,9 @@ impl Interpolator {
             (_, Some(variable)) => self.secrets.reveal(&variable.value),
             // Like Compose, a deploy is then refused until the value is set.
             (_, None) if is_protected && (operator == "?" || self.secrets.is_secret(name)) => self.require(name),
-            ("?", None) => return Err(format!("the required variable {name} is not set; set it in .env. {argument}").trim_end().to_owned()),
+            ("?", None) => {
+                return Err(format!("the required variable {name} is not set; set it in .env. {argument}").trim_end().to_owned());
+            }
             (_, None) => String::new(),
         };
         if value.is_empty() && (self.secrets.is_secret(name) || (operator.is_empty() && variable.is_none())) {

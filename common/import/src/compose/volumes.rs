@@ -54,7 +54,8 @@ pub(super) fn convert<'s>(project: &mut Project<'s>, services: &mut [Service<'s>
                 add_mount(service, &name, &target, read_only);
                 continue;
             };
-            let source = Path::new(&source).strip_prefix(&project.dir.path).map_or(source.clone(), |rest| paths::join(".", &rest.to_string_lossy()));
+            let source =
+                Path::new(&source).strip_prefix(&project.dir.path).map_or(source.clone(), |rest| paths::join(".", &rest.to_string_lossy()));
             let mount = VolumeUse { node, service: index, source, target, read_only };
             if kind == "volume" || convert_bind(project, service, &mount) {
                 uses.push(mount);
@@ -81,7 +82,9 @@ fn convert_bind(project: &mut Project<'_>, service: &mut Service<'_>, mount: &Vo
     let note = if source.starts_with('/') {
         match source.as_str() {
             "/etc/localtime" | "/etc/timezone" => None,
-            socket if socket.ends_with("docker.sock") => Some(format!("{source} controls the node's engine, where containers have no Compose labels")),
+            socket if socket.ends_with("docker.sock") => {
+                Some(format!("{source} controls the node's engine, where containers have no Compose labels"))
+            }
             _ => Some(format!("{source} must exist on every node that runs a replica, and is not backed up")),
         }
     } else if !is_file && (is_empty || !paths::is_inside(source) || (!read_only && holds_data(source, target))) {
@@ -141,7 +144,9 @@ fn add_volumes(project: &mut Project<'_>, services: &mut [Service<'_>], uses: &[
             definition.get("name").mark_used(); // Volumes are private to their environment, so the engine's name has no use.
         }
         if engine_volumes.contains(source) {
-            let why = format!("`{name}` is nested, mounted twice or in a system directory, so it is an engine volume: local to a node, and not backed up");
+            let why = format!(
+                "`{name}` is nested, mounted twice or in a system directory, so it is an engine volume: local to a node, and not backed up"
+            );
             project.warn(node, why);
             add_mount(service, name, target, *read_only);
             continue;

@@ -32,7 +32,9 @@ pub(super) fn line(workload: &mut Workload<'_, '_>, block: &Node<'_>) -> String 
 }
 
 fn container(workload: &mut Workload<'_, '_>, config: &Node<'_>) -> Result<(), String> {
-    let image = workload.literal(&config.get("image")).ok_or("`config.image` is missing or has a variable without a known value; give the variable a default")?;
+    let image = workload
+        .literal(&config.get("image"))
+        .ok_or("`config.image` is missing or has a variable without a known value; give the variable a default")?;
     workload.set("image", image.trim_start_matches("docker://").trim_start_matches("https://"));
     let (entrypoint, command) = (list(workload, &config.get("entrypoint")), arguments(workload, config));
     match (as_list(&entrypoint), as_list(&command)) {
@@ -43,7 +45,10 @@ fn container(workload: &mut Workload<'_, '_>, config: &Node<'_>) -> Result<(), S
         _ if entrypoint.is_empty() && !config.get("command").exists() => {
             let unexpanded = command.iter().map(|argument| as_text(argument).unwrap_or_else(|| shell_line(std::slice::from_ref(argument))));
             workload.set("run", unexpanded.collect::<Vec<_>>());
-            workload.warn(&config.get("args"), "variables are not expanded without a shell; write `run` as a command line that starts the program");
+            workload.warn(
+                &config.get("args"),
+                "variables are not expanded without a shell; write `run` as a command line that starts the program",
+            );
         }
         _ => {
             if entrypoint.is_empty() {
@@ -53,7 +58,8 @@ fn container(workload: &mut Workload<'_, '_>, config: &Node<'_>) -> Result<(), S
         }
     }
     config.get("network_mode").accept(&["bridge", "default"]);
-    workload.set_some("container.network", workload.literal(&config.get("network_mode")).filter(|mode| mode != "bridge" && mode != "default"));
+    workload
+        .set_some("container.network", workload.literal(&config.get("network_mode")).filter(|mode| mode != "bridge" && mode != "default"));
     workload.set_some("container.pull", config.get("force_pull").parse().unwrap_or(false).then_some("always"));
     workload.set_some("container.pull_timeout", config.get("image_pull_timeout").text());
     workload.set_some("pids", config.get("pids_limit").parse::<u32>());
@@ -65,7 +71,8 @@ fn container(workload: &mut Workload<'_, '_>, config: &Node<'_>) -> Result<(), S
     for ulimit in config.get("ulimit").items().iter().flat_map(Node::entries) {
         let limits = ulimit.read(|text| text.split(':').map(|limit| limit.parse().ok()).collect::<Option<Vec<i64>>>());
         let Some(limits) = limits else { continue };
-        field_mut(&mut workload.fields, "container.ulimits")[ulimit.key()] = if let [both] = limits[..] { json!(both) } else { json!(limits) };
+        field_mut(&mut workload.fields, "container.ulimits")[ulimit.key()] =
+            if let [both] = limits[..] { json!(both) } else { json!(limits) };
     }
     Ok(())
 }
@@ -107,15 +114,18 @@ fn list(workload: &mut Workload<'_, '_>, node: &Node<'_>) -> Vec<Argument> {
 fn argument(workload: &mut Workload<'_, '_>, node: &Node<'_>, text: &str) -> Argument {
     let mut text = text.to_owned();
     for file in workload.files.iter().filter(|_| !workload.task.is_container) {
-        let with_variable = DIRECTORIES.iter().filter_map(|(name, dir)| Some(format!("${{{name}}}{}", file.destination.strip_prefix(&dir[1..])?)));
+        let with_variable =
+            DIRECTORIES.iter().filter_map(|(name, dir)| Some(format!("${{{name}}}{}", file.destination.strip_prefix(&dir[1..])?)));
         for spelling in with_variable.chain(["./", "/", ""].map(|prefix| format!("{prefix}{}", file.destination))) {
             text = replace_path(&text, &spelling, &format!("${{OPTIMUS_FILES}}/{}", file.name));
         }
     }
     workload.interpolate(node, &text, |workload, name| {
-        let is_from_template = |text: &str| text.lines().any(|line| line.trim_start().strip_prefix(name).is_some_and(|rest| rest.starts_with('=')));
+        let is_from_template =
+            |text: &str| text.lines().any(|line| line.trim_start().strip_prefix(name).is_some_and(|rest| rest.starts_with('=')));
         let mut env_files = workload.fields.get("files").and_then(|files| files.as_object()).into_iter().flat_map(|files| files.values());
-        if name == "OPTIMUS_FILES" || env_files.any(|file| file["variables"] == true && file["text"].as_str().is_some_and(is_from_template)) {
+        if name == "OPTIMUS_FILES" || env_files.any(|file| file["variables"] == true && file["text"].as_str().is_some_and(is_from_template))
+        {
             return Some(vec![variable(name)]);
         }
         if !workload.task.is_container && DIRECTORIES.iter().any(|(known, _)| *known == name) {
@@ -136,7 +146,9 @@ fn argument(workload: &mut Workload<'_, '_>, node: &Node<'_>, text: &str) -> Arg
 fn replace_path(text: &str, path: &str, replacement: &str) -> String {
     let continues = |c: char| c.is_alphanumeric() || "/._-".contains(c);
     let (mut replaced, mut copied) = (String::new(), 0);
-    for (at, _) in text.match_indices(path).filter(|(at, _)| !text[..*at].ends_with(continues) && !text[at + path.len()..].starts_with(continues)) {
+    for (at, _) in
+        text.match_indices(path).filter(|(at, _)| !text[..*at].ends_with(continues) && !text[at + path.len()..].starts_with(continues))
+    {
         replaced.extend([&text[copied..at], replacement]);
         copied = at + path.len();
     }

@@ -36,7 +36,10 @@ pub(super) fn is_settable(name: &str) -> bool {
 fn add_variables_of_scripts(workload: &mut Workload<'_, '_>) {
     let node = &workload.task.node;
     let text = json!(workload.fields).to_string();
-    let words = text.split('$').skip(1).filter_map(|rest| rest.trim_start_matches('{').split(|c: char| !c.is_ascii_alphanumeric() && c != '_').next());
+    let words = text
+        .split('$')
+        .skip(1)
+        .filter_map(|rest| rest.trim_start_matches('{').split(|c: char| !c.is_ascii_alphanumeric() && c != '_').next());
     for name in words.filter(|name| name.starts_with("NOMAD_")).collect::<BTreeSet<_>>() {
         match workload.resolve(name) {
             _ if workload.env.contains_key(name) => {}
@@ -64,7 +67,10 @@ pub(super) fn write(workload: &mut Workload<'_, '_>) {
         // The final validation decides about names such as `discovery.type` in `env`.
         if !is_settable(&if text.is_some() { name.replace(['.', '-'], "_") } else { name.clone() }) {
             if name != "PORT" || !is_first_port(workload, &value) {
-                workload.warn(&node, "skipped, because a name can have only letters, digits and _, and Optimus sets PORT, PORT_* and OPTIMUS_*");
+                workload.warn(
+                    &node,
+                    "skipped, because a name can have only letters, digits and _, and Optimus sets PORT, PORT_* and OPTIMUS_*",
+                );
             }
         } else if let Some(text) = text {
             field_mut(&mut workload.fields, "env")[name] = json!(text);

@@ -61,7 +61,9 @@ impl Evaluator<'_> {
         let (mut pending, mut values) = (attributes(body, "locals").collect::<Vec<_>>(), BTreeMap::new());
         for _ in 0..PASSES_MAX {
             pending.retain(|(name, expression)| {
-                let Some(value) = self.expression(expression).ok().filter(|value| value.to_string().len() <= LOCAL_MAX) else { return true };
+                let Some(value) = self.expression(expression).ok().filter(|value| value.to_string().len() <= LOCAL_MAX) else {
+                    return true;
+                };
                 values.insert(name.clone(), value);
                 self.declare("local", &values);
                 false
@@ -83,7 +85,9 @@ impl Evaluator<'_> {
                     let key = [decode_key(attribute.key())];
                     match self.expression(attribute.expr()) {
                         Ok(value) => insert(&mut table, &key, value),
-                        Err(cause) => imported.warn(location(&[path, &key].concat()), format!("skipped, because it cannot be evaluated: {cause}")),
+                        Err(cause) => {
+                            imported.warn(location(&[path, &key].concat()), format!("skipped, because it cannot be evaluated: {cause}"))
+                        }
                     }
                 }
             }

@@ -12,7 +12,11 @@ use crate::source::Node;
 enum Subject {
     /// The replicas of a service, by its name in Nomad.
     Service(String),
-    Replica { host: Piece, port: Piece, name: Piece },
+    Replica {
+        host: Piece,
+        port: Piece,
+        name: Piece,
+    },
     /// A path in Vault or in Nomad's variables.
     Secrets(String),
 }
@@ -34,7 +38,12 @@ struct Translator<'w, 'a, 's> {
 }
 
 /// Returns the Jinja template, or the first action that has no translation.
-pub(super) fn translate<'s>(workload: &mut Workload<'_, 's>, node: &Node<'s>, mut text: &str, delimiters: (&str, &str)) -> Result<String, String> {
+pub(super) fn translate<'s>(
+    workload: &mut Workload<'_, 's>,
+    node: &Node<'s>,
+    mut text: &str,
+    delimiters: (&str, &str),
+) -> Result<String, String> {
     let mut translator = Translator { workload, node, output: String::new(), blocks: Vec::new() };
     while let Some((before, after)) = text.split_once(delimiters.0) {
         let (mut action, rest) = after.split_once(delimiters.1).ok_or("an action is not closed")?;
@@ -157,7 +166,8 @@ impl Translator<'_, '_, '_> {
         }
         let Some((task, port)) = find_service(self.workload.all_tasks, name) else {
             let workload = sanitize_name(name);
-            self.workload.warn(self.node, format!("service `{name}` is not in this job; deploy it as `{workload}` in the same environment"));
+            self.workload
+                .warn(self.node, format!("service `{name}` is not in this job; deploy it as `{workload}` in the same environment"));
             return Err((list(&workload), "port".into()));
         };
         // The members of a cluster need the address of each peer.

@@ -51,7 +51,8 @@ pub(super) fn convert(workload: &mut Workload<'_, '_>) {
         helper.get("config").get("image").mark_used();
         let line = command::line(workload, &helper.get("config"));
         if has_hook(helper, "poststop") {
-            let script = workload.fields.get("after_stop").and_then(|earlier| earlier.as_str()).map(|earlier| format!("({earlier}); {line}"));
+            let script =
+                workload.fields.get("after_stop").and_then(|earlier| earlier.as_str()).map(|earlier| format!("({earlier}); {line}"));
             workload.set("after_stop", script.unwrap_or(line));
         } else if is_sidecar(helper) {
             field_mut(&mut workload.fields, "sidecars")[sanitize_name(helper.key())] = json!(line);

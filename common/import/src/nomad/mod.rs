@@ -114,7 +114,17 @@ fn add_group<'s>(job: &Node<'s>, group: &Node<'s>, mut nodes: Vec<Node<'s>>, tas
         let name = named_after.key().to_owned();
         let (job, group, kind) = (job.clone(), group.clone(), lifecycle::kind(job, &node));
         let helpers = if node.get("lifecycle").exists() { Vec::new() } else { std::mem::take(&mut helpers) };
-        tasks.push(Task { job, group, is_container: is_container(&node), node, name, kind, ports: Vec::new(), services: Vec::new(), helpers });
+        tasks.push(Task {
+            job,
+            group,
+            is_container: is_container(&node),
+            node,
+            name,
+            kind,
+            ports: Vec::new(),
+            services: Vec::new(),
+            helpers,
+        });
     }
     ports::assign(&mut tasks[first..]);
     for index in first..tasks.len() {

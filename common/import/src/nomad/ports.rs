@@ -54,7 +54,13 @@ pub(super) fn assign(tasks: &mut [Task<'_>]) {
     for task in tasks.iter_mut().filter(|task| task.kind != "job") {
         for number in task.services.clone().iter().filter_map(|service| label(&service.get("port"))?.parse::<u16>().ok()) {
             if task.port(&number.to_string()).is_none() {
-                task.ports.push(Port { label: number.to_string(), name: format!("p{number}"), host: None, inner: Some(number), is_private: true });
+                task.ports.push(Port {
+                    label: number.to_string(),
+                    name: format!("p{number}"),
+                    host: None,
+                    inner: Some(number),
+                    is_private: true,
+                });
             }
         }
     }
@@ -101,7 +107,8 @@ pub(super) fn convert(workload: &mut Workload<'_, '_>) {
         if port.inner != port.host {
             field_mut(&mut workload.fields, "container.ports")[&port.name] = json!(port.inner);
         } else if port.inner.is_none() && !["PORT", "ADDR", "HOST_PORT"].iter().any(|variable| mentions(task, variable, &port.label)) {
-            let why = format!("the program must read port `{}` from ${}, because NOMAD_PORT_* is not set", port.label, variable(task, port));
+            let why =
+                format!("the program must read port `{}` from ${}, because NOMAD_PORT_* is not set", port.label, variable(task, port));
             workload.warn(&task.node, why);
         }
     }

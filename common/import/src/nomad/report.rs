@@ -54,7 +54,8 @@ pub(super) fn remove_invalid_fields(imported: &mut Imported) -> Result<(), Strin
     for _ in 0..REMOVALS_MAX {
         let Err(errors) = parse_toml("optimus.toml", &imported.to_project_file("a job"), &context) else { return Ok(()) };
         let Some(error) = errors.errors.first() else { break };
-        let removed = remove(imported, error).ok_or_else(|| format!("the job cannot be converted: {}: {}", error.path.join("."), error.message))?;
+        let removed =
+            remove(imported, error).ok_or_else(|| format!("the job cannot be converted: {}: {}", error.path.join("."), error.message))?;
         imported.warn(removed, format!("removed from the result: {}", error.message));
     }
     Err(format!("the job has more than {REMOVALS_MAX} invalid values"))
@@ -66,7 +67,9 @@ fn remove(imported: &mut Imported, error: &SpecError) -> Option<String> {
     let workload = imported.workloads.iter_mut().find(|workload| workload.name == *name && field != "run" && field != "image")?;
     let entry = rest.first().filter(|key| match workload.fields.get_mut(field) {
         Some(Value::Object(table)) => table.len() > 1 && table.remove(*key).is_some(),
-        Some(Value::Array(items)) if items.len() > 1 => key.parse().ok().filter(|at| *at < items.len()).map(|at| items.remove(at)).is_some(),
+        Some(Value::Array(items)) if items.len() > 1 => {
+            key.parse().ok().filter(|at| *at < items.len()).map(|at| items.remove(at)).is_some()
+        }
         _ => false,
     });
     match entry {

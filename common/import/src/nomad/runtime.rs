@@ -25,7 +25,8 @@ const EQUIVALENTS: [(&str, &str, Option<&str>); 13] = [
     ("node.pool", "node.pool", None),
 ];
 /// The directories of a task: the variable, and the path in a container.
-pub(super) const DIRECTORIES: [(&str, &str); 3] = [("NOMAD_TASK_DIR", "/local"), ("NOMAD_SECRETS_DIR", "/secrets"), ("NOMAD_ALLOC_DIR", "/alloc")];
+pub(super) const DIRECTORIES: [(&str, &str); 3] =
+    [("NOMAD_TASK_DIR", "/local"), ("NOMAD_SECRETS_DIR", "/secrets"), ("NOMAD_ALLOC_DIR", "/alloc")];
 
 /// Returns whether Nomad, rather than a shell, provides the variable.
 pub(super) fn is_nomad_variable(name: &str) -> bool {
@@ -95,7 +96,8 @@ pub(super) fn address(task: &Task<'_>, port: &Port) -> (Piece, Piece) {
 /// Finds the task and the port behind a service name.
 pub(super) fn find_service<'a, 's>(tasks: &'a [Task<'s>], name: &str) -> Option<(&'a Task<'s>, &'a Port)> {
     tasks.iter().find_map(|task| {
-        let has_name = |service: &&Node<'_>| service.get("name").peek().as_str().is_some_and(|own| to_identifier(own) == to_identifier(name));
+        let has_name =
+            |service: &&Node<'_>| service.get("name").peek().as_str().is_some_and(|own| to_identifier(own) == to_identifier(name));
         Some((task, task.port(&scalar(task.services.iter().find(has_name)?.get("port").peek())?)?))
     })
 }
@@ -133,7 +135,9 @@ impl Workload<'_, '_> {
     }
 
     pub fn expand(&self, text: &str) -> Option<String> {
-        references(text).map(|(text, name)| Some(text.to_owned() + &name.map_or(Some(String::new()), |name| self.constant(name))?)).collect()
+        references(text)
+            .map(|(text, name)| Some(text.to_owned() + &name.map_or(Some(String::new()), |name| self.constant(name))?))
+            .collect()
     }
 
     /// Returns the value of a runtime variable.
@@ -181,7 +185,8 @@ impl Workload<'_, '_> {
     fn network_variable(&mut self, name: &str) -> Option<Vec<Piece>> {
         let (task, tasks) = (self.task, self.all_tasks);
         let name = name.strip_prefix("NOMAD_")?;
-        let (scope, name) = ["HOST_", "ALLOC_", "UPSTREAM_"].iter().find_map(|scope| Some((*scope, name.strip_prefix(scope)?))).unwrap_or(("", name));
+        let (scope, name) =
+            ["HOST_", "ALLOC_", "UPSTREAM_"].iter().find_map(|scope| Some((*scope, name.strip_prefix(scope)?))).unwrap_or(("", name));
         let (part, label) = name.split_once('_').filter(|(part, _)| ["IP", "PORT", "ADDR"].contains(part))?;
         // A port of another task is named LABEL or TASK_LABEL.
         let mut in_group = std::iter::once(task).chain(tasks.iter().filter(|other| other.is_in_group_of(task)));

@@ -99,20 +99,23 @@ fn route(workload: &mut Workload<'_, '_>, service: &Node<'_>, port: Option<&Port
     }
     let routing = routing::convert(&labels);
     routing.lost.iter().for_each(|(key, why)| workload.warn(&tags, format!("`{key}` is skipped: {why}")));
-    if routing.domains.is_empty() && routing.lost.is_empty() && labels.iter().any(|(key, value)| key == "traefik.enable" && value == "true") {
+    if routing.domains.is_empty() && routing.lost.is_empty() && labels.iter().any(|(key, value)| key == "traefik.enable" && value == "true")
+    {
         workload.warn(&tags, "no tag gives a host name, so the workload has no domain; set `domain`");
     }
     routes.extend(routing.domains.into_iter().map(|domain| (domain, routing.strip_prefix)));
     let port = routing.port.map_or(port, |number| workload.task.port(&number.to_string()));
     for (domain, strip_prefix) in routes {
-        let ingress = port.map(|port| if strip_prefix { json!({ "port": port.name, "strip_prefix": true }) } else { json!({ "port": port.name }) });
+        let ingress =
+            port.map(|port| if strip_prefix { json!({ "port": port.name, "strip_prefix": true }) } else { json!({ "port": port.name }) });
         match ingress.filter(|ingress| workload.fields.get("ingress").is_none_or(|earlier| earlier == ingress)) {
             Some(_) if workload.fields.get("domain").and_then(Value::as_array).is_some_and(|known| known.contains(&json!(domain))) => {}
             Some(ingress) => {
                 workload.set("ingress", ingress);
                 workload.push("domain", domain);
             }
-            None => workload.warn(&tags, format!("{domain} is skipped, because all domains of a workload need the same port and prefix handling")),
+            None => workload
+                .warn(&tags, format!("{domain} is skipped, because all domains of a workload need the same port and prefix handling")),
         }
     }
 }

@@ -79,7 +79,10 @@ pub(super) enum Piece {
     Text(String),
     Secret(String),
     /// A value that is known on the node: as a template expression, as an environment variable, or both.
-    Runtime { expression: Option<String>, variable: Option<String> },
+    Runtime {
+        expression: Option<String>,
+        variable: Option<String>,
+    },
 }
 
 /// The workload that a task is being converted to.

@@ -48,14 +48,16 @@ pub(super) fn convert<'s>(workload: &mut Workload<'_, 's>, mounts: &[TaskDirMoun
 }
 
 fn add_template<'s>(workload: &mut Workload<'_, 's>, template: &Node<'s>, mounts: &[TaskDirMount<'s>]) -> Result<(), String> {
-    let destination = template.get("destination").read(|path| workload.expand(&task_path(path))).ok_or("its destination is not a fixed path")?;
+    let destination =
+        template.get("destination").read(|path| workload.expand(&task_path(path))).ok_or("its destination is not a fixed path")?;
     let data = match (template.get("data").text(), template.get("source").text()) {
         (Some(data), None) => data,
         (None, Some(source)) => read_file(workload.dir, &source).map_err(|_| format!("its source {source} is not next to the job file"))?,
         _ => return Err("it needs either `data` or `source`".into()),
     };
     let delimiter = |key: &str, default: &str| template.get(key).text().filter(|text| !text.is_empty()).unwrap_or_else(|| default.into());
-    let mut text = go_template::translate(workload, template, &data, (&delimiter("left_delimiter", "{{"), &delimiter("right_delimiter", "}}")))?;
+    let mut text =
+        go_template::translate(workload, template, &data, (&delimiter("left_delimiter", "{{"), &delimiter("right_delimiter", "}}")))?;
     let is_env = template.get("env").parse().unwrap_or(false);
     if is_env {
         text = env_lines(workload, template, &text);
@@ -96,9 +98,10 @@ fn add_template<'s>(workload: &mut Workload<'_, 's>, template: &Node<'s>, mounts
 fn is_read_in_place(workload: &Workload<'_, '_>, destination: &str, has_no_other_use: bool) -> bool {
     let task = workload.task.node.peek();
     let text = json!([task["config"]["command"], task["config"]["args"], task["config"]["entrypoint"], task["env"]]).to_string();
-    DIRECTORIES.iter().filter(|(_, dir)| destination.starts_with(&format!("{}/", &dir[1..]))).any(|(name, dir)| {
-        has_no_other_use || text.replace(&format!("${{{name}}}"), dir).contains(destination)
-    })
+    DIRECTORIES
+        .iter()
+        .filter(|(_, dir)| destination.starts_with(&format!("{}/", &dir[1..])))
+        .any(|(name, dir)| has_no_other_use || text.replace(&format!("${{{name}}}"), dir).contains(destination))
 }
 
 /// Normalises `NAME = value` lines, and removes the variables that cannot be set.
@@ -109,7 +112,9 @@ fn env_lines(workload: &mut Workload<'_, '_>, template: &Node<'_>, text: &str) -
         match pair {
             _ if line.starts_with('#') || line.starts_with("{%") => lines.push_str(&format!("{line}\n")),
             Some((name, value)) if is_settable(name) || value.contains("{%") => lines.push_str(&format!("{name}={value}\n")),
-            Some((name, _)) => workload.warn(template, format!("variable {name} is skipped, because its name is invalid or set by Optimus")),
+            Some((name, _)) => {
+                workload.warn(template, format!("variable {name} is skipped, because its name is invalid or set by Optimus"))
+            }
             None => workload.warn(template, "a line is skipped, because it does not have the form NAME=value"),
         }
     }

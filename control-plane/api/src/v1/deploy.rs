@@ -87,7 +87,8 @@ pub(crate) async fn deploy(mut ctx: Ctx) -> Result<Response, ApiError> {
         Some((row.key.workload.clone(), differences(spec(row.release.checked_sub(1)?)?, spec(row.release)?)))
     });
     let deployments = rows.iter().map(|row| view::deployment(state, row)).collect();
-    let response = committed.respond(&ctx, &DeployResponse { deployments, unchanged, changes: changes.collect(), dropped: declared.dropped(state), index })?;
+    let response = committed
+        .respond(&ctx, &DeployResponse { deployments, unchanged, changes: changes.collect(), dropped: declared.dropped(state), index })?;
     // With several deployments there is no single operation to link to.
     let operation = match rows.as_slice() {
         [row] => Some(OperationRow::Deployment(row)),

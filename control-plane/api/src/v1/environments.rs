@@ -234,7 +234,8 @@ pub(crate) async fn promote_releases(mut ctx: Ctx) -> Result<Response, ApiError>
         }
         let Promotion { spec, mut sources, origins, warnings: promotion_warnings } = promotion;
         (promoted, warnings) = (origins_to_api(&origins), promotion_warnings);
-        let items = spec.workloads.into_iter().map(|(workload, spec)| DeployItem { file: None,
+        let items = spec.workloads.into_iter().map(|(workload, spec)| DeployItem {
+            file: None,
             source: sources.remove(&workload).flatten(),
             key: WorkloadKey { project: to.project.clone(), environment: to.environment.clone(), workload },
             spec: Arc::new(spec),

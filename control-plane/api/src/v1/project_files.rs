@@ -48,7 +48,8 @@ async fn parse_text_only(ctx: &Ctx, file_request: ReadFileRequest) -> Result<Rea
         let detail = errors.to_string();
         ApiError::invalid(code::INVALID_SPEC, detail.trim_end(), errors.field_errors())
     })?;
-    let request = DeployRequest { spec: parsed.spec, source: Some(source), if_revision: None, if_plan: None, file: None, unsaid: parsed.inherited };
+    let request =
+        DeployRequest { spec: parsed.spec, source: Some(source), if_revision: None, if_plan: None, file: None, unsaid: parsed.inherited };
     Ok(ReadFileResponse { request, warnings: parsed.warnings, source: None, found: None })
 }
 

@@ -20,6 +20,7 @@ mod deployment_actions;
 mod deployments;
 mod endpoints;
 mod environments;
+mod event_repeats;
 mod ingress;
 mod jobs;
 mod node_maintenance;
@@ -169,6 +170,7 @@ impl Applier<'_> {
             Command::MoveVolume { key, id, step } => self.volume_move_step(&key, id, step),
             Command::SetSecret { key, sealed, vault } => self.set_secret(key, sealed, vault),
             Command::RemoveSecret { key } => self.remove_secret(key),
+            Command::FlushEvents { allocs } => self.flush_events(allocs),
             Command::AckEvents { subscriber, seq } => self.ack_events(subscriber, seq),
             Command::EnterCopy { alloc, by, what } => self.record_attach(alloc, &by, &what),
             Command::Artifact(change) => self.change_artifact(change),

@@ -57,7 +57,10 @@ impl Applier<'_> {
                 return ApplyResult::Refused(CommandError::VolumeMoving(volume));
             }
         }
-        self.move_event(key, &format!("is moving from {} to {}", self.state.volume_node_name(row.from), self.state.volume_node_name(row.to)));
+        self.move_event(
+            key,
+            &format!("is moving from {} to {}", self.state.volume_node_name(row.from), self.state.volume_node_name(row.to)),
+        );
         self.put_move(key, row, VolumeMovePhase::Stopping)
     }
 

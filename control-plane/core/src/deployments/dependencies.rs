@@ -45,7 +45,10 @@ fn job_failure(state: &State, key: &WorkloadKey, since: Timestamp) -> Option<Str
     }
     let may_succeed = !deployment.phase.is_final() || runs().any(|run| run.phase == RunPhase::Succeeded || !run.phase.is_final());
     let last = runs().next_back().filter(|run| !may_succeed && run.phase == RunPhase::Failed)?;
-    Some(format!("job {name}, listed in `after`, failed{}; check `optimus logs {key}`, then deploy a fix or `optimus run {key}`", cause(&last.reason)))
+    Some(format!(
+        "job {name}, listed in `after`, failed{}; check `optimus logs {key}`, then deploy a fix or `optimus run {key}`",
+        cause(&last.reason)
+    ))
 }
 
 /// Reports the job that still holds back a release whose deployment failed before it started. A first release has

@@ -16,6 +16,7 @@
 mod daemons;
 mod desired;
 mod disconnected;
+mod event_repeats;
 mod job_allocs;
 mod relocation;
 mod rollout;
@@ -149,6 +150,7 @@ fn reconcile_workloads<'a>(
             tracker.end_workload(idle_until, now);
         }
     }
+    pass.flush_due_events();
     if tracker.is_none_or(|tracker| !tracker.nodes_faulty) {
         pass.reconcile_nodes();
     }

@@ -76,7 +76,17 @@ impl<'a> SchedulerView<'a> {
             })
             .collect();
         let (placed, reserved, volumes) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
-        SchedulerView { state, now, rows, classes: class_indexes.len(), batch: None, placed, reserved, volumes, new_volumes: BTreeMap::new() }
+        SchedulerView {
+            state,
+            now,
+            rows,
+            classes: class_indexes.len(),
+            batch: None,
+            placed,
+            reserved,
+            volumes,
+            new_volumes: BTreeMap::new(),
+        }
     }
 
     pub(super) fn batch(&mut self, key: &WorkloadKey, spec: &WorkloadSpec) -> &mut PlacementBatch {

@@ -293,6 +293,10 @@ impl State {
     }
 
     pub(crate) fn remove_alloc(&mut self, id: AllocId) {
+        // A series with pending repeats is removed when they are recorded.
+        if self.event_series.get(&id).is_some_and(|series| !series.has_pending()) {
+            self.event_series.remove(&id);
+        }
         if let Some(alloc) = self.allocs.remove(&id) {
             if alloc.holds_resources() {
                 self.release_resources(&alloc);

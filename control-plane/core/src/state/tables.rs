@@ -37,6 +37,9 @@ pub struct State {
     pub deployments: OrdMap<DeploymentId, Arc<Deployment>>,
     /// The newest [`EVENTS_KEPT`](super::EVENTS_KEPT) events.
     pub events: OrdMap<(u64, u32), Arc<Event>>,
+    /// The counted repeats of the events of allocations that have failed.
+    #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
+    pub event_series: OrdMap<AllocId, Arc<super::EventSeries>>,
     /// Results of recent requests, so that a retry takes effect only once.
     pub requests: OrdMap<optimus_common::ids::RequestId, Arc<IdempotencyRecord>>,
     /// Slots whose allocations have failed on their nodes. An entry is cleared when a replica becomes ready.

@@ -93,7 +93,9 @@ impl Fleet {
 
     pub fn deploy(&mut self, name: &str, spec: WorkloadSpec) -> ApplyResult {
         let deployment = DeploymentId(self.id());
-        self.apply(Command::Deploy { items: vec![DeployItem { key: key(name), spec: Arc::new(spec), source: None, file: None, deployment }] })
+        self.apply(Command::Deploy {
+            items: vec![DeployItem { key: key(name), spec: Arc::new(spec), source: None, file: None, deployment }],
+        })
     }
 
     pub fn run_job(&mut self, name: &str) -> ApplyResult {

@@ -258,7 +258,8 @@ fn conditional_deploy_rejects_stale_revision() {
     let revision = world.state.workload(&key("web")).unwrap().revision;
     let deploy_if = |world: &mut World, n, revision| {
         let deployment = DeploymentId(world.next_id());
-        let items = vec![DeployItem { key: key("web"), spec: Arc::new(versioned_spec(n, 1, rolling(1))), source: None, file: None, deployment }];
+        let items =
+            vec![DeployItem { key: key("web"), spec: Arc::new(versioned_spec(n, 1, rolling(1))), source: None, file: None, deployment }];
         world.apply(Command::DeployIf { items, revision })
     };
     assert!(matches!(deploy_if(&mut world, 2, revision - 1), ApplyResult::Refused(CommandError::ChangedSince { .. })));

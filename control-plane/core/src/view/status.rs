@@ -59,7 +59,9 @@ pub fn status(
     let plural = |n: u32, one: &str, many: &str| if n == 1 { format!("{n} {one}") } else { format!("{n} {many}") };
     let mut summary = match first_degraded {
         None if workloads == 0 => "nothing is deployed yet".to_owned(),
-        None if wanted == 1 || never_started.is_some() => format!("{}, {ready}/{wanted} replicas ready", plural(workloads, "workload", "workloads")),
+        None if wanted == 1 || never_started.is_some() => {
+            format!("{}, {ready}/{wanted} replicas ready", plural(workloads, "workload", "workloads"))
+        }
         None => format!("all {} of {} are ready", plural(wanted, "replica", "replicas"), plural(workloads, "workload", "workloads")),
         Some((key, workload_ready, workload_wanted)) => {
             format!("{ready} of {} ready; {key} has {workload_ready} of {workload_wanted}", plural(wanted, "replica", "replicas"))

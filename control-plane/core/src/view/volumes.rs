@@ -33,7 +33,8 @@ pub fn volume(state: &State, row: &Volume) -> api::Volume {
 }
 
 fn volume_move(state: &State, key: &VolumeKey, row: &VolumeMove) -> api::VolumeMove {
-    let VolumeMove { id, volumes, from, to, source, phase, restores: _, run: _, data_loss, started_at, since: _, deadline, result: _ } = row;
+    let VolumeMove { id, volumes, from, to, source, phase, restores: _, run: _, data_loss, started_at, since: _, deadline, result: _ } =
+        row;
     api::VolumeMove {
         id: *id,
         volumes: volumes.clone(),

@@ -30,8 +30,9 @@ fn cluster_with_mirror(cache: &Path) -> Sandbox {
     publish(&mirror, "96.2.0");
     publish(&mirror, "98.1.0");
     // 94.0.0 is listed, but its archive is missing.
-    let index = ["v98.1.0", "v96.2.0", "v94.0.0"]
-        .map(|version| serde_json::json!({ "version": version, "date": "2026-01-01", "files": ["linux-x64", "linux-arm64"], "lts": false }));
+    let index = ["v98.1.0", "v96.2.0", "v94.0.0"].map(
+        |version| serde_json::json!({ "version": version, "date": "2026-01-01", "files": ["linux-x64", "linux-arm64"], "lts": false }),
+    );
     write(&mirror, &[("dist/index.json", &serde_json::to_string(&index).unwrap())]);
     let mut server = Command::new("python3");
     server.args(["-m", "http.server", "--bind", "127.0.0.1", &port.to_string()]).current_dir(&mirror);

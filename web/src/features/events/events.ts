@@ -29,7 +29,7 @@ const TONE_RULES: [RegExp, Tone][] = [
   [/^copy_exited exited with status 0\b/, "idle"],
   [/^(copy_exited|copy_failed|node_down|token_refused|certificate_failed) /, "bad"],
   [/^(deployment_ended|run_ended|backup|build) [^:]*(failed|could not be|may be lost|database changes since)/, "bad"],
-  [/^(copy_not_ready|run_skipped|deployment_held|node_draining) |^deployment_paused .*paused$|^clock_skew (?!.*in sync)|^backup [^:]*(skipped|older than|longer than)/, "warn"],
+  [/^(copy_not_ready|copy_oom_kill|run_skipped|deployment_held|node_draining) |^deployment_paused .*paused$|^clock_skew (?!.*in sync)|^backup [^:]*(skipped|older than|longer than)/, "warn"],
   [/^(copy_ready|node_up|certificate_issued) |^deployment_ended .*is deployed|^run_ended .*succeeded|^build built|^backup (backed up|restored|backups verified|restore test passed)/, "good"],
   [/^(run_started|deployment_(started|shifted|promoted|approved|paused)) /, "busy"],
 ];

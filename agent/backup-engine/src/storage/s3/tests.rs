@@ -154,5 +154,8 @@ fn container_credentials_are_replaced_when_the_bucket_rejects_them() {
     assert_eq!(storage(bucket_accepting("token2"), S3Credentials::Role(endpoint)).get("config", None).unwrap(), "content");
     let heads = heads.lock().unwrap();
     assert_eq!(heads.len(), 2);
-    assert!(heads.iter().all(|head| head.starts_with("get /v1/credentials ") && head.contains("authorization: pod-token\r\n")), "{heads:?}");
+    assert!(
+        heads.iter().all(|head| head.starts_with("get /v1/credentials ") && head.contains("authorization: pod-token\r\n")),
+        "{heads:?}"
+    );
 }

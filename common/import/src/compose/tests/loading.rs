@@ -81,7 +81,10 @@ services:
     let result = convert(compose, &files);
     let (web, cache) = (result.service("web"), result.service("cache"));
     assert_eq!(web["env"], json!({ "A": "1", "B": "2", "MODE": "live" }));
-    assert_eq!(json!([web["run"], web["port"], web["user"], web["volumes"], web["dir"]]), json!([["serve"], 9000, null, ["new at /data"], "lib"]));
+    assert_eq!(
+        json!([web["run"], web["port"], web["user"], web["volumes"], web["dir"]]),
+        json!([["serve"], 9000, null, ["new at /data"], "lib"])
+    );
     assert_eq!(json!([cache["image"], cache["container"]["mounts"]]), json!(["redis:7", ["./cache/redis.conf:/redis.conf:ro"]]));
 
     let only_one = Options { files: vec!["compose.yaml".into()], ..Options::default() };

@@ -101,7 +101,10 @@ services:
     let result = convert(compose, &[("Dockerfile", "FROM scratch AS live\nFROM scratch AS tools\n")]);
     let (web, migrate, db) = (result.service("web"), &result.file["job"]["migrate"], result.service("db"));
     assert_eq!(web["build"], json!({ "dockerfile": "Dockerfile", "target": "live", "args": { "VERSION": "1" } }));
-    assert_eq!(json!([web["after"], migrate["after"], migrate["runs"], migrate["build"]]), json!([["migrate"], ["db"], { "retries": 5 }, web["build"]]));
+    assert_eq!(
+        json!([web["after"], migrate["after"], migrate["runs"], migrate["build"]]),
+        json!([["migrate"], ["db"], { "retries": 5 }, web["build"]])
+    );
     assert_eq!(json!([db["health"]["command"], db["health"]["timeout"]]), json!([["/bin/sh", "-c", "mysqladmin ping"], "30s"]));
     assert_eq!(json!([db["memory"], db["pids"]]), json!(["256M..2G", 4096]));
     result.assert_warns("db", "2G of memory");

@@ -120,7 +120,8 @@ fn check_claims(claims: &Claims, expected: ExpectedClaims<'_>) -> Result<(), IdT
         Some(Value::String(one)) => one == expected.client,
         // With several audiences, `azp` must name this client.
         Some(Value::Array(all)) => {
-            all.iter().any(|one| one.as_str() == Some(expected.client)) && (is_program || all.len() == 1 || text("azp") == Some(expected.client))
+            all.iter().any(|one| one.as_str() == Some(expected.client))
+                && (is_program || all.len() == 1 || text("azp") == Some(expected.client))
         }
         _ => false,
     };

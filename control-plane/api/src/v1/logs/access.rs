@@ -91,7 +91,10 @@ impl AccessLogs {
                 continue;
             }
             if self.nodes.len() < NODES_MAX {
-                self.nodes.insert(node.id, NodeLog { name: node.facts.name.clone(), is_open: false, cursor: LogCursor::default(), notified: false });
+                self.nodes.insert(
+                    node.id,
+                    NodeLog { name: node.facts.name.clone(), is_open: false, cursor: LogCursor::default(), notified: false },
+                );
             } else {
                 left_out += 1;
             }

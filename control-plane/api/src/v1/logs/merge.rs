@@ -72,7 +72,15 @@ impl<K: Copy + PartialEq> LogMerger<K> {
     pub fn add(&mut self, key: K, receiver: mpsc::Receiver<LogChunk>, mut cursor: LogCursor) {
         cursor.resume();
         let (receiver, received_at) = (Some(receiver), Instant::now());
-        self.sources.push(Source { key, receiver, buffered: VecDeque::new(), cursor, has_new_lines: false, received_at, waiting_since: None });
+        self.sources.push(Source {
+            key,
+            receiver,
+            buffered: VecDeque::new(),
+            cursor,
+            has_new_lines: false,
+            received_at,
+            waiting_since: None,
+        });
     }
 
     /// Stops reading a stream. It ends once its buffered lines are emitted.

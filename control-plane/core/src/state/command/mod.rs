@@ -25,7 +25,8 @@ use serde::{Deserialize, Serialize};
 use super::ca_rotation::{ClusterMember, RotationPhase};
 use super::{
     AccessChange, Actor, ArtifactChange, AuditEntry, BackupStep, BuildStep, EnvironmentKey, IngressChange, ObjectRef, Pool, Quota,
-    QuotaKey, ReleaseOriginRecord, Rewrap, Sample, SecretKey, SecretScope, Volume, VolumeKey, VolumeMoveStep, WebhookChange, WrappedDataKey,
+    QuotaKey, ReleaseOriginRecord, Rewrap, Sample, SecretKey, SecretScope, Volume, VolumeKey, VolumeMoveStep, WebhookChange,
+    WrappedDataKey,
 };
 
 /// A command with its timestamp and the data that makes a retry idempotent.
@@ -361,6 +362,10 @@ pub enum Command {
         id: optimus_common::RunId,
         step: VolumeMoveStep,
     },
+    /// Records the counted repeats of these allocations' events.
+    FlushEvents {
+        allocs: Vec<optimus_common::AllocId>,
+    },
 }
 
 /// The highest [`Cluster::version`](super::Cluster::version) that this build supports.
@@ -383,6 +388,7 @@ impl Command {
             Command::Access(AddSigningKey { .. } | Refresh { .. } | Used { .. })
                 | Command::AckEndpoints { .. }
                 | Command::AckEvents { .. }
+                | Command::FlushEvents { .. }
                 | Command::CountTraffic { .. }
                 | Command::Audit(_)
                 | Command::Acted { .. }
@@ -403,6 +409,7 @@ impl Command {
             }
             Command::Backup { step: super::BackupStep::WalStatus { .. }, .. } => super::WAL_STATUS_SINCE_VERSION,
             Command::MoveVolume { .. } | Command::ChangeNode { change: NodeChange::DrainWithVolumes { .. }, .. } => 6,
+            Command::FlushEvents { .. } => super::EVENT_REPEATS_SINCE_VERSION,
             Command::Ingress(_) => 5,
             // An older server would drop the network settings.
             Command::Deploy { items } | Command::DeployIf { items, .. } | Command::Promote { items, .. }

@@ -112,7 +112,8 @@ fn caller_without_idle_timeout(fixture: &Fixture, peer: &Peer) -> Arc<QuicPeers>
     transport.max_idle_timeout(None);
     let mut config = caller.client_config(peer.id).unwrap();
     config.transport_config(Arc::new(transport));
-    let (link, stop) = (Link::new(peer, caller.endpoint.clone(), config, Arc::default(), caller.settings.env.clone()), caller.stop.child_token());
+    let (link, stop) =
+        (Link::new(peer, caller.endpoint.clone(), config, Arc::default(), caller.settings.env.clone()), caller.stop.child_token());
     caller.tasks.spawn(link.clone().run(stop.clone()));
     caller.links().insert(peer.id, (link, stop));
     caller
