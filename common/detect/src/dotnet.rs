@@ -56,6 +56,11 @@ impl Project {
         one.or_else(|| Some((self.value("TargetFrameworks")?, true)))
     }
 
+    /// Returns the project's directory with a trailing slash, or nothing for the root.
+    fn dir(&self) -> String {
+        self.path.rsplit_once('/').map_or(String::new(), |(dir, _)| format!("{dir}/"))
+    }
+
     fn name(&self) -> String {
         let file = self.path.rsplit('/').next().unwrap_or("");
         self.value("AssemblyName").unwrap_or_else(|| file.rsplit_once('.').map_or(file, |(stem, _)| stem).to_owned())
@@ -154,11 +159,20 @@ pub(super) fn plan(tree: &SourceTree<'_>, draft: &mut Draft) -> Result<(), Detec
     if let Some((framework, _)) = newest.filter(|_| must_choose) {
         publish.extend(["-f", framework]);
     }
-    publish.extend(["-o", "out"]);
+    // A Procfile written for Heroku starts each project from its own bin/publish.
+    let commands = draft.commands().join(" ");
+    let is_in_procfile = |project: &Project| commands.contains(&format!("{}bin/publish", project.dir()));
+    let dir = project.dir();
+    let output = if is_in_procfile(project) { format!("{dir}bin/publish") } else { "out".to_owned() };
+    publish.extend(["-o", &output]);
     draft.step("build", &project.path, &publish);
+    for other in projects.iter().filter(|other| other.path != project.path && is_in_procfile(other)) {
+        let output = format!("{}bin/publish", other.dir());
+        draft.step("build", "Procfile", &["dotnet", "publish", &other.path, "-c", "Release", "-o", &output]);
+    }
     draft.cache("packages", ".nuget/packages");
-    let dir = project.path.rsplit_once('/').map_or(String::new(), |(dir, _)| format!("{dir}/"));
-    draft.build.leave_out.extend([format!("{dir}bin"), format!("{dir}obj")]);
+    let intermediate = if is_in_procfile(project) { "bin/Release" } else { "bin" };
+    draft.build.leave_out.extend([format!("{dir}{intermediate}"), format!("{dir}obj")]);
     // Settings and pages are published too, and are looked up in the working directory.
     let program = format!("{}.dll", project.name());
     let program = shell_words::quote(&program);

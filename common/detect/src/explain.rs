@@ -32,7 +32,8 @@ pub(super) fn port(port: Port, because: &str) -> Decision {
 }
 
 /// Example version constraints for tools that have none yet.
-const EXAMPLES: [(&str, &str); 4] = [("go", ">= 1.24"), ("java", ">= 21"), ("node", ">= 22"), ("python", ">= 3.12")];
+const EXAMPLES: [(&str, &str); 6] =
+    [("go", ">= 1.24"), ("java", ">= 21"), ("node", ">= 22"), ("php", ">= 8.3"), ("python", ">= 3.12"), ("ruby", ">= 3.3")];
 
 fn tool(tool: &Tool) -> Decision {
     let Tool { name, version, why, at_run: _ } = tool;
@@ -48,7 +49,9 @@ fn tool(tool: &Tool) -> Decision {
 
 /// Formats a plan's steps as the value of `build`.
 pub(super) fn steps(build: &BuildPlan) -> String {
-    let lines: Vec<String> = build.steps.iter().map(|step| quoted(&command_line(&step.run))).collect();
+    // A package manager is also fetched for a user's own steps.
+    let steps = build.steps.iter().filter(|step| super::fetch::fetched_tool(step).is_none());
+    let lines: Vec<String> = steps.map(|step| quoted(&command_line(&step.run))).collect();
     format!("[{}]", lines.join(", "))
 }
 
@@ -69,7 +72,12 @@ pub(super) fn in_order(found: &Detected) -> Vec<Decision> {
             CacheLocation::Source(path) => path.clone(),
         };
         let value: Vec<String> = build.caches.iter().map(|cache| at(&cache.at)).collect();
-        let keyed: Vec<&str> = build.caches.iter().flat_map(|cache| cache.key.iter().map(String::as_str)).collect();
+        let mut keyed: Vec<&str> = Vec::new();
+        for file in build.caches.iter().flat_map(|cache| &cache.key) {
+            if !keyed.contains(&file.as_str()) {
+                keyed.push(file);
+            }
+        }
         let because = if keyed.is_empty() {
             "reused between builds".to_owned()
         } else {

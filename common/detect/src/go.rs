@@ -81,6 +81,15 @@ pub(super) fn plan(tree: &SourceTree<'_>, draft: &mut Draft) -> Result<(), Detec
         }
     }
     let name_of = |dir: &str| dir.rsplit('/').next().filter(|name| !name.is_empty()).unwrap_or(&module_name).to_owned();
+    // A Procfile names a program as Heroku installs it: `NAME` on PATH, or `bin/NAME`.
+    let commands = draft.commands().join(" ");
+    let procfile_path = |dir: &str| {
+        let name = name_of(dir);
+        let paths = [format!("bin/{name}"), format!("out/{name}"), name];
+        let is_named = |path: &String| crate::mentions(&commands, path) || crate::mentions(&commands, &format!("./{path}"));
+        let path = paths.into_iter().find(|path| is_named(path) && !(path.contains('/') && tree.has(path)))?;
+        Some(if path.contains('/') || commands.contains(&format!("./{path}")) { path } else { format!("out/{path}") })
+    };
     let chosen = match found.as_slice() {
         [] => {
             return Err(DetectError::new(
@@ -96,13 +105,15 @@ pub(super) fn plan(tree: &SourceTree<'_>, draft: &mut Draft) -> Result<(), Detec
                 .iter()
                 .find(|(dir, _)| name_of(dir) == "web")
                 .or_else(|| several.iter().find(|(dir, _)| name_of(dir) == module_name))
+                .or_else(|| several.iter().find(|(dir, _)| procfile_path(dir).is_some()))
+                .or_else(|| several.iter().find(|(dir, _)| matches!(name_of(dir).as_str(), "server" | "api")))
             {
                 Some(one) => one,
                 None => {
                     let all: Vec<&str> = several.iter().map(|(dir, _)| dir.as_str()).collect();
                     let first = all[0];
                     return Err(DetectError::new(
-                        format!("found multiple main packages, and none is named web or {module_name}: {}", all.join(", ")),
+                        format!("found multiple main packages, and none is named web, server, api or {module_name}: {}", all.join(", ")),
                         format!("choose one in an optimus.toml: `build = \"go build -o out/app ./{first}\"` and `run = \"out/app\"`"),
                     ));
                 }
@@ -111,11 +122,9 @@ pub(super) fn plan(tree: &SourceTree<'_>, draft: &mut Draft) -> Result<(), Detec
     };
     let (dir, source) = chosen;
     let name = name_of(dir);
-    let package = if dir.is_empty() { ".".to_owned() } else { format!("./{dir}") };
-    let file = if dir.is_empty() { "the root".to_owned() } else { format!("{dir}/") };
 
     draft.title = "Go".into();
-    let (version, because) = match versions::from_version_manager(tree, &["golang", "go"]) {
+    let (version, because) = match versions::from_files(tree, &[".go-version"], &["golang", "go"]) {
         Some((pinned, file)) => (versions::pin(&pinned, 2), file),
         None => (VERSION.captures(&text).and_then(|found| versions::at_least(&found[1])), manifest),
     };
@@ -128,7 +137,18 @@ pub(super) fn plan(tree: &SourceTree<'_>, draft: &mut Draft) -> Result<(), Detec
         draft.notes.push(format!("{c} needs a C compiler at build time and the same C library at runtime"));
     }
     let out = format!("out/{name}");
-    draft.step("build", &format!("{file} contains package main"), &["go", "build", "-trimpath", "-ldflags=-s -w", "-o", &out, &package]);
+    let mut programs: Vec<(&String, String)> = found.iter().filter_map(|(dir, _)| Some((dir, procfile_path(dir)?))).collect();
+    if !programs.is_empty() {
+        draft.build.path.push("out".into());
+    }
+    if programs.iter().all(|(built, _)| *built != dir) {
+        programs.insert(0, (dir, out.clone()));
+    }
+    for (dir, output) in programs {
+        let (package, place) = if dir.is_empty() { (".".to_owned(), "the root".to_owned()) } else { (format!("./{dir}"), format!("{dir}/")) };
+        let argv = ["go", "build", "-trimpath", "-ldflags=-s -w", "-o", &output, &package];
+        draft.step("build", &format!("{place} contains package main"), &argv);
+    }
     draft.cache("compiled packages", ".cache/go-build");
     draft.cache("modules", "go/pkg/mod");
     let main = if dir.is_empty() { "main.go".to_owned() } else { format!("{dir}/main.go") };

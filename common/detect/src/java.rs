@@ -24,8 +24,10 @@ fn pattern(text: &str) -> Regex {
 
 /// `JavaLanguageVersion.of(21)`, `sourceCompatibility = '17'`, `JavaVersion.VERSION_17`, `jvmToolchain(21)`
 static GRADLE_JAVA: LazyLock<Regex> = LazyLock::new(|| {
-    pattern(r#"(?:JavaLanguageVersion\.of\(|jvmToolchain\(|(?:source|target)Compatibility\s*=\s*["']?|JavaVersion\.VERSION_)(\d+)"#)
+    pattern(r#"(?:JavaLanguageVersion\.of\(|jvmToolchain\(|(?:source|target)Compatibility\s*=\s*["']?|JavaVersion\.VERSION_)(?:1[._])?(\d+)"#)
 });
+/// Matches a toolchain declaration, for which Gradle accepts no other major version.
+static GRADLE_TOOLCHAIN: LazyLock<Regex> = LazyLock::new(|| pattern(r"(?:JavaLanguageVersion\.of|jvmToolchain)\(\s*(\d+)"));
 static ROOT_PROJECT: LazyLock<Regex> = LazyLock::new(|| pattern(r#"rootProject\.name\s*=\s*["']([^"']+)["']"#));
 
 pub(super) fn marker_file(tree: &SourceTree<'_>) -> Option<String> {
@@ -98,6 +100,14 @@ fn start(tree: &SourceTree<'_>, draft: &mut Draft, manifest: &str, text: &str, j
     }
 }
 
+/// Copies the runnable jar in `jars` to `app.jar` and drops the `output` directory, unless the Procfile runs from it.
+fn keep_jar(draft: &mut Draft, jars: &str, output: &str) {
+    if !draft.commands().iter().any(|command| command.contains(&format!("{output}/"))) {
+        draft.step("choose", "the only jar with a main class", &["optimus", "pick-jar", jars, "app.jar"]);
+        draft.build.leave_out.push(output.into());
+    }
+}
+
 fn version_from_files(tree: &SourceTree<'_>) -> Option<(Option<String>, &'static str)> {
     if let Some(text) = tree.text("system.properties") {
         let version = text.lines().find_map(|line| {
@@ -109,6 +119,9 @@ fn version_from_files(tree: &SourceTree<'_>) -> Option<(Option<String>, &'static
     }
     if let Some(text) = tree.text(".java-version") {
         return Some((at_least(text.trim()), ".java-version"));
+    }
+    if let Some(version) = tree.text(".sdkmanrc").and_then(|text| text.lines().find_map(|line| at_least(line.strip_prefix("java=")?))) {
+        return Some((Some(version), ".sdkmanrc"));
     }
     versions::from_version_manager(tree, &["java"]).map(|(version, file)| (at_least(&version), file))
 }
@@ -159,8 +172,7 @@ fn maven(tree: &SourceTree<'_>, draft: &mut Draft) -> Result<(), DetectError> {
         start(tree, draft, "pom.xml", &text, "target/quarkus-app/quarkus-run.jar");
         return Ok(());
     }
-    draft.step("choose", "the only jar with a main class", &["optimus", "pick-jar", "target", "app.jar"]);
-    draft.build.leave_out.push("target".into());
+    keep_jar(draft, "target", "target");
     start(tree, draft, "pom.xml", &text, "app.jar");
     Ok(())
 }
@@ -183,7 +195,11 @@ fn gradle(tree: &SourceTree<'_>, draft: &mut Draft) -> Result<(), DetectError> {
         ["build.gradle", "build.gradle.kts", "gradle/libs.versions.toml"].iter().filter_map(|file| tree.text(file)).collect();
     draft.title = "Java".into();
     let requested = GRADLE_JAVA.captures(&text).and_then(|found| at_least(&found[1]));
-    let (version, because) = version_from_files(tree).unwrap_or((requested, manifest));
+    let settings: String = ["settings.gradle", "settings.gradle.kts"].iter().filter_map(|file| tree.text(file)).collect();
+    // The foojay resolver downloads a missing toolchain.
+    let toolchain = GRADLE_TOOLCHAIN.captures(&text).filter(|_| !settings.contains("foojay"));
+    let exact = toolchain.map(|found| (versions::pin(&found[1], 1), manifest));
+    let (version, because) = exact.or_else(|| version_from_files(tree)).unwrap_or((requested, manifest));
     draft.tool("java", version, because, AtRun::Any);
     draft.cache("gradle and its jars", ".gradle");
     let mut gradle = |task: &str, skip: &[&str]| {
@@ -201,7 +217,6 @@ fn gradle(tree: &SourceTree<'_>, draft: &mut Draft) -> Result<(), DetectError> {
         pattern(r#"(?m)^\s*(?:id\s*\(?\s*["']application["']|application\b|`application`)|apply plugin:\s*["']application["']"#);
     // Ratpack's plugin applies the application plugin.
     if !fat && (application.is_match(&text) || text.contains("ratpack")) {
-        let settings: String = ["settings.gradle", "settings.gradle.kts"].iter().filter_map(|file| tree.text(file)).collect();
         let Some(name) = ROOT_PROJECT.captures(&settings).map(|found| found[1].to_owned()) else {
             return Err(DetectError::new(
                 "the project has no name, so the name of its start script is unknown",
@@ -218,8 +233,7 @@ fn gradle(tree: &SourceTree<'_>, draft: &mut Draft) -> Result<(), DetectError> {
         return Ok(());
     }
     gradle("build", &["-x", "check"]);
-    draft.step("choose", "the only jar with a main class", &["optimus", "pick-jar", "build/libs", "app.jar"]);
-    draft.build.leave_out.push("build".into());
+    keep_jar(draft, "build/libs", "build");
     start(tree, draft, manifest, &text, "app.jar");
     Ok(())
 }

@@ -6,34 +6,43 @@
 //! and the line that overrides it, because users cannot correct a choice that they cannot trace.
 //!
 //! A Procfile decides what is started, whatever the language. Otherwise the precedence is: a Dockerfile (where
-//! containers run), Go, Rust, Java, .NET, Python, Node.js, a static site, `start.sh`. Beside another language's
-//! manifest, `package.json` only contributes build steps.
+//! containers run), Go, Rust, Java, .NET, Python, Ruby, PHP, Deno, Node.js or Bun, a static site, `start.sh`. Beside
+//! another language's manifest, `package.json` only contributes build steps.
 //!
 //! [`jar`] runs later, as a step of a Java build, and picks the jar to start.
 
+mod complete;
+mod deno;
 mod docker;
 mod dotnet;
 mod explain;
+mod fetch;
 mod go;
 pub mod jar;
 mod java;
+mod no_project;
 mod node;
+mod notes;
+mod php;
 mod ports;
 mod procfile;
 mod project_toml;
 mod python;
+mod ruby;
 mod rust;
 mod site;
 mod tree;
+mod unsupported;
 mod versions;
 
 use std::collections::BTreeMap;
 
 use optimus_common::Span;
-use optimus_common::spec::build::{AtRun, BuildPlan, Cache, CacheLocation, PLACEHOLDER_IMAGE, Step, Tool};
-use optimus_common::spec::{BuildSource, CommandLine, Container, Driver, WorkloadSpec};
+use optimus_common::spec::build::{AtRun, BuildPlan, Cache, CacheLocation, Step, Tool};
+use optimus_common::spec::{BuildSource, CommandLine};
 use serde::Serialize;
 
+pub use complete::complete;
 pub use explain::explain;
 pub use ports::Port;
 pub use project_toml::project_file;
@@ -141,21 +150,24 @@ struct Language {
 }
 
 /// The languages in order of precedence.
-const DETECTORS: [Language; 9] = [
+const DETECTORS: [Language; 12] = [
     Language { id: "docker", name: "a Dockerfile", marker_file: docker::marker_file, plan: docker::plan },
     Language { id: "go", name: "Go", marker_file: go::marker_file, plan: go::plan },
     Language { id: "rust", name: "Rust", marker_file: rust::marker_file, plan: rust::plan },
     Language { id: "java", name: "Java", marker_file: java::marker_file, plan: java::plan },
     Language { id: "dotnet", name: ".NET", marker_file: dotnet::marker_file, plan: dotnet::plan },
     Language { id: "python", name: "Python", marker_file: python::marker_file, plan: python::plan },
+    Language { id: "ruby", name: "Ruby", marker_file: ruby::marker_file, plan: ruby::plan },
+    Language { id: "php", name: "PHP", marker_file: php::marker_file, plan: php::plan },
+    Language { id: "deno", name: "Deno", marker_file: deno::marker_file, plan: deno::plan },
     Language { id: "node", name: "Node.js", marker_file: node::marker_file, plan: node::plan },
     Language { id: "static", name: "a static site", marker_file: site::marker_file, plan: site::plan },
     Language { id: "shell", name: "start.sh", marker_file: site::shell_marker_file, plan: site::plan_shell },
 ];
 
 /// The valid values of `build.language`.
-pub const LANGUAGES: [&str; 9] = {
-    let mut words = [""; 9];
+pub const LANGUAGES: [&str; 12] = {
+    let mut words = [""; 12];
     let mut n = 0;
     while n < words.len() {
         words[n] = DETECTORS[n].id;
@@ -164,13 +176,15 @@ pub const LANGUAGES: [&str; 9] = {
     words
 };
 
-/// A language's plan for a directory, before the Procfile is applied.
+/// A language's plan for a directory, before the Procfile replaces its start command.
 #[derive(Debug, Default)]
 struct Draft {
     /// A description, such as `Python with Flask`.
     title: String,
     build: BuildPlan,
     start: Option<Start>,
+    /// A language may adapt the Procfile's commands to its build.
+    procfile: Option<procfile::Procfile>,
     /// The error to report if neither `start` nor a Procfile gives a command.
     no_start: Option<DetectError>,
     env: BTreeMap<String, String>,
@@ -224,6 +238,22 @@ impl Draft {
         self.env.extend(pairs.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())));
     }
 
+    /// Returns the commands that will run: those of the Procfile, or else the language's start command.
+    fn commands(&self) -> Vec<String> {
+        match &self.procfile {
+            Some(procfile) => procfile.commands().cloned().collect(),
+            None => self.start.iter().filter_map(|start| start.process.run.clone()).collect(),
+        }
+    }
+
+    /// Replaces the beginning of each Procfile command that matches the regular expression `program`. `${0}` in
+    /// `replacement` stands for the match.
+    fn rewrite_procfile(&mut self, program: &str, replacement: &str) {
+        if let Some(procfile) = &mut self.procfile {
+            procfile.rewrite(program, replacement);
+        }
+    }
+
     /// Sets a start command that serves requests on `$PORT`.
     fn set_web_start(&mut self, run: impl Into<String>, because: impl Into<String>) {
         self.set_start(run, because, Port::Given, "the port is passed in $PORT");
@@ -233,6 +263,11 @@ impl Draft {
         let process = Process { run: Some(run.into()), port, ..Process::default() };
         self.start = Some(Start { process, because: because.into(), port_because: port_because.into() });
     }
+}
+
+/// Whether a command line contains `word` as a whole word.
+fn mentions(command: &str, word: &str) -> bool {
+    command.split(|c: char| c.is_whitespace() || ";&|()=\"'".contains(c)).any(|part| part == word)
 }
 
 /// Infers a program's port from `source`, with an explanation that names `file`.
@@ -249,15 +284,28 @@ fn port_of(file: &str, source: &str) -> (Port, String) {
 /// # Errors
 /// Fails if the directory holds no project or an incomplete one. The error says what is wrong and how to fix it.
 pub fn detect(listing: &dyn Listing, options: &Options) -> Result<Detected, DetectError> {
+    detect_checked(listing, options, true)
+}
+
+/// Detects the build of a workload in a project file. The file has its own `run`, so no start command is needed.
+///
+/// # Errors
+/// As [`detect`]. A user's own steps can do without detection, so the caller may then ignore the error.
+pub fn detect_build(listing: &dyn Listing, options: &Options, source: &BuildSource) -> Result<Detected, DetectError> {
+    // Own steps are not bound to the tools of a project that is only partly understood.
+    detect_checked(listing, options, source.has_explicit_steps())
+}
+
+fn detect_checked(listing: &dyn Listing, options: &Options, needs_start: bool) -> Result<Detected, DetectError> {
     let tree = SourceTree::new(listing);
-    let found = detect_in(&tree, options);
+    let found = detect_in(&tree, options, needs_start);
     match tree.fault() {
         Some(fault) => Err(DetectError::new(fault, "make it readable, or write an optimus.toml with `run` and `build`")),
         None => found,
     }
 }
 
-fn detect_in(tree: &SourceTree<'_>, options: &Options) -> Result<Detected, DetectError> {
+fn detect_in(tree: &SourceTree<'_>, options: &Options, needs_start: bool) -> Result<Detected, DetectError> {
     let procfile = procfile::read(tree)?;
     let asked = match &options.language {
         None => None,
@@ -266,8 +314,9 @@ fn detect_in(tree: &SourceTree<'_>, options: &Options) -> Result<Detected, Detec
         })?),
     };
     let candidates: Vec<(&Language, String)> = DETECTORS.iter().filter_map(|kind| Some((kind, (kind.marker_file)(tree)?))).collect();
-    // With a Procfile, the Dockerfile is used only if no language can build the project.
-    let no_buildable_language = candidates.iter().all(|(kind, _)| matches!(kind.id, "docker" | "static" | "shell"));
+    // With a Procfile, the Dockerfile is used only if no language can build the project. For Ruby, PHP and Deno it is
+    // preferred, because such projects often need system packages.
+    let no_buildable_language = candidates.iter().all(|(kind, _)| matches!(kind.id, "docker" | "ruby" | "php" | "deno" | "static" | "shell"));
     let is_eligible = |kind: &Language| kind.id != "docker" || (options.containers && (procfile.is_none() || no_buildable_language));
     let chosen = match asked {
         Some(kind) => Some((kind, candidates.iter().find(|(k, _)| k.id == kind.id).map_or("build.language".into(), |(_, f)| f.clone()))),
@@ -278,7 +327,7 @@ fn detect_in(tree: &SourceTree<'_>, options: &Options) -> Result<Detected, Detec
         let found = candidates.first().map_or("no known project type".to_owned(), |(known, file)| format!("{} ({file})", known.name));
         return Err(DetectError::new(format!("the root directory has no files that indicate {}", kind.name), format!("found {found}")));
     }
-    let mut draft = Draft::default();
+    let mut draft = Draft { procfile, ..Draft::default() };
     match &chosen {
         Some((kind, because)) => {
             let others: Vec<&str> = candidates.iter().filter(|(k, _)| k.id != kind.id).map(|(k, _)| k.id).collect();
@@ -294,15 +343,22 @@ fn detect_in(tree: &SourceTree<'_>, options: &Options) -> Result<Detected, Detec
                 let why = if options.containers { "the Procfile defines the start commands" } else { "no node can run containers" };
                 draft.notes.push(format!("{file} is not used: {why}"));
             }
-            if !matches!(kind.id, "docker" | "node" | "static" | "shell") {
+            // Ruby and PHP build their assets after their own dependencies, which the assets may import.
+            if matches!(kind.id, "go" | "rust" | "java" | "dotnet" | "python") {
                 node::plan_asset_build(tree, &mut draft)?;
             }
             (kind.plan)(tree, &mut draft)?;
         }
-        None if procfile.is_some() => draft.title = "a Procfile application".into(),
-        None => return Err(no_project_error(tree)),
+        None if draft.procfile.is_some() => draft.title = "a Procfile application".into(),
+        None => return Err(no_project::error(tree)),
     }
-    let found = finish(draft, procfile)?;
+    if !needs_start {
+        draft.start.get_or_insert_default();
+    } else if asked.is_none() {
+        unsupported::check(tree, &mut draft)?;
+    }
+    notes::add(tree, &mut draft);
+    let found = finish(draft)?;
     // An ignored Dockerfile would be chosen next time, unless the project file pins the language.
     let dockerfile_ignored = !options.containers && candidates.iter().any(|(kind, _)| kind.id == "docker");
     let asked = options.language.clone().or_else(|| found.build.language.clone().filter(|_| dockerfile_ignored));
@@ -310,10 +366,10 @@ fn detect_in(tree: &SourceTree<'_>, options: &Options) -> Result<Detected, Detec
 }
 
 /// Merges the language's draft with the Procfile.
-fn finish(mut draft: Draft, procfile: Option<procfile::Procfile>) -> Result<Detected, DetectError> {
+fn finish(mut draft: Draft) -> Result<Detected, DetectError> {
     let mut processes = Vec::new();
     let language_start = draft.start.take();
-    if let Some(procfile) = procfile {
+    if let Some(procfile) = draft.procfile.take() {
         draft.notes.extend(procfile.notes);
         if let Some(line) = procfile.release {
             draft.release = Some((line, "Procfile".into()));
@@ -356,7 +412,7 @@ fn finish(mut draft: Draft, procfile: Option<procfile::Procfile>) -> Result<Dete
         };
         draft.decisions.push(Decision { what: "health".into(), value, because: because.into(), change: Some("health = \"tcp\"".into()) });
     }
-    let Draft { title, build, start: _, no_start: _, env, release, memory, mut decisions, notes } = draft;
+    let Draft { title, build, start: _, procfile: _, no_start: _, env, release, memory, mut decisions, notes } = draft;
     if let Some((line, because)) = &release {
         let change = Some(format!("release_command = {}", project_toml::quoted(line)));
         decisions.push(Decision { what: "release".into(), value: line.clone(), because: because.clone(), change });
@@ -377,108 +433,3 @@ fn finish(mut draft: Draft, procfile: Option<procfile::Procfile>) -> Result<Dete
 }
 
 const START_HINT: &str = "add a Procfile with a line `web: COMMAND`, or an optimus.toml with `run = \"COMMAND\"`";
-
-/// Builds the error for a root without a known project. Subdirectories may give a hint.
-fn no_project_error(tree: &SourceTree<'_>) -> DetectError {
-    let names = tree.list("");
-    if names.iter().all(|entry| entry.name.starts_with('.')) {
-        let mut error =
-            DetectError::new("the directory is empty", "add a project to it, or write an optimus.toml with `run = \"COMMAND\"`");
-        error.nothing = true;
-        return error;
-    }
-    if let Some(error) = python::misspelt(tree).or_else(|| node::misspelt(tree)).or_else(|| procfile::misspelt(tree)) {
-        return error;
-    }
-    const SIGNS: [(&str, &str); 9] = [
-        ("package.json", "Node.js"),
-        ("go.mod", "Go"),
-        ("Cargo.toml", "Rust"),
-        ("pom.xml", "Java"),
-        ("build.gradle", "Java"),
-        ("build.gradle.kts", "Java"),
-        ("requirements.txt", "Python"),
-        ("pyproject.toml", "Python"),
-        ("Dockerfile", "a Dockerfile"),
-    ];
-    let mut subprojects = Vec::new();
-    for dir in tree.dirs("").into_iter().take(DIRS_MAX) {
-        if let Some((_, language)) = SIGNS.iter().find(|(file, _)| tree.has(&format!("{dir}/{file}"))) {
-            subprojects.push((dir, *language));
-        }
-    }
-    match subprojects.as_slice() {
-        [] => {
-            let mut error = DetectError::new(
-                "cannot detect the project type",
-                "add a manifest (package.json, requirements.txt, go.mod, ...), a Procfile, or an optimus.toml with `run = \"COMMAND\"`",
-            );
-            error.nothing = true;
-            error
-        }
-        [(dir, language)] => DetectError::new(
-            format!("no project found at the root, but {dir}/ contains {language}"),
-            format!("deploy that directory: `optimus deploy {dir}`"),
-        ),
-        [(dir, _), ..] => {
-            let all: Vec<String> = subprojects.iter().map(|(dir, language)| format!("{dir}/ ({language})")).collect();
-            DetectError::new(
-                format!("found multiple projects and none at the root: {}", all.join(", ")),
-                format!(
-                    "deploy one of them: `optimus deploy {dir}`, or write an optimus.toml with a [service.NAME] section and a `dir` \
-                     for each"
-                ),
-            )
-        }
-    }
-}
-
-/// Maximum number of subdirectories examined if the root has no project.
-const DIRS_MAX: usize = 100;
-
-/// Fills in what a project file leaves to detection, keeping what the user wrote. If there are no steps, there is no
-/// build: the source runs as it is, on nodes with the required tools.
-pub fn complete(spec: &mut WorkloadSpec, source: &BuildSource, found: Detected) {
-    let Some(plan) = &mut spec.build else { return };
-    let has = |field: &str| source.explicit_fields.iter().any(|name| name == field);
-    let BuildPlan { language, tools, steps, dockerfile, path, env, caches, leave_out, .. } =
-        found.build;
-    plan.language = plan.language.take().or(language);
-    // A requested version replaces the detected one. The tool's other details are kept.
-    let requested_tools = std::mem::replace(&mut plan.tools, tools);
-    for tool in requested_tools {
-        match plan.tools.iter_mut().find(|existing| existing.name == tool.name) {
-            Some(existing) => (existing.version, existing.why) = (tool.version, tool.why),
-            None => plan.tools.push(tool),
-        }
-    }
-    // A user's own step is never skipped because of a cache.
-    let own_steps = has("steps");
-    let caches_overridden = has("caches");
-    plan.caches = caches.into_iter().filter(|cache| !caches_overridden && (!own_steps || cache.key.is_empty())).collect();
-    plan.path = path;
-    for (key, value) in env {
-        plan.env.entry(key).or_insert(value);
-    }
-    if !has("exclude") {
-        plan.leave_out = leave_out;
-    }
-    if own_steps {
-        return;
-    }
-    if steps.is_empty() && dockerfile.is_none() {
-        let needed = plan.tools.iter().filter(|tool| tool.at_run != AtRun::No);
-        spec.placement.constraints.extend(needed.filter_map(Tool::constraint));
-        spec.build = None;
-        return;
-    }
-    plan.steps = steps.into_iter().map(|step| Step { fills: step.fills.filter(|_| !caches_overridden), ..step }).collect();
-    plan.dockerfile = dockerfile;
-    if plan.dockerfile.is_some() && spec.driver == Driver::Process {
-        let mut container = Container::from_image(PLACEHOLDER_IMAGE);
-        if let (Some(port), Some(inner)) = (spec.ports.first(), found.processes[0].inner_port) {
-            container.ports.insert(port.name.to_string(), inner);
-        }
-        spec.driver = Driver::Container(Box::new(container));
-    }
-}

@@ -3,19 +3,54 @@
 use std::str::FromStr;
 
 use optimus_common::Name;
+use optimus_common::spec::parse_line;
+use regex::{Captures, Regex};
 
 use super::DetectError;
 use super::tree::SourceTree;
 
 const FILE: &str = "Procfile";
+/// Maximum number of `#` characters in a line that are examined as the start of a comment.
+const HASHES_MAX: usize = 100;
 const DUPLICATE_NOTE: &str = "Procfile: `NAME` is defined more than once; the last definition is used";
 
+#[derive(Debug)]
 pub(super) struct Procfile {
     /// Names and command lines, with `web` first and the rest in file order.
     pub processes: Vec<(String, String)>,
     /// The command that runs once before each deployment.
     pub release: Option<String>,
     pub notes: Vec<String>,
+}
+
+impl Procfile {
+    pub fn commands(&self) -> impl Iterator<Item = &String> {
+        self.processes.iter().map(|(_, command)| command).chain(&self.release)
+    }
+
+    /// Replaces matches of `program` where a shell expects a program: at the start of a line, or after `&&`, `||` or `;`.
+    pub fn rewrite(&mut self, program: &str, replacement: &str) {
+        let compile = |text: String| Regex::new(&text).expect("the built-in regex is valid");
+        let located = compile(format!(r"(?<before>(?:^|&&|\|\||;)\s*(?:\w+=\S*\s+)*(?:exec\s+)?)(?<program>{program})(?<after>\s|$)"));
+        let whole = compile(format!("^(?:{program})$"));
+        for command in self.processes.iter_mut().map(|(_, command)| command).chain(&mut self.release) {
+            let replace = |found: &Captures<'_>| {
+                format!("{}{}{}", &found["before"], whole.replace(&found["program"], replacement), &found["after"])
+            };
+            *command = located.replace_all(command, replace).into_owned();
+        }
+    }
+}
+
+/// Removes a trailing comment from a command, and quotes around the whole of it.
+fn clean(command: &str) -> String {
+    // A `#` inside quotes leaves an unclosed quote before it.
+    let is_comment = |at: &usize| command[..*at].ends_with([' ', '\t']) && shell_words::split(&command[..*at]).is_ok();
+    let command = command.match_indices('#').map(|(at, _)| at).take(HASHES_MAX).find(is_comment).map_or(command, |at| &command[..at]).trim();
+    match shell_words::split(command).as_deref() {
+        Ok([whole]) if command.starts_with(['"', '\'']) && whole.contains(' ') && !whole.starts_with(['.', '/']) => whole.clone(),
+        _ => command.to_owned(),
+    }
 }
 
 pub(super) fn read(tree: &SourceTree<'_>) -> Result<Option<Procfile>, DetectError> {
@@ -28,12 +63,15 @@ pub(super) fn read(tree: &SourceTree<'_>) -> Result<Option<Procfile>, DetectErro
         let line_error = |why: String| DetectError::new(format!("line {n} of the Procfile {why}"), "each line has the form `web: COMMAND`");
         let (written, command) = line.split_once(':').ok_or_else(|| line_error(format!("has no colon: `{}`", line.escape_debug())))?;
         let name = written.trim().to_lowercase().replace('_', "-");
-        let command = command.trim();
+        let command = &clean(command);
         if let Err(error) = Name::from_str(&name) {
             return Err(line_error(format!("does not start with a valid process name: {error}")));
         }
         if command.is_empty() {
             return Err(line_error(format!("has no command for `{name}`")));
+        }
+        if let Err(why) = parse_line(command) {
+            return Err(line_error(format!("is invalid: {why}")));
         }
         if name != written.trim() {
             found.notes.push(format!("Procfile: process `{}` is renamed to `{name}`", written.trim()));

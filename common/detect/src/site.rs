@@ -32,6 +32,9 @@ pub(super) fn plan(tree: &SourceTree<'_>, draft: &mut Draft) -> Result<(), Detec
         ));
     }
     draft.title = "a static site".into();
+    if let Some(script) = tree.files(if dir == "." { "" } else { &dir }).into_iter().find(|name| name.ends_with(".php")) {
+        draft.notes.push(format!("{script} will be served as text, not executed: add an index.php to deploy the site as PHP"));
+    }
     let enables_fallback = |line: &str| line.split_whitespace().eq(["index_fallback:", "true"]);
     if tree.text("Staticfile").is_some_and(|text| text.lines().any(enables_fallback)) {
         serve_app(draft, &dir, &because);

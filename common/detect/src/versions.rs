@@ -19,10 +19,12 @@ pub(super) fn from_version_manager(tree: &SourceTree<'_>, names: &[&str]) -> Opt
             return Some((line[1].to_owned(), ".tool-versions"));
         }
     }
-    for file in ["mise.toml", ".mise.toml"] {
+    for file in ["mise.toml", ".mise.toml", "mise/config.toml", ".mise/config.toml", ".config/mise.toml", ".config/mise/config.toml"] {
         let Some(table) = tree.text(file).and_then(|text| text.parse::<Table>().ok()) else { continue };
         let found = names.iter().find_map(|name| {
             let value = table.get("tools")?.get(*name)?;
+            // The first of several versions is the default.
+            let value = value.as_array().and_then(|all| all.first()).unwrap_or(value);
             value.as_str().or_else(|| value.get("version")?.as_str()).map(str::to_owned)
         });
         if let Some(found) = found {
@@ -30,6 +32,16 @@ pub(super) fn from_version_manager(tree: &SourceTree<'_>, names: &[&str]) -> Opt
         }
     }
     None
+}
+
+/// Returns the version in the first of a language's own version `files`, or else that of a version manager.
+pub(super) fn from_files(tree: &SourceTree<'_>, files: &[&'static str], names: &[&str]) -> Option<(String, &'static str)> {
+    let own = files.iter().find_map(|file| {
+        let text = tree.text(file)?;
+        let line = text.lines().map(str::trim).find(|line| !line.is_empty() && !line.starts_with('#'))?;
+        Some((line.split_whitespace().next()?.to_owned(), *file))
+    });
+    own.or_else(|| from_version_manager(tree, names))
 }
 
 /// Pins the first `parts` components: `20.11.1` with one part gives `>= 20, < 21`. The rest is ignored, because hosts

@@ -173,3 +173,16 @@ fn each_source_directory_is_detected_as_expected() {
         failures.join("\n")
     );
 }
+
+#[test]
+fn procfile_is_read_the_same_with_any_line_ending_or_byte_order_mark() {
+    let processes = |text: &str| {
+        let files = Files(BTreeMap::from([("Procfile".to_owned(), text.as_bytes().to_vec())]));
+        detect::detect(&files, &Options::default()).unwrap().processes
+    };
+    let plain = "web: ./serve\nworker: ./work\n";
+    assert_eq!(processes(plain).len(), 2);
+    for text in [plain.replace('\n', "\r"), plain.replace('\n', "\r\n"), format!("\u{feff}{plain}"), plain.replace('\n', " # note\n")] {
+        assert_eq!(processes(&text), processes(plain), "{text:?}");
+    }
+}

@@ -280,6 +280,6 @@ fn django(tree: &SourceTree<'_>, manage: &str, deps: &Dependencies, draft: &mut 
         draft.step("static files", "STATIC_ROOT in the settings", &["python", manage, "collectstatic", "--noinput"]);
     }
     if text.contains("django.db.backends.sqlite3") {
-        draft.notes.push("the settings use SQLite: the database file is lost with each new release unless it is on a volume".into());
+        draft.notes.push(crate::notes::sqlite("the Django settings"));
     }
 }

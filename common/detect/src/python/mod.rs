@@ -9,7 +9,7 @@ use regex::Regex;
 use toml::{Table, Value};
 
 use super::tree::SourceTree;
-use super::{AtRun, DetectError, Draft, versions};
+use super::{AtRun, DetectError, Draft, fetch, mentions, versions};
 
 /// Common entry-point files, most likely first.
 pub(super) const MAINS: [&str; 10] =
@@ -226,6 +226,12 @@ pub(super) fn plan(tree: &SourceTree<'_>, draft: &mut Draft) -> Result<(), Detec
 
     draft.title = "Python".into();
     let (version, version_because) = version(tree, &project, &pipfile);
+    if version.as_ref().is_some_and(|range| range.contains(", < 2.") || range.ends_with("< 3")) {
+        return Err(DetectError::new(
+            format!("{version_because} requests Python 2, which Optimus cannot build"),
+            "port the project to Python 3, or add a Dockerfile that starts with `FROM python:2.7`",
+        ));
+    }
     // Installed packages are tied to one minor version.
     draft.tool("python", version, &version_because, AtRun::SameMinor);
     draft.run_env(&[
@@ -241,7 +247,31 @@ pub(super) fn plan(tree: &SourceTree<'_>, draft: &mut Draft) -> Result<(), Detec
         draft.notes.push("no lock file found, so dependency versions may change between builds".into());
     }
     app::start(tree, &project, &deps, draft);
+    remove_run_wrappers(&project, &pipfile, draft);
     Ok(())
+}
+
+/// Removes `uv run` and its equivalents from the Procfile. The virtual environment is already on `PATH`, and the package
+/// manager is absent at runtime.
+fn remove_run_wrappers(project: &Table, pipfile: &Table, draft: &mut Draft) {
+    // Only the package manager knows these scripts.
+    let tables = [
+        value_at(pipfile, &["scripts"]),
+        value_at(project, &["tool", "pdm", "scripts"]),
+        value_at(project, &["tool", "poetry", "scripts"]),
+        value_at(project, &["project", "scripts"]).filter(|_| value_at(project, &["tool", "poetry"]).is_some()),
+    ];
+    let mut scripts = tables.into_iter().flatten().filter_map(Value::as_table).flat_map(Table::keys);
+    let commands = draft.commands().join("\n");
+    if !scripts.any(|name| commands.contains(&format!(" run {name}"))) {
+        let wrapper = r"(?:uv|poetry|pdm|pipenv) run(?: --(?:no-sync|frozen|locked|no-dev))*(?: --)?";
+        draft.rewrite_procfile(&format!(r"{wrapper} (\S+\.py)"), "python ${1}");
+        draft.rewrite_procfile(&format!(r"{wrapper} (\w\S*)"), "${1}");
+    }
+    let commands = draft.commands().join("\n");
+    for manager in ["uv", "poetry", "pdm", "pipenv"].into_iter().filter(|manager| mentions(&commands, manager)) {
+        draft.tool(manager, None, "the Procfile runs it", AtRun::Any);
+    }
 }
 
 fn install(
@@ -286,7 +316,7 @@ fn install(
             draft.cache("packages", ".cache/pip");
         }
         Manager::Uv => {
-            draft.tool("uv", None, because, AtRun::No);
+            fetch::with_pip(tree, draft, "uv", because);
             // Use the node's Python, because one that uv downloads would be missing at run time.
             draft.build_env(&[("UV_PYTHON_DOWNLOADS", "never"), ("UV_LINK_MODE", "copy"), ("UV_COMPILE_BYTECODE", "1")]);
             let locked = tree.has("uv.lock");
@@ -300,7 +330,7 @@ fn install(
             draft.cache("packages", ".cache/uv");
         }
         Manager::Poetry => {
-            draft.tool("poetry", None, because, AtRun::No);
+            fetch::with_pip(tree, draft, "poetry", because);
             draft.build_env(&[("POETRY_VIRTUALENVS_IN_PROJECT", "true")]);
             let fills =
                 if tree.has("poetry.lock") && !deps.installs_source { keyed(draft, &["poetry.lock", "pyproject.toml"]) } else { None };
@@ -309,7 +339,7 @@ fn install(
             draft.cache("packages", ".cache/pypoetry");
         }
         Manager::Pdm => {
-            draft.tool("pdm", None, because, AtRun::No);
+            fetch::with_pip(tree, draft, "pdm", because);
             draft.build_env(&[("PDM_CHECK_UPDATE", "false")]);
             let locked = tree.has("pdm.lock");
             let argv: &[&str] = if locked {
@@ -321,7 +351,7 @@ fn install(
             draft.cache("packages", ".cache/pdm");
         }
         Manager::Pipenv => {
-            draft.tool("pipenv", None, because, AtRun::No);
+            fetch::with_pip(tree, draft, "pipenv", because);
             draft.build_env(&[("PIPENV_VENV_IN_PROJECT", "1")]);
             let locked = tree.has("Pipfile.lock");
             let fills = if locked && !deps.installs_source { keyed(draft, &["Pipfile.lock", "Pipfile"]) } else { None };

@@ -1,5 +1,5 @@
-//! Builds with toolchains that must be installed on this machine: npm, pnpm, yarn, uv, Go, Rust, Maven and .NET. No
-//! test outside this module needs them.
+//! Builds with toolchains that must be installed on this machine: npm, pnpm, yarn, uv, Ruby, PHP, Go, Rust, Maven and
+//! .NET. No test outside this module needs them.
 
 use std::fs;
 use std::path::Path;
@@ -34,7 +34,34 @@ fn npm_pnpm_and_yarn_projects_build() {
         assert_eq!(deploy_and_get(&sandbox, name, &[]), "a day is 86400000");
         let log = sandbox.run(&["builds", name]).expect(0).stdout;
         assert!(log.contains(&format!("$ {name} ")), "{log}");
+        assert_eq!(log.contains(&format!("{name}@")) && log.contains("--prefix .build-tools/node"), name != "npm", "{log}");
     }
+}
+
+#[test]
+fn yarn_berry_project_starts_with_plug_and_play() {
+    let sandbox = cluster();
+    let package = PACKAGE.replacen('{', r#"{"packageManager": "yarn@4.9.2", "#, 1);
+    assert_eq!(deploy_and_get(&sandbox, "berry", &[("package.json", &package), ("server.js", NODE_SERVER)]), "a day is 86400000");
+}
+
+#[test]
+fn rack_app_runs_under_puma() {
+    let sandbox = cluster();
+    let dir = sandbox.path("rack");
+    // A Gemfile without a source uses the gems that are installed on the machine.
+    write(&dir, &[("Gemfile", "gem 'puma'\ngem 'rack'\n"), ("config.ru", "run ->(_) { [200, { 'content-length' => '5' }, ['built']] }\n")]);
+    assert_eq!(deploy_and_get(&sandbox, "rack", &[]), "built");
+}
+
+#[test]
+fn php_app_is_installed_with_composer() {
+    let files = [
+        ("composer.json", r#"{"autoload": {"psr-4": {"App\\": "src/"}}}"#),
+        ("src/Greeting.php", "<?php namespace App; class Greeting { const TEXT = 'built'; }"),
+        ("public/index.php", r"<?php require __DIR__ . '/../vendor/autoload.php'; echo App\Greeting::TEXT;"),
+    ];
+    assert_eq!(deploy_and_get(&cluster(), "elephant", &files), "built");
 }
 
 #[test]
