@@ -56,7 +56,8 @@ pub fn complete(spec: &mut WorkloadSpec, source: &BuildSource, found: Detected) 
     // A user's own step is never skipped because of a cache.
     let caches_overridden = has("caches");
     let is_fetched = |cache: &Cache| fetch_steps.iter().any(|step| step.fills.as_ref() == Some(&cache.name));
-    plan.caches = caches.into_iter().filter(|cache| !caches_overridden && (!own_steps || cache.key.is_empty() || is_fetched(cache))).collect();
+    plan.caches =
+        caches.into_iter().filter(|cache| !caches_overridden && (!own_steps || cache.key.is_empty() || is_fetched(cache))).collect();
     let with_caches = |step: Step| Step { fills: step.fills.filter(|_| !caches_overridden), ..step };
     plan.path = path;
     for (key, value) in env {

@@ -8,8 +8,7 @@ use super::tree::SourceTree;
 use super::{AtRun, DetectError, Draft, Port, START_HINT, node, port_of, versions};
 
 const CONFIGS: [&str; 2] = ["deno.json", "deno.jsonc"];
-const MAINS: [&str; 9] =
-    ["main.ts", "main.tsx", "main.js", "server.ts", "index.ts", "app.ts", "mod.ts", "src/main.ts", "src/index.ts"];
+const MAINS: [&str; 9] = ["main.ts", "main.tsx", "main.js", "server.ts", "index.ts", "app.ts", "mod.ts", "src/main.ts", "src/index.ts"];
 /// Deno's module cache, relative to the source.
 const CACHE_DIR: &str = ".deno";
 /// The port of `Deno.serve` and Fresh if the program sets none.
@@ -22,8 +21,7 @@ fn pattern(text: &str) -> Regex {
 }
 
 /// Matches a task. The file may have comments, so it is not parsed as JSON.
-static TASK: LazyLock<Regex> =
-    LazyLock::new(|| pattern(r#""(start|build)"\s*:\s*(?:\{[^}]*"command"\s*:\s*)?("(?:[^"\\]|\\.)*")"#));
+static TASK: LazyLock<Regex> = LazyLock::new(|| pattern(r#""(start|build)"\s*:\s*(?:\{[^}]*"command"\s*:\s*)?("(?:[^"\\]|\\.)*")"#));
 static DENO_SOURCE: LazyLock<Regex> = LazyLock::new(|| pattern(r#"\bDeno\.\w|from\s+["'](?:jsr:|npm:|https://deno\.land/)"#));
 static FETCH_HANDLER: LazyLock<Regex> = LazyLock::new(|| pattern(r"export\s+default\s*\{[^}]*\bfetch\b"));
 
@@ -51,7 +49,8 @@ pub(super) fn plan(tree: &SourceTree<'_>, draft: &mut Draft) -> Result<(), Detec
     let pinned = versions::from_files(tree, &[".deno-version", ".dvmrc"], &["deno"]);
     let mut version = pinned.as_ref().and_then(|(text, _)| versions::pin(text, 2));
     let is_production = |command: &String| {
-        let is_known = !command.starts_with("deno ") || ["deno run ", "deno serve ", "deno task ", "deno -"].iter().any(|c| command.starts_with(c));
+        let is_known =
+            !command.starts_with("deno ") || ["deno run ", "deno serve ", "deno task ", "deno -"].iter().any(|c| command.starts_with(c));
         is_known && !command.contains("--watch") && !command.contains("dev.ts")
     };
     let start = task(tree, "start").filter(is_production);
@@ -101,7 +100,12 @@ pub(super) fn plan(tree: &SourceTree<'_>, draft: &mut Draft) -> Result<(), Detec
         version = Some(READS_ADDRESS.into());
         draft.set_web_start(format!("DENO_SERVE_ADDRESS=tcp:0.0.0.0:$PORT exec {run}"), because);
     } else if has_default_port {
-        draft.set_start(run, because, Port::Fixed(DEFAULT_PORT), format!("{entry} uses the default port, so only one replica fits on a node"));
+        draft.set_start(
+            run,
+            because,
+            Port::Fixed(DEFAULT_PORT),
+            format!("{entry} uses the default port, so only one replica fits on a node"),
+        );
     } else {
         draft.set_start(run, because, port, port_because);
     }

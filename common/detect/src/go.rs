@@ -145,7 +145,8 @@ pub(super) fn plan(tree: &SourceTree<'_>, draft: &mut Draft) -> Result<(), Detec
         programs.insert(0, (dir, out.clone()));
     }
     for (dir, output) in programs {
-        let (package, place) = if dir.is_empty() { (".".to_owned(), "the root".to_owned()) } else { (format!("./{dir}"), format!("{dir}/")) };
+        let (package, place) =
+            if dir.is_empty() { (".".to_owned(), "the root".to_owned()) } else { (format!("./{dir}"), format!("{dir}/")) };
         let argv = ["go", "build", "-trimpath", "-ldflags=-s -w", "-o", &output, &package];
         draft.step("build", &format!("{place} contains package main"), &argv);
     }

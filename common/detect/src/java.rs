@@ -24,7 +24,9 @@ fn pattern(text: &str) -> Regex {
 
 /// `JavaLanguageVersion.of(21)`, `sourceCompatibility = '17'`, `JavaVersion.VERSION_17`, `jvmToolchain(21)`
 static GRADLE_JAVA: LazyLock<Regex> = LazyLock::new(|| {
-    pattern(r#"(?:JavaLanguageVersion\.of\(|jvmToolchain\(|(?:source|target)Compatibility\s*=\s*["']?|JavaVersion\.VERSION_)(?:1[._])?(\d+)"#)
+    pattern(
+        r#"(?:JavaLanguageVersion\.of\(|jvmToolchain\(|(?:source|target)Compatibility\s*=\s*["']?|JavaVersion\.VERSION_)(?:1[._])?(\d+)"#,
+    )
 });
 /// Matches a toolchain declaration, for which Gradle accepts no other major version.
 static GRADLE_TOOLCHAIN: LazyLock<Regex> = LazyLock::new(|| pattern(r"(?:JavaLanguageVersion\.of|jvmToolchain)\(\s*(\d+)"));

@@ -316,7 +316,8 @@ fn detect_in(tree: &SourceTree<'_>, options: &Options, needs_start: bool) -> Res
     let candidates: Vec<(&Language, String)> = DETECTORS.iter().filter_map(|kind| Some((kind, (kind.marker_file)(tree)?))).collect();
     // With a Procfile, the Dockerfile is used only if no language can build the project. For Ruby, PHP and Deno it is
     // preferred, because such projects often need system packages.
-    let no_buildable_language = candidates.iter().all(|(kind, _)| matches!(kind.id, "docker" | "ruby" | "php" | "deno" | "static" | "shell"));
+    let no_buildable_language =
+        candidates.iter().all(|(kind, _)| matches!(kind.id, "docker" | "ruby" | "php" | "deno" | "static" | "shell"));
     let is_eligible = |kind: &Language| kind.id != "docker" || (options.containers && (procfile.is_none() || no_buildable_language));
     let chosen = match asked {
         Some(kind) => Some((kind, candidates.iter().find(|(k, _)| k.id == kind.id).map_or("build.language".into(), |(_, f)| f.clone()))),

@@ -8,7 +8,8 @@ use super::tree::SourceTree;
 use super::{AtRun, DetectError, Draft, FRAMEWORK_MEMORY, START_HINT, node, notes, versions};
 
 /// Entry points, in the order in which frameworks prefer them.
-const INDEXES: [&str; 6] = ["public/index.php", "web/index.php", "public_html/index.php", "www/index.php", "webroot/index.php", "index.php"];
+const INDEXES: [&str; 6] =
+    ["public/index.php", "web/index.php", "public_html/index.php", "www/index.php", "webroot/index.php", "index.php"];
 /// The server, with settings that do not depend on the node's `php.ini`: errors go to the log, and `$_ENV` is filled.
 const SERVER: &str = "php -d display_errors=0 -d log_errors=1 -d variables_order=EGPCS -S 0.0.0.0:$PORT -t";
 /// Matches the launchers of Heroku's PHP buildpack and their options, which exist only there.
@@ -93,7 +94,9 @@ fn install(tree: &SourceTree<'_>, draft: &mut Draft) {
     draft.cache("packages of composer", ".cache/composer");
     draft.build.path.push("vendor/bin".into());
     if because == "composer.json" {
-        draft.notes.push("no lock file found, so dependency versions may change between builds: run `composer update` and commit it".into());
+        draft
+            .notes
+            .push("no lock file found, so dependency versions may change between builds: run `composer update` and commit it".into());
     }
 }
 

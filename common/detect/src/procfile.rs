@@ -34,9 +34,8 @@ impl Procfile {
         let located = compile(format!(r"(?<before>(?:^|&&|\|\||;)\s*(?:\w+=\S*\s+)*(?:exec\s+)?)(?<program>{program})(?<after>\s|$)"));
         let whole = compile(format!("^(?:{program})$"));
         for command in self.processes.iter_mut().map(|(_, command)| command).chain(&mut self.release) {
-            let replace = |found: &Captures<'_>| {
-                format!("{}{}{}", &found["before"], whole.replace(&found["program"], replacement), &found["after"])
-            };
+            let replace =
+                |found: &Captures<'_>| format!("{}{}{}", &found["before"], whole.replace(&found["program"], replacement), &found["after"]);
             *command = located.replace_all(command, replace).into_owned();
         }
     }
@@ -46,7 +45,8 @@ impl Procfile {
 fn clean(command: &str) -> String {
     // A `#` inside quotes leaves an unclosed quote before it.
     let is_comment = |at: &usize| command[..*at].ends_with([' ', '\t']) && shell_words::split(&command[..*at]).is_ok();
-    let command = command.match_indices('#').map(|(at, _)| at).take(HASHES_MAX).find(is_comment).map_or(command, |at| &command[..at]).trim();
+    let command =
+        command.match_indices('#').map(|(at, _)| at).take(HASHES_MAX).find(is_comment).map_or(command, |at| &command[..at]).trim();
     match shell_words::split(command).as_deref() {
         Ok([whole]) if command.starts_with(['"', '\'']) && whole.contains(' ') && !whole.starts_with(['.', '/']) => whole.clone(),
         _ => command.to_owned(),

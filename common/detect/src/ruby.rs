@@ -129,7 +129,9 @@ fn install(tree: &SourceTree<'_>, draft: &mut Draft) {
         draft.keyed_cache("gems", GEMS_DIR, vec!["Gemfile".into(), "Gemfile.lock".into()]);
         fills = Some("gems");
     } else if lock.is_some() {
-        draft.notes.push("Gemfile.lock has no Linux platform, so gems are not cached: run `bundle lock --add-platform x86_64-linux`".into());
+        draft
+            .notes
+            .push("Gemfile.lock has no Linux platform, so gems are not cached: run `bundle lock --add-platform x86_64-linux`".into());
     } else {
         draft.notes.push("no lock file found, so dependency versions may change between builds: run `bundle lock` and commit it".into());
     }

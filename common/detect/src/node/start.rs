@@ -79,7 +79,9 @@ pub(super) fn plan(tree: &SourceTree<'_>, root: &Package, installed: Installed, 
     let is_nx_root = tree.has("nx.json") && tree.has_dir("apps");
     if !is_workspace_root || (!is_nx_root && framework(root).is_some()) {
         if is_nx_root && draft.procfile.is_none() && start_script(root).is_none_or(|(_, script)| script.starts_with("nx serve")) {
-            draft.notes.push("this Nx workspace has no production start command: set `build` and `run` for one of apps/ in optimus.toml".into());
+            draft
+                .notes
+                .push("this Nx workspace has no production start command: set `build` and `run` for one of apps/ in optimus.toml".into());
         }
         plan_package(tree, root, "", installed, draft);
     } else if draft.procfile.is_none() {
@@ -103,7 +105,8 @@ pub(super) fn plan(tree: &SourceTree<'_>, root: &Package, installed: Installed, 
     // A root script such as `cd apps/web && npm start` delegates to a member.
     if let Some(start) = draft.start.as_mut().filter(|start| start.process.port == Port::None) {
         let run = start.process.run.clone().unwrap_or_default();
-        let named = members.iter().find(|(dir, member)| mentions(&run, dir) || member.text("/name").is_some_and(|name| mentions(&run, name)));
+        let named =
+            members.iter().find(|(dir, member)| mentions(&run, dir) || member.text("/name").is_some_and(|name| mentions(&run, name)));
         if let Some((dir, member)) = named {
             (start.process.port, start.port_because) = port(tree, member, dir, start_script(member).map_or("", |(_, script)| script));
             draft.memory = framework(member).map(|_| FRAMEWORK_MEMORY);
@@ -190,7 +193,8 @@ fn main_file(tree: &SourceTree<'_>, package: &Package) -> Option<(String, String
 /// Returns the command that runs a source file.
 pub(super) fn file_command(tree: &SourceTree<'_>, file: &str, installed_with_bun: bool, draft: &mut Draft) -> String {
     let is_typescript = file.ends_with(".ts") || file.ends_with(".tsx");
-    let uses_bun = tree.peek(file).is_some_and(|source| ["Bun.", "\"bun:", "'bun:", "from \"bun\""].iter().any(|sign| source.contains(sign)));
+    let uses_bun =
+        tree.peek(file).is_some_and(|source| ["Bun.", "\"bun:", "'bun:", "from \"bun\""].iter().any(|sign| source.contains(sign)));
     if uses_bun || (is_typescript && (installed_with_bun || tree.has("bunfig.toml"))) {
         return format!("bun {file}");
     }
@@ -253,8 +257,21 @@ pub(super) fn port(tree: &SourceTree<'_>, package: &Package, dir: &str, command:
 }
 
 fn port_from_dependencies(package: &Package) -> (Port, String) {
-    let web_frameworks =
-        ["express", "fastify", "koa", "@nestjs/core", "hono", "elysia", "@hapi/hapi", "restify", "socket.io", "ws", "polka", "serve", "http-server"];
+    let web_frameworks = [
+        "express",
+        "fastify",
+        "koa",
+        "@nestjs/core",
+        "hono",
+        "elysia",
+        "@hapi/hapi",
+        "restify",
+        "socket.io",
+        "ws",
+        "polka",
+        "serve",
+        "http-server",
+    ];
     match web_frameworks.into_iter().find(|name| package.depends(name)) {
         Some(name) => (Port::Given, format!("package.json depends on {name}")),
         None => (Port::None, "no listening port detected".into()),
