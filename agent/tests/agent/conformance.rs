@@ -167,6 +167,9 @@ impl Suite<'_> {
         self.node.start();
         let after = self.node.ready(before.id);
         assert_eq!((after.pid, after.restarts), (before.pid, 0));
+        // The stored status is reported before the driver has reattached to the replica.
+        let exec = || self.node.attach(before.id, AttachRequest::Exec { argv: vec!["true".into()], terminal: None }, b"").0;
+        until("the driver has reattached", || (exec() == AttachExit::Code(0)).then_some(()));
         self.exec_has_input_output_environment_and_exit_code(before.id);
     }
 }

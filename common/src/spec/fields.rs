@@ -60,7 +60,7 @@ fields! {
          on all addresses is open to every network that the host is on.";
     "container.capabilities", "a list of Linux capabilities", "none", "container = { capabilities = [\"IPC_LOCK\"] }", true,
         "Capabilities to add to the container. The node's configuration must allow them.";
-    "container.ulimits", "a table of limits", "the same as for processes", "container = { ulimits = { nofile = [1024, 65536], memlock = -1 } }", true,
+    "container.ulimits", "a table of limits", "the engine's defaults", "container = { ulimits = { nofile = [1024, 65536], memlock = -1 } }", true,
         "Resource limits, such as nofile, nproc and memlock. Each is one number, or [SOFT, HARD]. -1 means unlimited.";
     "container.mounts", "a list of SOURCE:TARGET[:ro]", "none", "container = { mounts = [\"/srv/data:/data:ro\", \"cache:/cache\"] }", true,
         "Node paths, project files or named volumes to mount in the container. A node path must exist. A file or directory that \

@@ -38,6 +38,7 @@ pub struct CreateContext<'a> {
     /// This agent's id, for [`OWNER_LABEL`].
     pub owner: &'a str,
     pub node: &'a str,
+    pub engine_version: &'a str,
     /// Parent cgroup of the container, if the engine's cgroup driver allows setting one.
     pub cgroup_parent: Option<String>,
     /// Assigned devices. The engine denies access to all others.
@@ -158,7 +159,7 @@ fn host_config(alloc: &DesiredAlloc, spec: &WorkloadSpec, container: &Container,
         }),
         devices: (!context.devices.paths.is_empty()).then(|| context.devices.paths.iter().map(|path| device(path)).collect()),
         cap_add: (!container.capabilities.is_empty()).then(|| container.capabilities.clone()),
-        ulimits: Some(privileges::ulimits(container)),
+        ulimits: Some(privileges::ulimits(container, context.engine_version)).filter(|limits| !limits.is_empty()),
         ..sandbox_config(spec.inside.sandbox.unwrap_or_default())
     }
 }
@@ -349,6 +350,7 @@ mod tests {
         let context = CreateContext {
             owner: "me",
             node: "n1",
+            engine_version: "28.2.2",
             cgroup_parent: Some("/optimus-containers/a.1".into()),
             devices: device_access,
             volumes,

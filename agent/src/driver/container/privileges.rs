@@ -11,6 +11,8 @@ use crate::node::container_config::ContainerSection;
 
 /// The kernel's default ceiling for the number of open files.
 const OPEN_FILES_MAX: u64 = 1 << 20;
+/// The first version of Docker whose containers may open only 1,024 files by default.
+const LOW_OPEN_FILES_SINCE_DOCKER: u32 = 29;
 /// Ulimits that let a process raise its scheduling priority, as `SYS_NICE` does.
 const PRIORITY_ULIMITS: [&str; 2] = ["nice", "rtprio"];
 
@@ -24,11 +26,15 @@ pub fn check(container: &Container, settings: &ContainerSection) -> Result<(), S
     Err(StartError::step(&step, why))
 }
 
-/// Returns the container's ulimits. `nofile` defaults to the hard limit that processes inherit from the agent, because
-/// the engines' own defaults range from 1,024 to a billion.
-pub fn ulimits(container: &Container) -> Vec<ResourcesUlimits> {
+/// Returns the container's ulimits. If the engine's default for `nofile` is low, the agent's hard limit replaces it.
+/// Other engines keep their defaults: Podman discards all its configured ulimits as soon as one is given.
+pub fn ulimits(container: &Container, engine_version: &str) -> Vec<ResourcesUlimits> {
+    let major = engine_version.split('.').next().and_then(|major| major.parse::<u32>().ok());
     let open_files = getrlimit(Resource::Nofile).maximum.unwrap_or(OPEN_FILES_MAX).min(OPEN_FILES_MAX).cast_signed();
-    let mut limits = BTreeMap::from([("nofile".to_owned(), Ulimit { soft: open_files, hard: open_files })]);
+    let mut limits = BTreeMap::new();
+    if major.is_some_and(|major| major >= LOW_OPEN_FILES_SINCE_DOCKER) {
+        limits.insert("nofile".to_owned(), Ulimit { soft: open_files, hard: open_files });
+    }
     limits.extend(container.ulimits.clone());
     limits
         .into_iter()
@@ -40,6 +46,12 @@ pub fn ulimits(container: &Container) -> Vec<ResourcesUlimits> {
 #[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn open_files_are_raised_only_where_the_default_is_low() {
+        let container = Container::from_image("app:1");
+        assert_eq!(["4.3.1", "28.2.2", "29.0.1"].map(|version| ulimits(&container, version).len()), [0, 0, 1]);
+    }
 
     #[test]
     fn privileges_need_the_permission_of_the_node() {

@@ -158,8 +158,22 @@ impl Shared {
         let (owner, node) = (&self.owner, &self.config.node);
         let gate = request.lease.as_ref().map(|_| lease::gate(&self.run_dir(alloc, attempt)));
         let (devices, network) = (device_access, &request.network);
-        let context =
-            CreateContext { owner, node, cgroup_parent, devices, volumes, files, payload, inbox, gate, image, network, bind, uploads };
+        let context = CreateContext {
+            owner,
+            node,
+            engine_version: &facts.version,
+            cgroup_parent,
+            devices,
+            volumes,
+            files,
+            payload,
+            inbox,
+            gate,
+            image,
+            network,
+            bind,
+            uploads,
+        };
         let body = create::body(&request.alloc, spec, container, attempt, &context);
         let id = Box::pin(self.create(&record.name, body)).await?;
         let record = ContainerRecord { stop_signal, bind, ..record };
