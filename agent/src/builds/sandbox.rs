@@ -273,13 +273,16 @@ fn prepare_mounts(dir: &Path, owner: Owner, network: BuildNetwork) -> io::Result
         fs::OpenOptions::new().create(true).append(true).open(&target)?;
         binds.push((executable.to_owned(), target));
     }
-    // Mount /tmp last: it may contain the agent's directory, which is hidden from then on.
-    for (part, target) in [("shm", "/dev/shm"), ("tmp", "/var/tmp"), ("tmp", "/tmp")] {
-        if Path::new(target).is_dir() {
-            binds.push((dir.join(part), target.into()));
-        }
-    }
+    binds.extend(temporary_binds(dir).filter(|(_, target)| target.is_dir()));
     Ok((binds, home, app))
+}
+
+/// Returns the mounts of a build's private temporary directories. A target that contains `dir` hides it, so it is last.
+fn temporary_binds(dir: &Path) -> impl Iterator<Item = (PathBuf, PathBuf)> {
+    let mut binds =
+        [("shm", "/dev/shm"), ("tmp", "/var/tmp"), ("tmp", "/tmp")].map(|(part, target)| (dir.join(part), PathBuf::from(target)));
+    binds.sort_by_key(|(_, target)| dir.starts_with(target));
+    binds.into_iter()
 }
 
 /// Builds the steps' environment. The plan overrides the operator's settings, which override the defaults.
@@ -295,4 +298,17 @@ fn environment(builds: &Builds, job: &BuildJob, home: &Path, tmp: &Path, path: S
 pub fn addresses(servers: &[String]) -> BTreeSet<IpAddr> {
     use std::net::ToSocketAddrs as _;
     servers.iter().filter_map(|server| server.to_socket_addrs().ok()).flatten().map(|address| address.ip()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn directory_that_contains_the_build_is_mounted_last() {
+        for parent in ["/tmp", "/var/tmp", "/dev/shm"] {
+            let last = temporary_binds(&Path::new(parent).join("agent/builds/1")).last().map(|(_, target)| target);
+            assert_eq!(last, Some(PathBuf::from(parent)));
+        }
+    }
 }
