@@ -58,8 +58,9 @@ impl Dependencies {
         let requirement = requirement.trim();
         let Some(name) = NAME.find(requirement) else { return };
         let plain = normalize_name(name.as_str());
-        // FastAPI's `standard` extra includes uvicorn.
-        if plain == "fastapi" && requirement[name.end()..].trim_start().starts_with("[") && requirement.contains("standard") {
+        // FastAPI's `standard` and `all` extras include uvicorn.
+        let extras = requirement[name.end()..].trim_start().strip_prefix('[').and_then(|rest| rest.split(']').next()).unwrap_or("");
+        if plain == "fastapi" && extras.split(',').any(|extra| extra.trim() == "all" || extra.trim().starts_with("standard")) {
             self.names.insert("uvicorn".into());
         }
         self.names.insert(plain);
