@@ -138,6 +138,9 @@ pub(super) fn warnings(name: &Name, spec: &WorkloadSpec) -> Vec<String> {
             "{name}: volume {volume} can be used by only one replica at a time; set `volumes = [\"shared {volume}\"]` to share it"
         ));
     }
+    if spec.run.display().contains(['\u{a0}', '\u{202f}']) {
+        notes.push(format!("{name}: `run` contains a no-break space, which does not separate arguments; replace it with a plain space"));
+    }
     if spec.update.deadline < spec.update.min_ready {
         notes.push(format!("{name}: `update.deadline` is shorter than `update.min_ready`, so no deployment can succeed"));
     }

@@ -494,3 +494,9 @@ fn every_template_line_is_valid_when_uncommented() {
         parse_ok(&kept.replacen(&format!("# {line}\n"), &format!("{needs}{line}\n"), 1));
     }
 }
+
+#[test]
+fn no_break_space_in_a_command_gets_a_warning() {
+    let parsed = parse_ok("name = \"web\"\nrun = \"serve\u{a0}--all\"\n");
+    assert!(parsed.warnings.iter().any(|warning| warning.contains("no-break space")), "{:?}", parsed.warnings);
+}
