@@ -12,13 +12,13 @@ const DEADLINE_MIN: Span = Span::secs(300);
 
 pub(super) fn convert(project: &mut Project<'_>, service: &mut Service<'_>) {
     let check = service.node.get("healthcheck");
+    service.set("update.deadline", DEADLINE_MIN.to_string());
     if service.is_job() {
         if check.exists() {
             project.report(&check, "a job runs to completion and has no health check");
         }
         return;
     }
-    service.set("update.deadline", DEADLINE_MIN.to_string());
     let test: Vec<String> = check.get("test").items().iter().filter_map(Node::text).collect();
     let shell = |line: String| vec!["/bin/sh".to_owned(), "-c".to_owned(), line];
     let is_disabled = flag(&check.get("disable")) == Some(true) || test.first().is_some_and(|kind| kind == "NONE");
