@@ -16,6 +16,7 @@ mod exclusive;
 mod hostile;
 mod images;
 mod ingress;
+mod logs;
 mod placement;
 mod prometheus;
 mod releases;
