@@ -491,3 +491,14 @@ fn drills_rotate_through_destinations() {
     }
     assert_eq!(used_copy, [false, true, false, true]);
 }
+
+#[test]
+fn drain_moves_a_volume_away_from_its_backups() {
+    for (backup_host, target) in [(1, 2), (2, 1)] {
+        let mut world = world(Some(&format!("node:host-{backup_host}")), &[]);
+        world.apply(Command::ChangeNode { node: host(0), change: NodeChange::DrainWithVolumes { deadline: None, keep_daemons: false } });
+        let decision = crate::volume_moves::decide(&world.state, world.now, &mut || id(9000));
+        let [Command::MoveVolume { step: VolumeMoveStep::Begin(row), .. }] = &decision.commands[..] else { panic!("{:?}", decision.commands) };
+        assert_eq!(row.to, host(target));
+    }
+}

@@ -8,6 +8,7 @@ use uuid::Uuid;
 
 use super::plan::{DEFAULT_DEADLINE, MoveRequest, check_source, check_target, moving_together, plan_move};
 use super::status;
+use crate::backups;
 use crate::state::{Command, Drain, Node, State, VolumeKey, VolumeMoveStep};
 
 /// Returns the node's drain if it must move volumes. The volumes of a node that is down cannot be copied, and are left.
@@ -36,7 +37,7 @@ pub(super) fn begin_moves(state: &State, now: Timestamp, new_id: &mut dyn FnMut(
     commands
 }
 
-/// Selects the suitable node with the most free disk space. An error is the reason why the volume stays.
+/// Selects the suitable node with the most free disk space, avoiding those that hold the backups. An error is the reason why the volume stays.
 fn select_target(state: &State, key: &VolumeKey, from: NodeId, drain: &Drain, now: Timestamp) -> Result<NodeId, String> {
     // A retry would stop the workloads again, and probably fail for the same reason.
     if let Some(row) = state.volume_moves.get(key).filter(|row| row.phase == VolumeMovePhase::Failed && row.started_at >= drain.started_at)
@@ -46,7 +47,9 @@ fn select_target(state: &State, key: &VolumeKey, from: NodeId, drain: &Drain, no
     let group = moving_together(state, key, from);
     check_source(state, key, &group, from, VolumeSource::Node).map_err(|refusal| refusal.detail)?;
     let mut targets: Vec<_> = state.nodes.values().filter(|node| node.id != from).collect();
-    targets.sort_by_key(|node| Reverse(node.facts.disk_free.0));
+    let policies = group.iter().flat_map(|volume| state.volume_workloads(volume)).filter_map(|row| backups::policy(state, &row.key));
+    let backup_hosts: Vec<_> = policies.filter_map(|(_, policy)| backups::repository_host(state, policy.to.as_deref())?.ok()).collect();
+    targets.sort_by_key(|node| (backup_hosts.contains(&node.id), Reverse(node.facts.disk_free.0)));
     let mut first_refusal = None;
     for target in targets {
         match check_target(state, &group, target, VolumeSource::Node, now) {
