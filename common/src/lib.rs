@@ -4,6 +4,7 @@
 //! implements the traits in [`env`] and [`disk`] for a real host, and a simulator can supply its own.
 #![forbid(unsafe_code)]
 
+pub mod alert;
 pub mod api;
 pub mod artifact;
 pub mod attach;
@@ -14,6 +15,8 @@ pub mod codec;
 pub mod disk;
 pub mod env;
 pub mod environment;
+pub mod exposition;
+pub mod gauge;
 pub mod ids;
 pub mod injected_bugs;
 pub mod join_token;

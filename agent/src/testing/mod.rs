@@ -100,6 +100,8 @@ pub fn spec(argv: &[&str]) -> WorkloadSpec {
         runs: None,
         build: None,
         backup: None,
+        monitoring: Default::default(),
+        autoscale: None,
         network: Default::default(),
     }
 }

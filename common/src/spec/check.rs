@@ -128,12 +128,13 @@ const PLACEMENT_KEYS: [&str; 12] = [
 /// Returns warnings about settings that are valid but probably unintended.
 pub(super) fn warnings(name: &Name, spec: &WorkloadSpec) -> Vec<String> {
     let mut notes = super::env_references::warnings(name, spec);
-    if let Some(port) = spec.ports.iter().find_map(|p| p.fixed).filter(|_| spec.copies.unwrap_or(1) > 1) {
+    let may_have_several = spec.autoscale.as_ref().map(|policy| policy.max).or(spec.copies).is_some_and(|count| count > 1);
+    if let Some(port) = spec.ports.iter().find_map(|p| p.fixed).filter(|_| may_have_several) {
         notes.push(format!("{name}: port {port} is fixed, so each replica needs its own node; `port = \"auto\"` has no such limit"));
     }
     let placement_spec = &spec.placement;
     let unshared = placement_spec.volumes.iter().find(|name| !placement_spec.shared.contains(name)).filter(|_| spec.kind == Kind::Service);
-    if let Some(volume) = unshared.filter(|_| spec.copies.unwrap_or(1) > 1) {
+    if let Some(volume) = unshared.filter(|_| may_have_several) {
         notes.push(format!(
             "{name}: volume {volume} can be used by only one replica at a time; set `volumes = [\"shared {volume}\"]` to share it"
         ));
@@ -187,6 +188,8 @@ pub(super) fn check_workload(spec: &WorkloadSpec) -> Vec<Violation> {
         runs,
         build,
         backup,
+        monitoring: _,
+        autoscale: _,
     } = spec;
     let in_container = matches!(driver, Driver::Container(_));
     rules.run(run, in_container);
@@ -197,6 +200,8 @@ pub(super) fn check_workload(spec: &WorkloadSpec) -> Vec<Violation> {
     rules.require(copies.unwrap_or(0) <= 10_000, "replicas", || "`replicas` must be from 0 to 10000".into());
     rules.ports(ports);
     super::network::check(&mut rules, spec);
+    super::monitoring::check(&mut rules, spec);
+    super::autoscale::check(&mut rules, spec);
     rules.resources(resources);
     for (field, probe) in [("health", &health.readiness), ("liveness", &health.liveness)] {
         if let Some(probe) = probe {

@@ -95,8 +95,27 @@ fields! {
          (host:port), `{{ services.NAME.host }}` or `{{ services.NAME.port }}`. Any other braces are text.";
     "user", "a user on the node", "the agent's default for workloads", "user = \"www-data\"", true,
         "The user that the process runs as. For a container, it is a user in the image or UID:GID, and defaults to the image's user.";
-    "replicas", "0 to 10000", "the current count; initially 1", "replicas = 3", true,
-        "The number of replicas. If omitted, a deploy keeps the count set by `optimus scale`.";
+    "replicas", "0 to 10000, or a range", "the current count; initially 1", "replicas = 3", true,
+        "The number of replicas. If omitted, a deploy keeps the count set by `optimus scale`. A range such as \"2..10\" turns on \
+         autoscaling for a service. With a minimum of 0, a web service stops when it is idle and starts on the next request.";
+    "autoscale", "a table", "a CPU target of 70%", "replicas = \"2..10\"\nautoscale = { request_rate = 50 }", true,
+        "The autoscaling targets of a service whose `replicas` is a range. With several targets, the highest replica count wins.";
+    "autoscale.cpu", "1 to 85", "70, unless another target is set", "replicas = \"2..10\"\nautoscale = { cpu = 60 }", true,
+        "The target CPU usage, in percent of the `cpu` limit.";
+    "autoscale.memory", "1 to 85", "none", "replicas = \"2..10\"\nautoscale = { memory = 80 }", true,
+        "The target memory usage, in percent of the memory limit. It suits only programs that use less memory when they share the load.";
+    "autoscale.request_rate", "a number", "none", "replicas = \"2..10\"\nautoscale = { request_rate = 50 }", true,
+        "The target requests per second of each replica, as counted by the ingress.";
+    "autoscale.concurrency", "a number", "none", "replicas = \"2..10\"\nautoscale = { concurrency = 10 }", true,
+        "The target number of requests that each replica works on at a time, until it sends the response headers.";
+    "autoscale.down_after", "a duration", "5m", "replicas = \"2..10\"\nautoscale = { down_after = \"15m\" }", true,
+        "How long the load must stay low before replicas are removed.";
+    "autoscale.idle_after", "a duration", "15m", "replicas = \"0..10\"\nautoscale = { idle_after = \"1h\" }", true,
+        "How long a service with a minimum of 0 must have no request before it stops.";
+    "autoscale.schedules", "a list of tables", "none",
+        "replicas = \"2..10\"\nautoscale = { schedules = [{ window = \"08:00-18:00\", days = \"mon-fri\", timezone = \"Europe/Berlin\", min = 4 }] }", true,
+        "Times of day with a higher minimum. Each has a `window` and a `min`, and optionally `days` (as in cron; every day by \
+         default) and a `timezone` (UTC by default).";
     "port", "\"auto\" or 1 to 65535", "none", "port = \"auto\"", true,
         "The port that the process listens on. \"auto\" assigns a free port on the node and passes it in $PORT. A number is a fixed \
          port, so only one replica fits on a node.";
@@ -362,6 +381,17 @@ fields! {
     "ingress.sticky", "true or false", "false", "ingress = { sticky = true }", true, "Sticky sessions: a cookie keeps each client on one release and replica.";
     "ingress.strip_prefix", "true or false", "false", "ingress = { strip_prefix = true }", true, "Removes the path prefix of the matching `domain` entry before the request is forwarded.";
     "ingress.access_log", "true or false", "true", "ingress = { access_log = false }", true, "Whether requests are recorded in the access log, which `optimus logs --access` shows.";
+    "metrics", "\"/path\" or a table", "none", "metrics = \"/metrics\"", true,
+        "The path at which the workload serves Prometheus metrics. The agent scrapes each replica, and `/federate` serves the series.";
+    "metrics.path", "a path", "\"/metrics\"", "metrics = { path = \"/stats\" }", true, "The path to request with HTTP GET.";
+    "metrics.port", "a port name", "the first port", "metrics = { port = \"http\" }", true, "The port to scrape.";
+    "metrics.interval", "1s to 5m", "30s", "metrics = { interval = \"15s\" }", true, "The time between scrapes.";
+    "metrics.max_series", "1 to 20000", "5000", "metrics = { max_series = 10000 }", true,
+        "The maximum number of series of one replica. A scrape that exceeds it fails.";
+    "alerts", "a table of rules", "the default rules", "alerts.slow = { metric = \"latency_p95\", above = 500, for = \"5m\" }", true,
+        "Alert rules by name. A rule has a `metric` with `above` or `below`, or a `condition`. It may set `for` (how long the alert is \
+         pending), `severity` (info, warning or critical) and `next_step` (text for the notification). A rule replaces a default or \
+         broader rule of the same name, and `false` turns that rule off.";
     "labels", "a table of strings", "empty", "labels = { team = \"shop\" }", true, "Arbitrary labels, shown with the workload.";
     "schedule", "a cron expression or a table", "none", "schedule = { cron = \"0 3 * * *\", timezone = \"Europe/Berlin\" }", true,
         "The cron schedule of a job. Each run is identified by the job and its scheduled time, so it never runs twice.";
@@ -409,6 +439,7 @@ impl Field {
             "schedule" | "timeout" | "runs" => &[Kind::Job],
             "replicas" => &[Kind::Service, Kind::Job],
             "domain" | "expose" | "allow_from" | "publish" | "ingress" => &[Kind::Service, Kind::Daemon],
+            "autoscale" => &[Kind::Service],
             "project" => &[],
             _ => ALL_KINDS,
         }

@@ -7,6 +7,7 @@
 //! template.
 
 mod aliases;
+pub mod autoscale;
 pub mod backup;
 pub mod build;
 mod check;
@@ -23,6 +24,7 @@ mod files;
 mod inherited;
 pub mod job;
 mod job_fields;
+pub mod monitoring;
 mod mounts;
 pub mod network;
 mod node;
@@ -41,6 +43,7 @@ mod update;
 mod values;
 mod window;
 
+pub use autoscale::{Autoscale, ScaleSchedule};
 pub use backup::{BackupPolicy, Consistency, ContinuousDatabase, DrillPolicy, RetentionPolicy};
 pub use check::{check, secret_name_error};
 pub(crate) use check::{is_variable_name, variable_name_error};
@@ -54,6 +57,7 @@ pub use fields::{explain_field, field, field_names};
 pub use files::{ConfigFile, OnChange, TEMPLATE_MAX};
 pub use inherited::InheritedFields;
 pub use job::{KEEP_MAX, MissedRunPolicy, OverlapPolicy, PayloadRule, RunInput, RunOn, RunPolicy, Schedule};
+pub use monitoring::{MetricsEndpoint, Monitoring};
 pub use mounts::{Mount, MountSource, Upload};
 pub use placement::{Affinity, AssignedDevice, Attribute, Constraint, DeviceRequest, NodeField, Placement, Spread, VolumeMount};
 pub use promote::{PromotedSpec, promote_spec};

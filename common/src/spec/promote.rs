@@ -141,6 +141,8 @@ fn merge_spec(release: &WorkloadSpec, old: WorkloadSpec, new: WorkloadSpec) -> W
         build: _,
         inside,
         backup,
+        monitoring,
+        autoscale,
     } = new;
     // The references describe `env`, so both must come from the same spec.
     let env_references = if old.env == env { release.inside.env_references.clone() } else { inside.env_references.clone() };
@@ -172,6 +174,8 @@ fn merge_spec(release: &WorkloadSpec, old: WorkloadSpec, new: WorkloadSpec) -> W
         runs: merge_field(&release.runs, &old.runs, runs),
         inside: merge_field(&with_references(&release.inside), &with_references(&old.inside), with_references(&inside)),
         backup: merge_field(&release.backup, &old.backup, backup),
+        monitoring: merge_field(&release.monitoring, &old.monitoring, monitoring),
+        autoscale,
         // A promoted release is never rebuilt.
         build: release.build.clone(),
     }

@@ -422,6 +422,7 @@ impl SpecReader<'_> {
         let runs = self.runs(kind, f.get("runs"), schedule.as_ref());
         let env = f.get("env").map(|n| self.string_table("env", n)).unwrap_or_default();
         let inside = self.runtime(&f, &env);
+        let (copies, autoscale) = self.replicas(&f);
         let spec = WorkloadSpec {
             kind,
             // An invalid image was already reported above.
@@ -437,7 +438,7 @@ impl SpecReader<'_> {
             },
             env,
             user: f.get("user").and_then(|n| self.text("user", n)),
-            copies: f.aliased("", "replicas").and_then(|e| self.integer(&e.key, &e.node, 0, 10_000)).map(|n| n as u32),
+            copies,
             ports,
             network,
             resources: Resources {
@@ -463,6 +464,8 @@ impl SpecReader<'_> {
             runs,
             build,
             backup: f.get("backup").and_then(|n| self.backup(n)),
+            monitoring: self.monitoring(&f),
+            autoscale,
         };
         // Run the cross-field rules. Skip fields that already have an error, since they hold defaults that the user did
         // not write.
@@ -472,7 +475,7 @@ impl SpecReader<'_> {
         for violation in check_workload(&spec) {
             let field = written_path(entries, &violation.field);
             let top = field[0].as_str();
-            let needs_ports = matches!(top, "health" | "liveness" | "domain" | "allow_from" | "publish" | "ingress");
+            let needs_ports = matches!(top, "health" | "liveness" | "domain" | "allow_from" | "publish" | "ingress" | "metrics");
             let depends_on_invalid_ports = needs_ports && ["port", "ports", "expose"].into_iter().any(has_error);
             if !has_error(top) && !depends_on_invalid_ports {
                 let location = locate_field(entries, &field, violation.is_key_error).or(span.clone());
@@ -535,7 +538,7 @@ fn overlay_environment(entry: &Entry, below: Option<&String>) -> Option<String> 
 }
 
 /// The tables that an overlay merges into. It replaces all other fields.
-const MERGED: [&str; 3] = ["env", "labels", "files"];
+const MERGED: [&str; 5] = ["alerts", "autoscale", "env", "labels", "files"];
 
 fn merge(base: &[Entry], overlay_entries: &[Entry], env: Option<&Name>) -> Vec<Entry> {
     let env = env.map(Name::to_string);

@@ -500,3 +500,10 @@ fn no_break_space_in_a_command_gets_a_warning() {
     let parsed = parse_ok("name = \"web\"\nrun = \"serve\u{a0}--all\"\n");
     assert!(parsed.warnings.iter().any(|warning| warning.contains("no-break space")), "{:?}", parsed.warnings);
 }
+
+/// Parses a flat file with these additional lines for the environment `staging`.
+pub(super) fn read_workload(lines: &str) -> Result<WorkloadSpec, String> {
+    let context = ParseContext { default_project: "shop".parse().ok(), base_dir: "/srv".into(), environment: "staging".parse().ok() };
+    let parsed = parse_toml("optimus.toml", &format!("name = 'web'\nrun = 'x'\n{lines}\n"), &context);
+    Ok(parsed.map_err(|errors| errors.to_string())?.spec.workloads.into_values().next().unwrap())
+}

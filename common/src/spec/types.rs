@@ -5,10 +5,12 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use super::autoscale::Autoscale;
 use super::backup::BackupPolicy;
 use super::build::BuildPlan;
 use super::container::Container;
 use super::job::{RunPolicy, Schedule};
+use super::monitoring::Monitoring;
 use super::network::NetworkSpec;
 use super::placement::Placement;
 use super::runtime::RuntimeSpec;
@@ -91,6 +93,12 @@ pub struct WorkloadSpec {
     /// The backup policy for the workload's volumes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup: Option<Box<BackupPolicy>>,
+    /// The workload's metrics endpoint and alert rules.
+    #[serde(default, skip_serializing_if = "Monitoring::is_default")]
+    pub monitoring: Monitoring,
+    /// The autoscaling policy. A spec that has one has no fixed number of replicas.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub autoscale: Option<Box<Autoscale>>,
 }
 
 impl WorkloadSpec {

@@ -181,7 +181,7 @@ pub struct ReleaseStep {
 
 impl WorkloadSpec {
     /// Returns whether a replica that runs this spec must restart to run `new`. These changes need no restart: fields
-    /// that only the control plane reads (counts, wait times, priority and backup schedule), labels, limits that
+    /// that only the control plane reads (counts, wait times, priority and backup schedule), labels, monitoring, limits that
     /// the agent applies or monitors at runtime, and network settings other than `expose`.
     pub fn must_restart_for(&self, new: &WorkloadSpec) -> bool {
         let restart_relevant = |spec: &WorkloadSpec| {
@@ -201,6 +201,8 @@ impl WorkloadSpec {
                 secret_values,
                 placement,
                 backup,
+                monitoring: Default::default(),
+                autoscale: None,
                 network: spec.network.restart_fields(),
                 ..spec.clone()
             }
@@ -223,6 +225,8 @@ impl WorkloadSpec {
             timeout: Some(timeout),
             ports: vec![],
             network: Default::default(),
+            monitoring: Default::default(),
+            autoscale: None,
             health,
             update,
             inside,

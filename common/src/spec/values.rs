@@ -9,6 +9,7 @@ use super::error::{nearest, parse, printable};
 use super::node::{Entry, Node, Value};
 use super::read::{Fields, SpecReader};
 use super::{fields, types::*};
+use crate::gauge::Finite;
 use crate::ids::Name;
 use crate::time::Span;
 use crate::units::{Bytes, Millicores};
@@ -18,8 +19,7 @@ const DEFAULT_PROBE_INTERVAL: Span = Span::secs(2);
 
 impl SpecReader<'_> {
     pub fn name(&mut self, key: &str, node: &Node) -> Option<Name> {
-        let text = self.text(key, node)?;
-        self.parsed(key, node, &text)
+        self.word(key, node)
     }
 
     /// Parses a string as a quantity or a name.
@@ -32,6 +32,12 @@ impl SpecReader<'_> {
                 None
             }
         }
+    }
+
+    /// Reads a string and parses it.
+    pub(super) fn word<T: FromStr<Err: std::fmt::Display>>(&mut self, key: &str, node: &Node) -> Option<T> {
+        let text = self.text(key, node)?;
+        self.parsed(key, node, &text)
     }
 
     pub fn text(&mut self, key: &str, node: &Node) -> Option<String> {
@@ -71,6 +77,22 @@ impl SpecReader<'_> {
                 let message = format!("`{label}` must be an integer from {min} to {max}, not {}", other.kind());
                 let quoted = matches!(other, Value::Text(text) if text.parse::<i64>().is_ok());
                 self.error(&node.span, Some(key), message).hint = quoted.then(|| "write the number without quotes".into());
+                None
+            }
+        }
+    }
+
+    /// Reads an integer or a decimal number.
+    pub(super) fn number(&mut self, key: &str, node: &Node) -> Option<Finite> {
+        match &node.value {
+            Value::Integer(n) => Some(Finite::new(*n as f64)),
+            Value::Float(n, _) if n.is_finite() => Some(Finite::new(*n)),
+            Value::Float(..) => {
+                self.error(&node.span, Some(key), format!("`{}` must be a finite number", self.label(key)));
+                None
+            }
+            other => {
+                self.error(&node.span, Some(key), format!("`{}` must be a number, not {}", self.label(key), other.kind()));
                 None
             }
         }

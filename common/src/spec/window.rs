@@ -47,6 +47,11 @@ fn next(minute: u16, zone: &TimeZone, at: Timestamp) -> Option<Timestamp> {
 }
 
 impl DailyWindow {
+    /// Returns the hour and minute at which the window opens.
+    pub(super) fn start(self) -> (u16, u16) {
+        (self.0.from / 60, self.0.from % 60)
+    }
+
     /// Returns when the window next opens, or `None` if it is open at `at`.
     pub(super) fn opens(self, zone: &TimeZone, at: Timestamp) -> Option<Timestamp> {
         let time = local(at, zone)?.time();

@@ -97,6 +97,8 @@ pub fn spec(workload: &str, value: u64, replicas: Option<u32>) -> WorkloadSpec {
         runs: None,
         build: None,
         backup: None,
+        monitoring: Default::default(),
+        autoscale: None,
         network: Default::default(),
     }
 }

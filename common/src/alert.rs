@@ -1,0 +1,152 @@
+//! Alert rules, as written in a project file or sent to the API.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use crate::gauge::{Finite, Gauge};
+use crate::time::Span;
+
+/// The longest time for which a rule can require its condition to hold.
+pub const DURATION_MAX: Span = Span::secs(24 * 3600);
+/// Maximum length of a rule's `next_step`.
+pub const NEXT_STEP_MAX: usize = 500;
+
+/// How urgent an alert is.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+#[schema(as = AlertSeverity)]
+pub enum Severity {
+    Info,
+    #[default]
+    Warning,
+    Critical,
+}
+
+impl Severity {
+    pub const ALL: [Severity; 3] = [Severity::Info, Severity::Warning, Severity::Critical];
+
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Severity::Info => "info",
+            Severity::Warning => "warning",
+            Severity::Critical => "critical",
+        }
+    }
+}
+
+/// A state of the cluster, a node or a workload that a rule can alert on.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+#[schema(as = AlertCondition)]
+pub enum Condition {
+    NodeDown,
+    QuorumAtRisk,
+    Unavailable,
+    CrashLoop,
+    OutOfMemory,
+    BackupOverdue,
+    RestoreTestFailed,
+    CertificateExpiring,
+}
+
+impl Condition {
+    pub const ALL: [Condition; 8] = {
+        use Condition::*;
+        [NodeDown, QuorumAtRisk, Unavailable, CrashLoop, OutOfMemory, BackupOverdue, RestoreTestFailed, CertificateExpiring]
+    };
+
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Condition::NodeDown => "node_down",
+            Condition::QuorumAtRisk => "quorum_at_risk",
+            Condition::Unavailable => "unavailable",
+            Condition::CrashLoop => "crash_loop",
+            Condition::OutOfMemory => "out_of_memory",
+            Condition::BackupOverdue => "backup_overdue",
+            Condition::RestoreTestFailed => "restore_test_failed",
+            Condition::CertificateExpiring => "certificate_expiring",
+        }
+    }
+
+    pub fn applies_to_workloads(self) -> bool {
+        !matches!(self, Condition::NodeDown | Condition::QuorumAtRisk)
+    }
+}
+
+macro_rules! words {
+    ($($name:ident, $what:literal;)+) => {$(
+        impl fmt::Display for $name {
+            fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+                f.write_str(self.as_str())
+            }
+        }
+
+        impl std::str::FromStr for $name {
+            type Err = String;
+            fn from_str(text: &str) -> Result<Self, String> {
+                let expected = || format!("unknown {} `{text}`; expected one of: {}", $what, $name::ALL.map($name::as_str).join(", "));
+                $name::ALL.into_iter().find(|known| known.as_str() == text).ok_or_else(expected)
+            }
+        }
+    )+};
+}
+
+words! {
+    Severity, "severity";
+    Condition, "condition";
+}
+
+/// When to alert: either a `metric` with `above` or `below`, or a `condition`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct AlertRuleSpec {
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub metric: Option<Gauge>,
+    /// The alert is active while the metric is greater than this, in the metric's unit.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub above: Option<Finite>,
+    /// The alert is active while the metric is less than this, in the metric's unit.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub below: Option<Finite>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub condition: Option<Condition>,
+    /// How long the alert is pending before it fires.
+    #[serde(default, rename = "for")]
+    pub duration: Span,
+    #[serde(default)]
+    pub severity: Severity,
+    /// What to do about the alert, or the URL of a runbook. Notifications include it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub next_step: Option<String>,
+    /// Turns the rule off. A disabled rule also hides a broader rule of the same name, and then needs no other field.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub disabled: bool,
+}
+
+impl AlertRuleSpec {
+    /// Returns the first reason why the rule is invalid.
+    pub fn error(&self) -> Option<String> {
+        let thresholds = usize::from(self.above.is_some()) + usize::from(self.below.is_some());
+        let message = match (self.metric, self.condition) {
+            (Some(_), Some(_)) => "a rule has either `metric` or `condition`, not both".to_owned(),
+            (None, None) if !self.disabled => "a rule needs `metric` or `condition`".to_owned(),
+            (Some(metric), None) if thresholds != 1 => format!("a rule on `{metric}` needs either `above` or `below`"),
+            (None, _) if thresholds > 0 => "`above` and `below` need `metric`".to_owned(),
+            _ if self.above.is_some_and(|above| above.get() < 0.0) => "`above` must not be negative".to_owned(),
+            _ if self.below.is_some_and(|below| below.get() <= 0.0) => "`below` must be greater than 0".to_owned(),
+            _ if self.duration > DURATION_MAX => format!("`for` must be at most {DURATION_MAX}"),
+            _ if self.next_step.as_ref().is_some_and(|text| text.len() > NEXT_STEP_MAX || text.contains(char::is_control)) => {
+                format!("`next_step` must be one line of at most {NEXT_STEP_MAX} bytes")
+            }
+            _ => return None,
+        };
+        Some(message)
+    }
+
+    /// Returns whether the metric or condition exists for workloads.
+    pub fn applies_to_workloads(&self) -> bool {
+        self.metric.is_none_or(Gauge::applies_to_workloads) && self.condition.is_none_or(Condition::applies_to_workloads)
+    }
+}

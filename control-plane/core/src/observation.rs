@@ -1,0 +1,38 @@
+//! The measurements that alert rules, the autoscaler and the Council read. They never enter the Raft log.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use optimus_common::gauge::Gauges;
+use optimus_common::{AllocId, NodeId, Span, Timestamp, WorkloadKey};
+
+/// The time between two observations.
+pub const OBSERVATION_INTERVAL: Span = Span::secs(10);
+
+/// The gauges of the whole cluster over one interval. Anything without fresh metrics is absent.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub struct Observation {
+    pub at: Timestamp,
+    pub nodes: BTreeMap<NodeId, Gauges>,
+    /// Each replica's gauges, as if it were a workload of one replica. Request gauges are absent.
+    pub replicas: BTreeMap<AllocId, Gauges>,
+    /// The sums over the replicas in `replicas`. A workload with a route and no request has a request rate of 0.
+    pub workloads: BTreeMap<WorkloadKey, Gauges>,
+    /// The servers that responded, including this one.
+    pub servers: BTreeSet<u64>,
+}
+
+/// A workload or node that has a history.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Measured {
+    Workload(WorkloadKey),
+    Node(NodeId),
+}
+
+impl Observation {
+    pub fn of(&self, subject: &Measured) -> Option<&Gauges> {
+        match subject {
+            Measured::Workload(key) => self.workloads.get(key),
+            Measured::Node(node) => self.nodes.get(node),
+        }
+    }
+}
