@@ -15,6 +15,7 @@ use crate::ledger::LedgerWriter;
 use crate::metrics::collector::Collector;
 use crate::proxy::RunNetworks;
 use crate::runtime::Runtime;
+use crate::scrape::Scrapes;
 use crate::storage::artifacts::Artifacts;
 use crate::storage::config_files::ConfigFileRenderer;
 
@@ -34,6 +35,8 @@ pub struct AllocContext {
     pub run_registry: Arc<RunRegistry>,
     /// Latest health check results.
     pub checks: Arc<CheckHistory>,
+    /// Latest application metrics.
+    pub scrapes: Arc<Scrapes>,
     /// `None` if this agent does not fetch artifacts.
     pub artifacts: Option<Arc<Artifacts>>,
     pub backups: Arc<Backups>,

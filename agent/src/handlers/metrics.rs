@@ -1,8 +1,10 @@
-//! Serves current readings and the metrics history.
+//! Serves current readings, the metrics history and application metrics.
 
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
+use optimus_common::AllocId;
+use optimus_common::protocol::Scrape;
 
 use crate::alloc::context::AllocContext;
 use crate::link::handler::MetricsHandler;
@@ -20,5 +22,8 @@ impl MetricsHandler for MetricsRequests {
     }
     fn history(&self, query: Query) -> BoxFuture<'_, Result<QueryResult, Unavailable>> {
         Box::pin(async move { self.ctx.metrics.as_ref().ok_or(Unavailable)?.query(query).await })
+    }
+    fn scrape(&self, alloc: AllocId) -> Option<Arc<Scrape>> {
+        self.ctx.scrapes.latest_of(alloc)
     }
 }

@@ -72,7 +72,7 @@ pub async fn check_listening(pid: u32, port: u16) -> Result<(), String> {
     }
 }
 
-async fn connect(port: u16, private_pid: Option<u32>) -> std::io::Result<TcpStream> {
+pub(crate) async fn connect(port: u16, private_pid: Option<u32>) -> std::io::Result<TcpStream> {
     let socket = match private_pid {
         Some(pid) => NetworkNamespace::of_process(pid)?.run(TcpSocket::new_v4)?,
         None => TcpSocket::new_v4()?,
@@ -125,7 +125,7 @@ async fn http_get(stream: impl AsyncRead + AsyncWrite + Unpin, port: u16, path: 
     }
 }
 
-fn http_error(error: hyper::Error) -> String {
+pub(crate) fn http_error(error: hyper::Error) -> String {
     if error.is_parse() {
         return "the response is not valid HTTP".to_owned();
     }
@@ -138,7 +138,7 @@ fn http_error(error: hyper::Error) -> String {
     }
 }
 
-fn describe_io_error(error: &std::io::Error) -> String {
+pub(crate) fn describe_io_error(error: &std::io::Error) -> String {
     match error.kind() {
         std::io::ErrorKind::ConnectionRefused => "connection refused".to_owned(),
         std::io::ErrorKind::ConnectionReset => "connection reset".to_owned(),

@@ -8,7 +8,7 @@ use optimus_common::attach::{AttachExit, AttachRequest, STREAM_CHUNK_MAX, channe
 use optimus_common::backup::BackupRequest;
 use optimus_common::protocol::{
     Attach, BackupEventFrame, BackupRequestFrame, Blob, BuildRequest, BuildRequestFrame, BuildUpdateFrame, Message, PeerRejection,
-    PrefetchRequestFrame, PrefetchResponseFrame, StreamChunk, VolumeDeleteResponse,
+    PrefetchRequestFrame, PrefetchResponseFrame, Scrape, ScrapeRequest, StreamChunk, VolumeDeleteResponse,
 };
 use optimus_common::reason::code;
 use optimus_common::usage::{HistoryRequest, HistoryResponse};
@@ -36,6 +36,7 @@ pub(super) async fn serve(handlers: Arc<Handlers>, send: quinn::SendStream, rece
         Ok(Ok(Some(Message::LogRequest(request)))) => logs::stream_response(|out| handlers.logs.logs(request, out), &mut writer).await,
         Ok(Ok(Some(Message::LogSearch(search)))) => logs::stream_response(|out| handlers.logs.logs(search.into(), out), &mut writer).await,
         Ok(Ok(Some(Message::HistoryRequest(request)))) => history(&handlers, request, &mut writer).await,
+        Ok(Ok(Some(Message::ScrapeRequest(request)))) => scrapes(&handlers, request, &mut writer).await,
         Ok(Ok(Some(Message::Attach(request)))) => return attach(&handlers, request, reader, writer).await,
         Ok(Ok(Some(Message::RepositoryServe(at)))) => return handlers.backups.serve_repository(at, reader, writer).await,
         Ok(Ok(Some(Message::BuildLogRequest(request)))) => {
@@ -173,4 +174,14 @@ async fn history(handlers: &Handlers, request: HistoryRequest, writer: &mut Fram
         Ok(Err(error)) => refuse(writer, code::BAD_REQUEST.code, error.to_string()).await,
         Err(error) => refuse(writer, code::INTERNAL.code, error.to_string()).await,
     }
+}
+
+/// Sends one frame for each replica, so that only one copy of a scrape is in memory at a time.
+async fn scrapes(handlers: &Handlers, request: ScrapeRequest, writer: &mut FrameWriter) -> Result<(), FrameError> {
+    for alloc in request.allocs {
+        let Some(scrape) = handlers.metrics.scrape(alloc) else { continue };
+        let families = if request.with_samples { scrape.families.clone() } else { vec![] };
+        writer.send(Scrape { families, error: scrape.error.clone(), ..*scrape }).await?;
+    }
+    writer.finish()
 }

@@ -12,7 +12,7 @@ use optimus_common::attach::{AttachExit, AttachRequest};
 use optimus_common::backup::{BackupEvent, BackupRequest};
 use optimus_common::protocol::{
     BuildLogRequest, BuildRequest, BuildUpdate, DesiredSetFrame, LogChunk, LogRequest, NodeFingerprint, Report, RepositoryServe,
-    ServiceList, VolumeDeleteRequest,
+    Scrape, ServiceList, VolumeDeleteRequest,
 };
 use optimus_common::routing::{ProxyReport, TableUpdate};
 use optimus_common::spec::WorkloadSpec;
@@ -96,12 +96,14 @@ pub trait RoutingHandler: Send + Sync {
     fn next_proxy_report(&self) -> BoxFuture<'_, ProxyReport>;
 }
 
-/// Provides resource metrics.
+/// Provides resource and application metrics.
 pub trait MetricsHandler: Send + Sync {
     /// Returns the newest readings of the host and the running allocations. Empty if metrics are disabled.
     fn readings(&self) -> Vec<(Subject, Reading)>;
     /// Queries the metrics history of a subject.
     fn history(&self, query: Query) -> BoxFuture<'_, Result<QueryResult, Unavailable>>;
+    /// Returns the latest scrape of a replica's own metrics.
+    fn scrape(&self, alloc: AllocId) -> Option<Arc<Scrape>>;
 }
 
 /// Serves the logs of allocations.

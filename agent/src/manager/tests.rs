@@ -63,6 +63,7 @@ impl TestNode {
             leases: Default::default(),
             run_registry: Default::default(),
             checks: Default::default(),
+            scrapes: Default::default(),
             artifacts: None,
             // No cgroup can have this name.
             backups: Backups::new(self.dir.path(), &self.dir.path().join("volumes"), "\0", Default::default()),

@@ -1,12 +1,13 @@
 //! A handler for the features that a simulated agent does not have.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use optimus_common::AllocId;
 use optimus_common::attach::{AttachExit, AttachRequest};
 use optimus_common::backup::{BackupEvent, BackupFailure, BackupRequest, FailureKind};
-use optimus_common::protocol::{BuildLogRequest, BuildRequest, BuildUpdate, LogChunk, RepositoryServe, ServiceList, VolumeDeleteRequest};
+use optimus_common::protocol::{BuildLogRequest, BuildRequest, BuildUpdate, LogChunk, RepositoryServe, Scrape, ServiceList, VolumeDeleteRequest};
 use optimus_common::routing::{ProxyReport, TableUpdate};
 use optimus_common::spec::WorkloadSpec;
 use optimus_host::transport::{FrameReader, FrameWriter};
@@ -49,6 +50,9 @@ impl MetricsHandler for Unsupported {
     }
     fn history(&self, _query: Query) -> BoxFuture<'_, Result<QueryResult, Unavailable>> {
         Box::pin(async { Err(Unavailable) })
+    }
+    fn scrape(&self, _alloc: AllocId) -> Option<Arc<Scrape>> {
+        None
     }
 }
 

@@ -77,6 +77,9 @@ codes! {
         "The volume is using at least 90% of the size set in `volumes`. On a file system with project quotas, writes beyond that \
          size fail as on a full disk; elsewhere this is only a warning. Delete unneeded data or raise the size, which needs no \
          restart.";
+    SCRAPE_FAILED = "OPT-2205", "metrics scrape failing",
+        "The replica is running, but the agent cannot read its `metrics` endpoint, so its application metrics are missing. Check that \
+         `metrics.path` and `metrics.port` serve the Prometheus text format, with at most `metrics.max_series` series.";
     FILES_CHANGED = "OPT-2210", "restarted after a config file change",
         "One of the replica's config files changed, for example because a service that it references moved, and the file's \
          `on_change` is `restart`. If the program can reload its files, set `on_change` to a signal to avoid the restart.";

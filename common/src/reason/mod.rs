@@ -367,6 +367,10 @@ pub enum Reason {
     Backups {
         what: String,
     },
+    /// The replica is ready, but the agent cannot scrape its `metrics` endpoint.
+    ScrapeFailed {
+        why: String,
+    },
 }
 
 impl Reason {
@@ -422,6 +426,7 @@ impl Reason {
             EngineDown { .. } => &code::ENGINE_DOWN,
             OverDisk { .. } => &code::DISK_NEARLY_FULL,
             VolumeFull { .. } => &code::VOLUME_FULL,
+            ScrapeFailed { .. } => &code::SCRAPE_FAILED,
             FilesChanged { .. } => &code::FILES_CHANGED,
             Backups { .. } => &code::BACKUPS_NEED_ATTENTION,
             ReleaseCommandRuns { .. } => &code::RELEASE_COMMAND_RUNNING,
@@ -631,6 +636,7 @@ impl fmt::Display for Reason {
             NotForNode { node, why } => write!(f, "does not match node {node}: {why}"),
             FilesChanged { files } => write!(f, "restarted because {files} changed"),
             Backups { what } => write!(f, "backups: {what}"),
+            ScrapeFailed { why } => write!(f, "cannot scrape metrics: {why}"),
             VolumeFull { volume, used, size } => write!(f, "volume {volume} is using {} of {}", used.human(), size.human()),
             OverDisk { used, limit } => write!(f, "using {} of its {} disk limit", used.human(), limit.human()),
             EngineDown { error } => write!(f, "the node's container engine is not responding: {error}"),

@@ -17,6 +17,7 @@ impl Worker {
             }
             Ok(spec) => {
                 (self.alloc, self.spec) = (next, Arc::new(spec));
+                self.update_scraper();
                 self.apply_limits().await;
                 self.refresh_files().await;
             }

@@ -14,6 +14,7 @@ use crate::alloc::machine::Event;
 use crate::driver::Run;
 use crate::health::prober::{self, ProbeOutcome, ProberConfig, ResultSink};
 use crate::network::ports;
+use crate::scrape::Scraper;
 
 /// Capacity of the result channel of each probe. The prober waits when it is full.
 const OUTCOME_QUEUE_MAX: usize = 4;
@@ -29,10 +30,11 @@ pub(super) struct HealthState {
     pub(super) failed_since_ready: bool,
 }
 
-/// The health checks of one run.
+/// The health checks and the metrics scraper of one run.
 pub(super) struct Probes {
     pub(super) readiness: Option<mpsc::Receiver<ProbeOutcome>>,
     pub(super) liveness: Option<mpsc::Receiver<ProbeOutcome>>,
+    pub(super) scraper: Option<Scraper>,
     cancel: CancellationToken,
 }
 
@@ -49,7 +51,7 @@ impl Worker {
         let (cancel_probes, started) = (CancellationToken::new(), self.ctx.runtime.env.clock.monotonic().saturating_sub(run.uptime()));
         let readiness = health.readiness.as_ref().and_then(|p| self.spawn_probe(run, p, started, true, ready, &cancel_probes));
         let liveness = health.liveness.as_ref().and_then(|p| self.spawn_probe(run, p, started, false, false, &cancel_probes));
-        Probes { readiness, liveness, cancel: cancel_probes }
+        Probes { readiness, liveness, scraper: None, cancel: cancel_probes }
     }
 
     fn spawn_probe(
@@ -144,6 +146,7 @@ impl Worker {
     pub(super) fn set_ready(&mut self, ready: bool) {
         if ready && !self.status.ready {
             self.status.ready_since = Some(self.ctx.runtime.env.clock.now());
+            self.scraper().into_iter().for_each(Scraper::forget_failures);
         }
         self.status.ready = ready;
     }

@@ -5,8 +5,8 @@
 //! never stops a workload implicitly.
 //!
 //! [`runs`] starts and stops runs, [`checks`] handles health checks, [`changes`] applies in-place updates, [`files`]
-//! refreshes config files, [`lease`] passes on lease renewals, [`poll`] checks conditions that raise no event, and
-//! [`after_stop`] runs the post-stop hook.
+//! refreshes config files, [`lease`] passes on lease renewals, [`poll`] checks conditions that raise no event, [`scrape`]
+//! has the run's metrics scraped, and [`after_stop`] runs the post-stop hook.
 
 mod after_stop;
 mod changes;
@@ -15,6 +15,7 @@ mod files;
 mod lease;
 mod poll;
 mod runs;
+mod scrape;
 
 use std::collections::VecDeque;
 use std::path::PathBuf;
@@ -370,7 +371,7 @@ impl Worker {
             // The next agent finds the ended run and starts it again.
             return self.ctx.ledger.record(self.alloc.id, self.shutdown_record());
         }
-        let degraded_reason = || self.resize_error.clone().or_else(|| self.files.render_error.clone());
+        let degraded_reason = || self.resize_error.clone().or_else(|| self.files.render_error.clone()).or_else(|| self.scrape_failure());
         let state = self.final_state.as_ref().unwrap_or(self.machine.state());
         let is_stopping = matches!(state, State::Ending { goal: Goal::Stop, .. } | State::Stopped { .. });
         let (phase, reason) = match status::describe(state, self.health.running_reason.clone().or_else(degraded_reason)) {

@@ -178,6 +178,7 @@ impl Worker {
         self.ctx.run_registry.insert(self.alloc.id, &self.alloc.key, Arc::clone(&run));
         self.follow_guard = self.ctx.backups.follow(&self.alloc.key, &self.spec, &self.ctx.runtime);
         self.run = Some(run);
+        self.update_scraper();
     }
 
     pub(super) async fn on_ended(&mut self, ended: RunEnd) {
