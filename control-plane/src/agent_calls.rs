@@ -5,8 +5,9 @@ use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
 
+use futures_util::stream::{self, BoxStream};
 use optimus_common::backup::{BackupEvent, BackupRequest};
-use optimus_common::protocol::{Attach, BuildLogRequest, BuildRequest, BuildUpdate, LogChunk, LogRequest, VolumeDeleteRequest};
+use optimus_common::protocol::{Attach, BuildLogRequest, BuildRequest, BuildUpdate, LogChunk, LogRequest, Scrape, ScrapeRequest, VolumeDeleteRequest};
 use optimus_common::spec::WorkloadSpec;
 use optimus_common::usage::{HistoryRequest, HistoryResponse};
 use optimus_common::{NodeId, Span};
@@ -41,6 +42,9 @@ pub type RequestCountersCall<'a> = Pin<Box<dyn Future<Output = Vec<RequestCounte
 
 pub type HistoryCall<'a> = Pin<Box<dyn Future<Output = Result<HistoryResponse, AgentCallError>> + Send + 'a>>;
 
+/// The latest scrapes of a node's replicas. The stream ends early if the request fails.
+pub type ScrapeCall<'a> = BoxStream<'a, Scrape>;
+
 /// An attach stream to a replica. Dropping it ends the remote operation.
 pub struct AttachStream {
     pub to_agent: FrameWriter,
@@ -74,6 +78,8 @@ pub trait AgentCalls: Send + Sync + 'static {
     fn request_counters(&self) -> RequestCountersCall<'_>;
     /// Returns the usage history of a node or one of its allocations.
     fn history(&self, node: NodeId, request: HistoryRequest) -> HistoryCall<'_>;
+    /// Streams the application metrics that a node has scraped. Nothing is read ahead, and the caller sets the deadline.
+    fn scrapes(&self, node: NodeId, request: ScrapeRequest) -> ScrapeCall<'_>;
     /// Attaches to a replica; see [`optimus_common::attach`].
     fn attach(&self, node: NodeId, request: Attach) -> AttachCall<'_>;
     /// Starts a backup operation on an agent, or follows one in progress. Dropping the receiver does not cancel the
@@ -113,6 +119,9 @@ impl AgentCalls for NoAgents {
     }
     fn history(&self, _node: NodeId, _request: HistoryRequest) -> HistoryCall<'_> {
         Box::pin(async { Err(AgentCallError::NotConnected) })
+    }
+    fn scrapes(&self, _node: NodeId, _request: ScrapeRequest) -> ScrapeCall<'_> {
+        Box::pin(stream::empty())
     }
     fn attach(&self, _node: NodeId, _request: Attach) -> AttachCall<'_> {
         Box::pin(async { Err(AgentCallError::NotConnected) })

@@ -5,11 +5,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::{StreamExt, stream};
 use optimus_common::NodeId;
 use optimus_common::backup::BackupRequest;
 use optimus_common::protocol::{
     Attach, BackupEventFrame, BackupRequestFrame, Blob, BuildLogRequest, BuildRequest, BuildRequestFrame, BuildUpdateFrame, LogChunk,
-    LogRequest, LogSearch, Message, Ping, PrefetchRequestFrame, PrefetchResponseFrame, VolumeDeleteRequest, VolumeDeleteResponse,
+    LogRequest, LogSearch, Message, Ping, PrefetchRequestFrame, PrefetchResponseFrame, SCRAPE_FRAME_MAX, ScrapeRequest, VolumeDeleteRequest, VolumeDeleteResponse,
 };
 use optimus_common::spec::WorkloadSpec;
 use optimus_common::usage::HistoryRequest;
@@ -21,7 +22,7 @@ use tokio::sync::mpsc;
 use super::{Gateway, Shared, relay};
 use crate::agent_calls::{
     AgentCallError, AgentCalls, AttachCall, AttachStream, BackupCall, BuildCall, FetchCall, HistoryCall, LogCall, RequestCountersCall,
-    UsagesCall,
+    ScrapeCall, UsagesCall,
 };
 use crate::breakers::Downstream;
 use crate::telemetry::cluster_usage::ClusterUsageHistory;
@@ -192,11 +193,11 @@ impl AgentCalls for Gateway {
     }
 
     fn cluster_usage(&self) -> ClusterUsageHistory {
-        self.shared.cluster_usage.snapshot()
+        self.shared.recent_usage.cluster()
     }
 
     fn workload_usage(&self) -> Arc<WorkloadUsageHistory> {
-        self.shared.workload_usage.snapshot()
+        self.shared.recent_usage.workloads()
     }
 
     fn request_history(&self) -> Arc<RequestHistory> {
@@ -223,6 +224,22 @@ impl AgentCalls for Gateway {
                 Err(error) => Err(AgentCallError::Refused(ErrorChain(&error).to_string())),
             }
         })
+    }
+
+    fn scrapes(&self, node: NodeId, request: ScrapeRequest) -> ScrapeCall<'_> {
+        let open_stream = async move {
+            let response = self.send_request(node, request, SCRAPE_FRAME_MAX).await.ok();
+            stream::unfold(response.map(|(reader, first)| (reader, Some(first))), |response| async move {
+                let (mut reader, first) = response?;
+                let next = match first {
+                    Some(first) => first,
+                    None => reader.next().await,
+                };
+                let Ok(Some(Message::Scrape(scrape))) = next else { return None };
+                Some((scrape, Some((reader, None))))
+            })
+        };
+        stream::once(open_stream).flatten().boxed()
     }
 
     fn attach(&self, node: NodeId, request: Attach) -> AttachCall<'_> {

@@ -36,7 +36,8 @@ async fn reference_page_metrics_is_current() {
          Each server returns its own metrics on `/metrics`.\n\n{}\n\
          ## Node and replica metrics\n\n\
          Any server returns the resource usage of the whole cluster on `/federate`. The `allocation` label is the replica's name.\n\
-         A series is omitted if the node's kernel or the workload's driver does not measure it.\n\n{}",
+         A series is omitted if the node's kernel or the workload's driver does not measure it.\n\
+         `optimus_scrape_*` describes the replicas that have [application metrics](../operations/monitoring.md#application-metrics).\n\n{}",
         table(server.metrics.registry().describe()),
         table(federation::describe()),
     );

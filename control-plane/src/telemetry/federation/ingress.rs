@@ -29,7 +29,7 @@ pub(super) fn render(out: &mut SeriesWriter<'_>, servers: &[RequestCounters]) ->
     let ids: Vec<String> = servers.iter().map(|counters| counters.server.to_string()).collect();
     let mut rows: Vec<(Labels<'_>, &RequestCounts)> = Vec::new();
     for (id, counters) in ids.iter().zip(servers) {
-        for (key, counts) in &counters.workloads {
+        for (key, counts) in counters.workloads.iter().filter(|(key, _)| (out.query.can_see)(key)) {
             let values = [id.as_str(), key.project.as_str(), key.environment.as_str(), key.workload.as_str()];
             rows.push((LABELS.into_iter().zip(values).collect(), counts));
         }
@@ -80,7 +80,7 @@ mod tests {
         let counters = RequestCounters { server: 2, started_at: Timestamp(0), workloads: [(key, counts)].into() };
         let selectors = [r#"{status="5xx"}"#, r#"{le=~"0.002|0.004|.Inf"}"#, r#"{__name__=~".*_(sum|count)"}"#];
         let selectors = selectors.map(|text| Selector::parse(text).unwrap());
-        let text = super::super::render(&State::default(), &[], &[counters], Duration::ZERO, &selectors).unwrap();
+        let text = super::super::tests::render_all(&State::default(), &[], &[counters], Duration::ZERO, &selectors).unwrap();
         let text = text.replace(r#"server="2",project="shop",environment="prod",workload="web""#, "..");
         let lines: Vec<&str> = text.lines().filter(|line| !line.starts_with("# HELP")).collect();
         let expected = [

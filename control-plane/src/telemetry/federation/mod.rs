@@ -1,31 +1,44 @@
-//! Prometheus federation of node and replica usage and of ingress requests: `/federate?match[]=...`.
+//! Prometheus federation of node and replica usage, ingress requests and application metrics: `/federate?match[]=...`.
 //!
 //! Each sample carries the time at which its agent measured it. Stale samples are omitted, because Prometheus would
 //! treat them as fresh. `optimus_node_measured` is 0 for a node that has no samples.
 
+mod applications;
+mod discovery;
 mod ingress;
+mod merge;
 pub mod selector;
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::time::Duration;
 
-use optimus_common::{NodeId, ResourceStats};
+use optimus_common::{NodeId, ResourceStats, WorkloadKey};
 use optimus_core::state::State;
 
+pub use applications::ApplicationMetrics;
+pub use discovery::target_groups;
+pub use merge::ResponseTooLarge;
 pub use selector::{Selector, SelectorError};
 
 use crate::metric_registry::MetricDescription;
 use crate::telemetry::requests::RequestCounters;
 use crate::telemetry::usage::{MAX_SAMPLE_AGE, NodeUsage};
 
-/// Maximum number of series in one response.
+/// Maximum number of `optimus_*` series in one response.
 pub const SERIES_MAX: usize = 50_000;
 
 /// More than [`SERIES_MAX`] series match the request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("more than {SERIES_MAX} series match; split the query, for example with match[]={{project=\"...\"}} or match[]={{node=~\"a.*\"}}")]
 pub struct TooManySeries;
+
+/// The series that a request selects and that its principal may read.
+pub struct Query<'a> {
+    pub selectors: &'a [Selector],
+    pub can_see_nodes: bool,
+    pub can_see: &'a (dyn Fn(&WorkloadKey) -> bool + Sync),
+}
 
 enum Kind {
     Counter,
@@ -124,25 +137,27 @@ pub fn describe() -> Vec<MetricDescription> {
         }
     }
     all.extend(ingress::describe());
+    all.extend(applications::describe());
     all
 }
 
 /// Labels in output order.
 type Labels<'a> = Vec<(&'a str, &'a str)>;
 
-/// Renders every series that matches one of `selectors` in the Prometheus text format.
+/// Renders every series that matches `query` in the Prometheus text format.
 pub fn render(
     state: &State,
     usages: &[(NodeId, NodeUsage)],
     requests: &[RequestCounters],
+    applications: ApplicationMetrics<'_>,
     now: Duration,
-    selectors: &[Selector],
+    query: &Query<'_>,
 ) -> Result<String, TooManySeries> {
     let usages: BTreeMap<NodeId, &NodeUsage> = usages.iter().map(|(id, usage)| (*id, usage)).collect();
     let fresh = |id: &NodeId| usages.get(id).copied().filter(|usage| now.saturating_sub(usage.received_at) <= MAX_SAMPLE_AGE);
-    let mut out = SeriesWriter { selectors, text: String::new(), header: String::new(), series: 0 };
+    let mut out = SeriesWriter { query, text: String::new(), header: String::new(), series: 0 };
     out.family(MEASURED, MEASURED_HELP, &Kind::Gauge, |emit| {
-        for node in state.nodes.values() {
+        for node in state.nodes.values().filter(|_| query.can_see_nodes) {
             emit(&vec![(NODE_LABEL, node.facts.name.as_str())], f64::from(u8::from(fresh(&node.id).is_some())), None)?;
         }
         Ok(())
@@ -150,7 +165,7 @@ pub fn render(
     let nodes: Vec<_> = state.nodes.values().filter_map(|node| Some((node, fresh(&node.id)?))).collect();
     for family in FAMILIES {
         out.family(&format!("{NODE_PREFIX}{}", family.name), family.help, &family.kind, |emit| {
-            for (node, usage) in &nodes {
+            for (node, usage) in nodes.iter().filter(|_| query.can_see_nodes) {
                 if let Some(value) = (family.value)(&usage.host.stats) {
                     emit(&vec![(NODE_LABEL, node.facts.name.as_str())], value as f64 * family.scale, Some(usage.at.0))?;
                 }
@@ -164,6 +179,9 @@ pub fn render(
                 for (id, measured) in &usage.allocs {
                     // Skip allocations that are not in the state; their agent is about to forget them too.
                     let (Some(value), Some(alloc)) = ((family.value)(&measured.stats), state.allocs.get(id)) else { continue };
+                    if !(query.can_see)(&alloc.key) {
+                        continue;
+                    }
                     let name = alloc.name();
                     let key = &alloc.key;
                     let values = [node.facts.name.as_str(), key.project.as_str(), key.environment.as_str(), key.workload.as_str(), &name];
@@ -175,11 +193,13 @@ pub fn render(
         })?;
     }
     ingress::render(&mut out, requests)?;
+    applications.render_status(&mut out)?;
+    applications.series.write(&mut out.text);
     Ok(out.text)
 }
 
 struct SeriesWriter<'a> {
-    selectors: &'a [Selector],
+    query: &'a Query<'a>,
     text: String,
     /// The HELP and TYPE lines of the current family, until its first series is written.
     header: String,
@@ -205,8 +225,8 @@ impl SeriesWriter<'_> {
 
     /// Writes one series of the current family, if a selector matches it.
     fn write(&mut self, name: &str, labels: &Labels<'_>, value: f64, at: Option<u64>) -> Result<(), TooManySeries> {
-        let SeriesWriter { selectors, text, header, series } = self;
-        if !selectors.iter().any(|selector| selector.matches(name, labels)) {
+        let SeriesWriter { query, text, header, series } = self;
+        if !query.selectors.iter().any(|selector| selector.matches(name, labels)) {
             return Ok(());
         }
         *series += 1;
@@ -214,98 +234,28 @@ impl SeriesWriter<'_> {
             return Err(TooManySeries);
         }
         text.push_str(&std::mem::take(header));
-        text.push_str(name);
-        for (n, (label, value)) in labels.iter().enumerate() {
-            let escaped = value.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n");
-            let _ = write!(text, "{}{label}=\"{escaped}\"", if n == 0 { '{' } else { ',' }); // writing to a String cannot fail
-        }
-        let _ = match at {
-            Some(at) => writeln!(text, "}} {value} {at}"),
-            None => writeln!(text, "}} {value}"),
-        };
+        write_sample(text, name, labels, value, at);
         Ok(())
     }
 }
 
-#[cfg(test)]
-#[allow(clippy::unwrap_used)]
-mod tests {
-    use std::sync::Arc;
-
-    use optimus_common::protocol::NodeFingerprint;
-    use optimus_common::{AllocId, Timestamp};
-    use optimus_core::state::{Alloc, Node};
-    use uuid::Uuid;
-
-    use super::*;
-    use crate::telemetry::usage::UsageSample;
-
-    /// Builds a row from the fields that matter to the test. The others take their serde defaults.
-    fn row<T: serde::de::DeserializeOwned>(fields: serde_json::Value) -> Arc<T> {
-        Arc::new(serde_json::from_value(fields).unwrap())
+/// Appends the line of a sample that has at least one label.
+fn write_sample(text: &mut String, name: &str, labels: &Labels<'_>, value: f64, at: Option<u64>) {
+    text.push_str(name);
+    for (n, (label, value)) in labels.iter().enumerate() {
+        let escaped = value.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n");
+        let _ = write!(text, "{}{label}=\"{escaped}\"", if n == 0 { '{' } else { ',' }); // writing to a String cannot fail
     }
-
-    fn node(n: u128, name: &str) -> (NodeId, Arc<Node>) {
-        let id = NodeId(Uuid::from_u128(n));
-        let facts = NodeFingerprint { name: name.into(), ..NodeFingerprint::default() };
-        let at = Timestamp(0);
-        let fields = serde_json::json!({ "id": id, "facts": facts, "joined_at": at, "up": true, "changed_at": at,
-            "certificate_expires_at": at, "key_fingerprint": [] });
-        (id, row(fields))
-    }
-
-    fn usage(received_secs: u64, replicas: u128) -> NodeUsage {
-        let measured = |resource_stats| UsageSample { stats: resource_stats, cpu: None };
-        let host = measured(ResourceStats { cpu_usec: Some(1_500_000), memory: Some(4096), ..ResourceStats::default() });
-        let allocs = (0..replicas)
-            .map(|n| (AllocId(Uuid::from_u128(100 + n)), measured(ResourceStats { pids: Some(2), ..ResourceStats::default() })))
-            .collect();
-        NodeUsage { at: Timestamp(7000), received_at: Duration::from_secs(received_secs), host, allocs }
-    }
-
-    fn state() -> State {
-        let mut state = State::default();
-        state.nodes = [node(1, "db-1"), node(2, "web \"2\""), node(3, "new")].into_iter().collect();
-        let alloc: Arc<Alloc> = row(serde_json::json!({ "id": Uuid::from_u128(100), "node": Uuid::from_u128(1), "index": 4, "release": 1,
-            "key": { "project": "shop", "environment": "prod", "workload": "web" },
-            "ports": [], "run": true, "created_at": Timestamp(0) }));
-        state.allocs.insert(alloc.id, alloc);
-        state
-    }
-
-    fn selectors(texts: &[&str]) -> Vec<Selector> {
-        texts.iter().map(|t| Selector::parse(t).unwrap()).collect()
-    }
-
-    #[test]
-    fn series_have_labels_and_timestamps_and_stale_ones_are_omitted() {
-        let usages = [(NodeId(Uuid::from_u128(1)), usage(95, 2)), (NodeId(Uuid::from_u128(2)), usage(10, 0))];
-        let requested = selectors(&[r#"{__name__=~"optimus_node_(measured|cpu.*)"}"#, "optimus_allocation_pids"]);
-        let text = render(&state(), &usages, &[], Duration::from_secs(100), &requested).unwrap();
-        insta::assert_snapshot!(text, @r##"
-        # HELP optimus_node_measured Whether recent metrics are available for the node.
-        # TYPE optimus_node_measured gauge
-        optimus_node_measured{node="db-1"} 1
-        optimus_node_measured{node="web \"2\""} 0
-        optimus_node_measured{node="new"} 0
-        # HELP optimus_node_cpu_seconds_total CPU time used.
-        # TYPE optimus_node_cpu_seconds_total counter
-        optimus_node_cpu_seconds_total{node="db-1"} 1.5 7000
-        # HELP optimus_allocation_pids Processes and threads.
-        # TYPE optimus_allocation_pids gauge
-        optimus_allocation_pids{node="db-1",project="shop",environment="prod",workload="web",allocation="web-4"} 2 7000
-        "##);
-        let of_shop = render(&state(), &usages, &[], Duration::from_secs(100), &selectors(&[r#"{project="shop"}"#])).unwrap();
-        assert_eq!(of_shop.lines().filter(|l| !l.starts_with('#')).count(), 1);
-    }
-
-    #[test]
-    fn too_many_series_are_refused() {
-        let mut state = state();
-        let alloc = state.allocs.values().next().unwrap().clone();
-        let many = SERIES_MAX as u128 + 1;
-        state.allocs = (0..many).map(|n| (AllocId(Uuid::from_u128(100 + n)), alloc.clone())).collect();
-        let usages = [(NodeId(Uuid::from_u128(1)), usage(100, many))];
-        assert_eq!(render(&state, &usages, &[], Duration::from_secs(100), &selectors(&[r#"{project="shop"}"#])), Err(TooManySeries));
-    }
+    let _ = match value.abs() {
+        f64::INFINITY => write!(text, "}} {}Inf", if value > 0.0 { '+' } else { '-' }),
+        size if size >= 1e21 || (size > 0.0 && size < 1e-9) => write!(text, "}} {value:e}"),
+        _ => write!(text, "}} {value}"),
+    };
+    let _ = match at {
+        Some(at) => writeln!(text, " {at}"),
+        None => writeln!(text),
+    };
 }
+
+#[cfg(test)]
+mod tests;

@@ -34,6 +34,8 @@ pub struct Selector {
 
 /// The label that holds the metric's name.
 const NAME: &str = "__name__";
+/// The start of every compiled regular expression.
+const REGEX_START: &str = "^(?s:";
 
 impl Selector {
     pub fn parse(text: &str) -> Result<Selector, SelectorError> {
@@ -67,7 +69,7 @@ impl Selector {
                 let value = rest.quoted().ok_or_else(|| fail(format!("a quoted value was expected at `{}`", rest.preview())))?;
                 let regex = || {
                     // Anchored, as in Prometheus.
-                    let built = regex::RegexBuilder::new(&format!("^(?s:{value})$")).size_limit(REGEX_BYTES_MAX).build();
+                    let built = regex::RegexBuilder::new(&format!("{REGEX_START}{value})$")).size_limit(REGEX_BYTES_MAX).build();
                     built.map_err(|error| {
                         fail(format!("invalid regular expression `{value}`: {}", error.to_string().lines().last().unwrap_or_default()))
                     })
@@ -103,6 +105,28 @@ impl Selector {
         self.matchers.iter().all(|(label, matcher)| {
             let value = if label == NAME { name } else { labels.iter().find(|(l, _)| l == label).map_or("", |(_, v)| v) };
             matcher.matches(value)
+        })
+    }
+
+    /// Whether a series with this name can match.
+    pub fn allows_name(&self, name: &str) -> bool {
+        self.allows_labels(&[(NAME, name)])
+    }
+
+    /// Whether a series that has these labels, among others, can match.
+    pub fn allows_labels(&self, labels: &[(&str, &str)]) -> bool {
+        self.matchers.iter().all(|(label, matcher)| labels.iter().all(|(name, value)| name != label || matcher.matches(value)))
+    }
+
+    /// Whether only names that start with `prefix` can match. It returns false if that is not evident.
+    pub fn requires_name_prefix(&self, prefix: &str) -> bool {
+        self.matchers.iter().filter(|(label, _)| label == NAME).any(|(_, matcher)| match matcher {
+            Matcher::Equal(name) => name.starts_with(prefix),
+            Matcher::Matches(regex) => {
+                let rest = regex.as_str().strip_prefix(REGEX_START).and_then(|pattern| pattern.strip_prefix(prefix));
+                rest.is_some_and(|rest| !rest.starts_with(['?', '*', '{']) && !rest.contains(['|', '(']))
+            }
+            Matcher::NotEqual(_) | Matcher::NotMatches(_) => false,
         })
     }
 }
@@ -196,6 +220,15 @@ mod tests {
             (r#"up{project="sh\"op"}"#, false),
         ] {
             assert_eq!(matches(selector, "up", &labels), expected, "{selector}");
+        }
+    }
+
+    #[test]
+    fn name_prefix_is_required_only_if_every_match_has_it() {
+        let is_required = |text: &str| Selector::parse(text).unwrap().requires_name_prefix("optimus_");
+        assert!(is_required("optimus_scrape_up") && is_required(r#"{__name__=~"optimus_.*"}"#));
+        for text in ["orders", r#"{__name__=~"optimus_.*|orders"}"#, r#"{__name__=~"optimus_?x"}"#, r#"{workload="optimus_"}"#] {
+            assert!(!is_required(text), "{text}");
         }
     }
 
