@@ -21,13 +21,41 @@ pub struct Metrics {
     traffic: IntCounterVec,
     nodes: IntGaugeVec,
     clocks_off: IntGauge,
-    server_clocks: IntGaugeVec,
+    server_clocks: DurationGauge,
     workloads: IntGauge,
     replicas: IntGaugeVec,
     deployments_running: IntGauge,
+    alerts_firing: IntGaugeVec,
     backups: BackupMetrics,
     process: GaugeVec,
     panics: IntCounter,
+}
+
+/// A duration that is exported in seconds, and under a deprecated name in milliseconds.
+struct DurationGauge {
+    seconds: GaugeVec,
+    milliseconds: IntGaugeVec,
+}
+
+impl DurationGauge {
+    /// Registers both metrics. `name` has no unit.
+    fn new(registry: &Registry, name: &str, help: &str, label: &str) -> Self {
+        let deprecated = format!("Deprecated: use `{name}_seconds`.");
+        DurationGauge {
+            seconds: register(registry, GaugeVec::new(Opts::new(format!("{name}_seconds"), help), &[label])),
+            milliseconds: register(registry, gauges(&format!("{name}_milliseconds"), &deprecated, label)),
+        }
+    }
+
+    fn set(&self, label: &str, milliseconds: i64) {
+        self.seconds.with_label_values(&[label]).set(milliseconds as f64 / 1e3);
+        self.milliseconds.with_label_values(&[label]).set(milliseconds);
+    }
+
+    fn reset(&self) {
+        self.seconds.reset();
+        self.milliseconds.reset();
+    }
 }
 
 /// Backup metrics for each workload that has backups.
@@ -40,14 +68,15 @@ struct BackupMetrics {
     repositories: IntGaugeVec,
     late: IntGaugeVec,
     restore_tested: IntGaugeVec,
-    restore_duration: IntGaugeVec,
-    frozen: IntGaugeVec,
+    restore_duration: DurationGauge,
+    frozen: DurationGauge,
     missed: IntGaugeVec,
 }
 
 impl BackupMetrics {
     fn new(registry: &Registry) -> Self {
         let gauge = |name, help| register(registry, gauges(name, help, "workload"));
+        let duration = |name, help| DurationGauge::new(registry, name, help, "workload");
         BackupMetrics {
             newest: gauge(
                 "optimus_backup_newest_timestamp_seconds",
@@ -81,8 +110,8 @@ impl BackupMetrics {
                 "optimus_backup_proved_timestamp_seconds",
                 "Recovery point of the latest backup that passed a restore test (Unix time).",
             ),
-            restore_duration: gauge("optimus_backup_restore_milliseconds", "Restore duration of the last restore test."),
-            frozen: gauge("optimus_backup_frozen_milliseconds", "How long the workload was paused for the latest backup."),
+            restore_duration: duration("optimus_backup_restore", "Restore duration of the last restore test."),
+            frozen: duration("optimus_backup_frozen", "How long the workload was paused for the latest backup."),
             missed: gauge("optimus_backup_missed_files", "Files missing from the latest backup, as tolerated by its policy."),
         }
     }
@@ -101,9 +130,8 @@ impl BackupMetrics {
             frozen,
             missed,
         } = self;
-        [newest, bytes, count, failed, uncopied, repositories, late, proved, restore, frozen, missed]
-            .iter()
-            .for_each(|gauge| gauge.reset());
+        [newest, bytes, count, failed, uncopied, repositories, late, proved, missed].iter().for_each(|gauge| gauge.reset());
+        [restore, frozen].iter().for_each(|gauge| gauge.reset());
         for (id, row) in &view::repositories(state) {
             let (environment, destination) = id.split_once(' ').unwrap_or((id, ""));
             for (what, value) in [("stored", row.stored_bytes), ("unique", row.unique_bytes), ("restored", row.restored_bytes)] {
@@ -122,7 +150,7 @@ impl BackupMetrics {
             newest.with_label_values(&[&key]).set(signed(point.map_or(0, |point| point.at.0 / 1000)));
             bytes.with_label_values(&[&key]).set(signed(point.map_or(0, |point| point.bytes)));
             count.with_label_values(&[&key]).set(signed(row.originals().count() as u64));
-            frozen.with_label_values(&[&key]).set(signed(point.and_then(|point| point.frozen).map_or(0, |frozen| frozen.0)));
+            frozen.set(&key, signed(point.and_then(|point| point.frozen).map_or(0, |frozen| frozen.0)));
             missed.with_label_values(&[&key]).set(signed(point.map_or(0, |point| point.missed)));
             for to in policy.iter().flat_map(|policy| &policy.copies_to) {
                 uncopied.with_label_values(&[&key, to]).set(signed(backups::replication_status(row, to).missing as u64));
@@ -130,7 +158,7 @@ impl BackupMetrics {
             late.with_label_values(&[&key]).set(i64::from(row.late || row.unsaved.is_some()));
             if let Some(drill) = &row.proof {
                 proved.with_label_values(&[&key]).set(signed(drill.of.0 / 1000));
-                restore.with_label_values(&[&key]).set(signed(drill.took.0));
+                restore.set(&key, signed(drill.took.0));
             }
             let any_failed = has_failed(|task| *task == BackupTask::Backup)
                 || has_failed(|task| matches!(task, BackupTask::Check { .. }))
@@ -167,18 +195,17 @@ impl Metrics {
                 ),
             ),
             nodes: register(&registry, gauges("optimus_nodes", "Nodes, by phase.", "phase")),
-            server_clocks: register(
+            server_clocks: DurationGauge::new(
                 &registry,
-                gauges(
-                    "optimus_server_clock_skew_milliseconds",
-                    "How far a server's clock is ahead of the leader's; 0 if the skew is less than 1 s.",
-                    "server",
-                ),
+                "optimus_server_clock_skew",
+                "How far a server's clock is ahead of the leader's; 0 if the skew is less than 1 s.",
+                "server",
             ),
             clocks_off: register(&registry, IntGauge::new("optimus_clocks_off", "Servers and nodes whose clock is off by more than 1 s.")),
             workloads: register(&registry, IntGauge::new("optimus_workloads", "Workloads.")),
             replicas: register(&registry, gauges("optimus_copies", "Replicas, by phase.", "phase")),
             deployments_running: register(&registry, IntGauge::new("optimus_deployments_running", "Deployments in progress.")),
+            alerts_firing: register(&registry, gauges("optimus_alerts_firing", "Firing alerts, including silenced ones, by severity.", "severity")),
             backups: BackupMetrics::new(&registry),
             process: register(
                 &registry,
@@ -251,13 +278,18 @@ impl Metrics {
         self.nodes.with_label_values(&["down"]).set(signed((state.nodes.len() - up) as u64));
         self.server_clocks.reset(); // drop the series of servers that have left
         for (id, server) in &state.servers {
-            self.server_clocks.with_label_values(&[&id.to_string()]).set(server.clock_skew_ms.unwrap_or(0));
+            self.server_clocks.set(&id.to_string(), server.clock_skew_ms.unwrap_or(0));
         }
         let servers_off = state.servers.values().filter(|server| server.clock_skew_ms.is_some()).count();
         let nodes_off = state.nodes.values().filter(|node| node.up && node.clock_skew_ms.is_some()).count();
         self.clocks_off.set(signed((servers_off + nodes_off) as u64));
         self.workloads.set(signed(state.workloads.len() as u64));
         self.deployments_running.set(signed(state.deployments.values().filter(|deployment| !deployment.phase.is_final()).count() as u64));
+        for severity in optimus_common::alert::Severity::ALL {
+            let alerts = state.alerts.active.values().filter(|row| row.alert.severity == severity);
+            let firing = alerts.filter(|row| row.alert.state == optimus_common::api::alerts::AlertState::Firing).count();
+            self.alerts_firing.with_label_values(&[severity.as_str()]).set(signed(firing as u64));
+        }
         self.backups.update(&state);
         let mut counts = [0u64; Phase::ALL.len()];
         let mut ready = 0;
@@ -366,6 +398,14 @@ mod tests {
             metrics.update(&state);
             assert_eq!(metrics.failed.with_label_values(&["shop/prod/db"]).get(), value);
         }
+    }
+
+    #[test]
+    fn durations_are_exported_in_seconds_and_milliseconds() {
+        let registry = Registry::new();
+        DurationGauge::new(&registry, "skew", "Skew.", "server").set("1", -1500);
+        let text = TextEncoder::new().encode_to_string(&registry.gather()).unwrap();
+        assert!(text.contains("skew_seconds{server=\"1\"} -1.5\n") && text.contains("skew_milliseconds{server=\"1\"} -1500\n"), "{text}");
     }
 
     #[test]
