@@ -107,7 +107,9 @@ services:
       prometheus-credentials: { condition: service_completed_successfully }
     ports: ["127.0.0.1:9090:9090"]
     volumes:
-      - ./prometheus/prometheus.yml:/etc/prometheus/prometheus.yml:ro
+      - ../monitoring/prometheus.yml:/etc/prometheus/prometheus.yml:ro
+      - ../monitoring/optimus-rules.yml:/etc/prometheus/optimus-rules.yml:ro
+      - ./prometheus/targets.yml:/etc/prometheus/optimus-targets.yml:ro
       - prometheus-credentials:/etc/prometheus/optimus:ro
       - prometheus:/prometheus
 
@@ -122,6 +124,8 @@ services:
     ports: ["127.0.0.1:3000:3000"]
     volumes:
       - ./grafana/datasource.yml:/etc/grafana/provisioning/datasources/prometheus.yml:ro
+      - ../monitoring/grafana-dashboards.yml:/etc/grafana/provisioning/dashboards/optimus.yml:ro
+      - ../monitoring/dashboards:/etc/grafana/dashboards/optimus:ro
       - grafana:/var/lib/grafana
 
 configs:

@@ -8,7 +8,7 @@ use optimus_tests::harness::*;
 use serde_json::Value;
 
 /// Runs an instant query against Prometheus on loopback and returns the series.
-fn instant_query(port: u16, query: &str) -> Option<Vec<Value>> {
+pub fn instant_query(port: u16, query: &str) -> Option<Vec<Value>> {
     let encoded: String =
         query.bytes().map(|b| if b.is_ascii_alphanumeric() { (b as char).to_string() } else { format!("%{b:02X}") }).collect();
     let (status, body) = http_get(port, &format!("/api/v1/query?query={encoded}")).ok()?;
@@ -17,7 +17,7 @@ fn instant_query(port: u16, query: &str) -> Option<Vec<Value>> {
     response["data"]["result"].as_array().cloned()
 }
 
-fn value(series: &Value) -> f64 {
+pub fn value(series: &Value) -> f64 {
     series["value"][1].as_str().unwrap().parse().unwrap()
 }
 
