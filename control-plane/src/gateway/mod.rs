@@ -11,7 +11,7 @@
 //!                     sends Desired     (woken by desired::run)
 //!                     sends Routing     (proxies::table)
 //!                     receives Reports  -> reports::ReportQueue -> Command::Report
-//!                     receives Usage    -> usage::UsageCache -> cluster_usage, workload_usage
+//!                     receives Usage    -> usage::UsageCache -> observation
 //!                     receives ProxyReports -> proxies::acks -> Command::AckEndpoints; requests
 //!                     Ping / Pong       -> LastHeard -> leases -> the leader -> Command::NodeDown
 //!    ALPN raft  -> PeerServe::serve
@@ -23,13 +23,13 @@
 mod admission;
 mod artifacts;
 mod calls;
-mod cluster_usage;
 mod desired;
 mod discovery;
 mod handshake;
 pub mod join;
 mod known_keys;
 pub mod leases;
+mod observation;
 mod proxies;
 mod relay;
 mod reports;
@@ -41,7 +41,6 @@ pub mod sessions;
 mod trust;
 pub mod usage;
 mod workload_tokens;
-mod workload_usage;
 
 use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
@@ -65,6 +64,7 @@ use crate::cluster::peers::PeerServe;
 use crate::identity::admin_token::AdminToken;
 use crate::identity::{Identity, IdentityError};
 use crate::store::Store;
+use crate::telemetry::Telemetry;
 use admission::{Admission, AdmissionPermit};
 use futures_util::future::BoxFuture;
 use known_keys::KnownKeys;
@@ -122,8 +122,9 @@ struct Shared {
     peers: Option<Arc<dyn PeerServe>>,
     leases: Arc<Leases>,
     usages: usage::UsageCache,
-    cluster_usage: cluster_usage::ClusterUsageStore,
-    workload_usage: workload_usage::WorkloadUsageStore,
+    recent_usage: observation::RecentUsage,
+    /// Receives the observations of the cluster; set at server startup.
+    telemetry: OnceLock<Telemetry>,
     proxies: proxies::Proxies,
     requests: requests::RequestStore,
     relays: relay::Relays,
@@ -181,8 +182,8 @@ impl Gateway {
             peers,
             leases,
             usages: usage::UsageCache::default(),
-            cluster_usage: cluster_usage::ClusterUsageStore::default(),
-            workload_usage: workload_usage::WorkloadUsageStore::default(),
+            recent_usage: observation::RecentUsage::default(),
+            telemetry: OnceLock::new(),
             proxies: proxies::Proxies::default(),
             requests,
             relays: relay::Relays::default(),
@@ -212,6 +213,11 @@ impl Gateway {
     /// Sets the artifact store; without it, agents are served no artifacts. Only the first call has an effect.
     pub fn set_artifacts(&self, artifacts: Arc<Artifacts>) {
         let _ = self.shared.artifacts.set(artifacts);
+    }
+
+    /// Sets the destination of this server's observations. Only the first call has an effect.
+    pub fn set_telemetry(&self, telemetry: Telemetry) {
+        let _ = self.shared.telemetry.set(telemetry);
     }
 
     /// Returns the handler of other servers' lease reports, for
@@ -246,11 +252,10 @@ impl Gateway {
         let shared = &self.shared;
         self.spawn_supervised("desired sets", desired::run);
         self.spawn_supervised("reports", reports::run);
-        self.spawn_supervised("totals", cluster_usage::run);
-        self.spawn_supervised("lines", workload_usage::run);
+        self.spawn_supervised("observation", observation::run);
         self.spawn_supervised("routing table", proxies::table::run);
+        self.spawn_supervised("service wake-ups", proxies::wake::run);
         self.spawn_supervised("proxy acknowledgements", proxies::acks::run);
-        self.spawn_supervised("request history", requests::run);
         // Start serving before the first session, so that the earliest sessions count towards leases.
         shared.leases.serving_since(shared.store.env.clock.monotonic(), &shared.store.status());
         self.spawn_supervised("leases", |shared| leases::expiry_loop(shared.leases.clone()));

@@ -17,20 +17,21 @@ use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
+use optimus_common::NodeId;
 use optimus_common::codec::{self, DecodeError};
 use optimus_common::protocol::ALPN_RELAY;
-use optimus_common::{NodeId, WorkloadKey};
 use optimus_host::resolve::resolve;
 use optimus_host::telemetry::ErrorChain;
 use optimus_host::tls::{self, ExpectedServer, SERVER_NAME};
 use optimus_host::transport::{self, HANDSHAKE_TIMEOUT, RELAY_STREAMS, close};
 use quinn::{Connection, Endpoint, RecvStream, SendStream, VarInt};
 
-use super::{Shared, usage, workload_usage};
+use super::{Shared, usage};
 use crate::agent_calls::AgentCallError;
 use crate::cluster::peers::{self, PeerServe};
 use crate::telemetry::requests::RequestCounters;
-use crate::telemetry::usage::{NodeUsage, UsageTotal};
+use crate::telemetry::usage::NodeUsage;
+use crate::telemetry::{cluster_usage, workload_usage};
 
 /// Timeout for connecting to another server.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
@@ -45,7 +46,8 @@ const ELSEWHERE: u8 = 0;
 /// watching.
 const USAGES: NodeId = NodeId(uuid::Uuid::nil());
 const USAGES_WATCHED: NodeId = NodeId(uuid::Uuid::max());
-/// Reserved node ids that request the summed usage of the server's nodes, overall and by workload.
+/// Reserved node ids that request the summed usage of the server's nodes, overall and by workload. Only older
+/// servers send them.
 const TOTAL: NodeId = NodeId(uuid::Uuid::from_u128(1));
 const WORKLOADS: NodeId = NodeId(uuid::Uuid::from_u128(2));
 /// Reserved node id that requests the server's ingress request counters.
@@ -96,26 +98,26 @@ async fn open_via(shared: &Shared, endpoint: &Endpoint, server: u64, node: NodeI
 /// Returns the usage of the nodes of every other server that responds in time.
 pub async fn usages(shared: &Shared, endpoint: &Endpoint, watch: bool) -> Vec<(NodeId, NodeUsage)> {
     let query = if watch { USAGES_WATCHED } else { USAGES };
-    query_all(shared, endpoint, query, usage::decode_usages).await.into_iter().flatten().collect()
+    query_all(shared, endpoint, query, usage::decode_usages).await.into_values().flatten().collect()
 }
 
-/// Returns the summed node usage of each other server that responds in time. Older servers do not support the request.
-pub async fn totals(shared: &Shared, endpoint: &Endpoint) -> Vec<UsageTotal> {
-    query_all(shared, endpoint, TOTAL, |bytes, _| codec::from_msgpack(bytes)).await
-}
-
-/// Like [`totals`], but by workload.
-pub async fn workload_totals(shared: &Shared, endpoint: &Endpoint) -> Vec<BTreeMap<WorkloadKey, UsageTotal>> {
-    query_all(shared, endpoint, WORKLOADS, |bytes, _| codec::from_msgpack(bytes)).await
+/// Like [`usages`], but by server ID.
+pub async fn usages_by_server(shared: &Shared, endpoint: &Endpoint) -> BTreeMap<u64, Vec<(NodeId, NodeUsage)>> {
+    query_all(shared, endpoint, USAGES, usage::decode_usages).await
 }
 
 /// Returns the ingress request counters of each other server that responds in time. Older servers reply ELSEWHERE.
 pub async fn request_counters(shared: &Shared, endpoint: &Endpoint) -> Vec<RequestCounters> {
-    query_all(shared, endpoint, REQUESTS, |bytes, _| codec::from_msgpack(bytes)).await
+    query_all(shared, endpoint, REQUESTS, |bytes, _| codec::from_msgpack::<RequestCounters>(bytes)).await.into_values().collect()
 }
 
 /// Queries all other servers. `read` decodes a response and also receives its arrival time on the monotonic clock.
-async fn query_all<T>(shared: &Shared, endpoint: &Endpoint, query: NodeId, read: fn(&[u8], Duration) -> Result<T, DecodeError>) -> Vec<T> {
+async fn query_all<T>(
+    shared: &Shared,
+    endpoint: &Endpoint,
+    query: NodeId,
+    read: fn(&[u8], Duration) -> Result<T, DecodeError>,
+) -> BTreeMap<u64, T> {
     let (state, me) = (shared.store.state(), shared.store.status().server);
     let others = state.servers.values().filter(|row| row.id != me).map(|row| row.id);
     let mut queries: FuturesUnordered<_> = others
@@ -126,13 +128,14 @@ async fn query_all<T>(shared: &Shared, endpoint: &Endpoint, query: NodeId, read:
                 read(&bytes, shared.store.env.clock.monotonic()).map(Some).map_err(|e| e.to_string())
             };
             let response = tokio::time::timeout(USAGES_TIMEOUT, response).await.unwrap_or_else(|_| Err("timed out".to_owned()));
-            response.unwrap_or_else(|why| {
+            let response = response.unwrap_or_else(|why| {
                 tracing::debug!(server, why, "failed to get node metrics from a server");
                 None
-            })
+            });
+            response.map(|response| (server, response))
         })
         .collect();
-    let mut all = Vec::new();
+    let mut all = BTreeMap::new();
     while let Some(response) = queries.next().await {
         all.extend(response);
     }
@@ -196,9 +199,9 @@ async fn relay_stream(shared: &Shared, mut send: SendStream, mut receive: RecvSt
             shared.usages.watch(now);
         }
         let response = if node == TOTAL {
-            codec::to_msgpack(&shared.usages.total(now))
+            codec::to_msgpack(&cluster_usage::sum_hosts(shared.usages.fresh(now).values()))
         } else if node == WORKLOADS {
-            codec::to_msgpack(&workload_usage::local_usage(shared))
+            codec::to_msgpack(&workload_usage::sum_replicas(&shared.store.state(), shared.usages.fresh(now).values()))
         } else if node == REQUESTS {
             codec::to_msgpack(&shared.requests.counters())
         } else {

@@ -6,8 +6,6 @@ use optimus_common::Timestamp;
 use optimus_common::routing::Traffic;
 use optimus_core::state::State;
 
-use super::{Shared, relay};
-use crate::telemetry::cluster_usage::{STEP, step_start};
 use crate::telemetry::requests::{RequestCounters, RequestHistory};
 
 /// This server's request counters and history.
@@ -51,25 +49,14 @@ impl RequestStore {
         Arc::make_mut(&mut history).record(now, self.counters());
         history.clone()
     }
-}
 
-/// Collects the counters of all servers at the end of each step until the gateway stops.
-pub(super) async fn run(shared: Arc<Shared>) {
-    let (clock, store) = (&shared.store.env.clock, &shared.requests);
-    loop {
-        let began = clock.now();
-        tokio::select! {
-            () = shared.stop.cancelled() => return,
-            () = clock.sleep((step_start(began) + STEP).since(began).as_duration()) => {}
-        }
-        store.updated_history(began);
-        let remote = relay::request_counters(&shared, &shared.endpoint).await;
-        let state = shared.store.state();
-        store.lock_counters().workloads.retain(|key, _| state.workloads.contains_key(key));
-        let me = store.lock_counters().server;
-        let mut history = store.lock_history();
+    /// Records the other servers' counts for the step that contains `began`, and drops what has expired by `now`.
+    pub fn close_step(&self, began: Timestamp, now: Timestamp, remote: &[RequestCounters], state: &State) {
+        self.lock_counters().workloads.retain(|key, _| state.workloads.contains_key(key));
+        let me = self.lock_counters().server;
+        let mut history = self.lock_history();
         let history = Arc::make_mut(&mut history);
-        remote.into_iter().for_each(|counters| history.record(began, counters));
-        history.prune(clock.now(), |key| state.workloads.contains_key(key), |server| server == me || state.servers.contains_key(&server));
+        remote.iter().for_each(|counters| history.record(began, counters.clone()));
+        history.prune(now, |key| state.workloads.contains_key(key), |server| server == me || state.servers.contains_key(&server));
     }
 }

@@ -15,7 +15,7 @@ use quinn::Connection;
 use serde::{Deserialize, Serialize};
 
 use super::Shared;
-use crate::telemetry::usage::{MAX_SAMPLE_AGE, NodeUsage, UsageSample, UsageTotal};
+use crate::telemetry::usage::{NodeUsage, UsageSample, freshest};
 
 /// Maximum frame size: all metrics for the maximum number of replicas on a node.
 const FRAME_MAX: usize = 2 << 20;
@@ -100,26 +100,9 @@ impl UsageCache {
         self.lock().iter().map(|(node, usage)| (*node, usage.clone())).collect()
     }
 
-    /// Sums the usage of all hosts with fresh metrics.
-    pub(super) fn total(&self, now: Duration) -> UsageTotal {
-        let fresh = |usage: &&NodeUsage| now.saturating_sub(usage.received_at) <= MAX_SAMPLE_AGE;
-        let host_total = |NodeUsage { host, .. }: &NodeUsage| UsageTotal {
-            cpu: host.cpu.map_or(0, |cpu| cpu.0.into()),
-            memory: host.stats.memory_working().unwrap_or(0),
-        };
-        self.lock().values().filter(fresh).map(host_total).sum()
-    }
-
-    /// Returns the usage of each replica on the hosts with fresh metrics.
-    pub(super) fn by_alloc(&self, now: Duration) -> Vec<(AllocId, UsageTotal)> {
-        let nodes = self.lock();
-        let fresh = nodes.values().filter(|usage| now.saturating_sub(usage.received_at) <= MAX_SAMPLE_AGE);
-        // A replica that has just started has no previous sample from which to compute CPU usage.
-        let alloc_total = |(id, measured): (&AllocId, &UsageSample)| {
-            let cpu = measured.cpu?.0.into();
-            Some((*id, UsageTotal { cpu, memory: measured.stats.memory_working().unwrap_or(0) }))
-        };
-        fresh.flat_map(|usage| usage.allocs.iter().filter_map(alloc_total)).collect()
+    /// Returns the usage of the nodes that have reported recently.
+    pub(super) fn fresh(&self, now: Duration) -> BTreeMap<NodeId, NodeUsage> {
+        freshest(self.all(), now)
     }
 
     pub fn forget(&self, node: NodeId) {
@@ -155,6 +138,8 @@ mod tests {
     use uuid::Uuid;
 
     use super::*;
+    use crate::telemetry::cluster_usage::sum_hosts;
+    use crate::telemetry::usage::UsageTotal;
 
     #[test]
     fn usage_reports_are_applied_as_deltas() {
@@ -200,7 +185,7 @@ mod tests {
             let usage = NodeUsage { received_at: Duration::from_secs(received), host, ..NodeUsage::default() };
             usages.lock().insert(NodeId(Uuid::from_u128(node)), usage);
         }
-        assert_eq!(usages.total(Duration::from_secs(80)), UsageTotal { cpu: 500, memory: 200 });
+        assert_eq!(sum_hosts(usages.fresh(Duration::from_secs(80)).values()), UsageTotal { cpu: 500, memory: 200 });
     }
 
     #[test]

@@ -6,7 +6,7 @@ use optimus_common::api::usage::{MetricHistory, MetricSeries};
 use optimus_common::usage::USAGE_INTERVAL;
 use optimus_common::{Metric, Span, Timestamp};
 
-use super::usage::UsageTotal;
+use super::usage::{NodeUsage, UsageTotal};
 
 /// The agents' reporting interval when no user is watching.
 pub(crate) const STEP: Span = USAGE_INTERVAL;
@@ -16,6 +16,14 @@ const POINTS: u64 = 360;
 
 pub(crate) fn step_start(at: Timestamp) -> Timestamp {
     Timestamp(at.0 - at.0 % STEP.0)
+}
+
+pub(crate) fn sum_hosts<'a>(usages: impl Iterator<Item = &'a NodeUsage>) -> UsageTotal {
+    let total = |NodeUsage { host, .. }: &NodeUsage| UsageTotal {
+        cpu: host.cpu.map_or(0, |cpu| cpu.0.into()),
+        memory: host.stats.memory_working().unwrap_or(0),
+    };
+    usages.map(total).sum()
 }
 
 /// The cluster's usage totals, keyed by the start of their step.

@@ -36,6 +36,15 @@ impl RequestCounters {
             self.workloads.insert(key.clone(), counts.clone());
         }
     }
+
+    /// Returns the requests to each workload since `baseline`, which are earlier counters of the same server.
+    pub(super) fn growth_since<'a>(&'a self, baseline: &'a RequestCounters) -> impl Iterator<Item = (&'a WorkloadKey, RequestCounts)> {
+        self.workloads.iter().map(move |(key, counts)| {
+            // Counters start again at zero when their server restarts or their workload is recreated.
+            let is_continued = |before: &&RequestCounts| baseline.started_at == self.started_at && before.requests() <= counts.requests();
+            (key, baseline.workloads.get(key).filter(is_continued).map_or_else(|| counts.clone(), |before| subtract(counts, before)))
+        })
+    }
 }
 
 /// The requests to each workload in the last hour.
@@ -57,11 +66,7 @@ impl RequestHistory {
         self.first_step = Some(self.first_step.map_or(step, |first| first.min(step)));
         let counters = Arc::new(counters);
         let Some(baseline) = self.baselines.insert(counters.server, counters.clone()) else { return };
-        for (key, counts) in &counters.workloads {
-            // Counters start again at zero when their server restarts or their workload is recreated.
-            let is_continued =
-                |before: &&RequestCounts| baseline.started_at == counters.started_at && before.requests() <= counts.requests();
-            let growth = baseline.workloads.get(key).filter(is_continued).map_or_else(|| counts.clone(), |before| subtract(counts, before));
+        for (key, growth) in counters.growth_since(&baseline) {
             if growth.requests() > 0 && (self.workloads.len() < WORKLOADS_MAX || self.workloads.contains_key(key)) {
                 Arc::make_mut(self.workloads.entry(key.clone()).or_default()).entry(step).or_default().add(&growth);
             }
@@ -158,7 +163,7 @@ pub(crate) fn bucket_bound_ms(bucket: usize) -> Option<f64> {
 }
 
 /// Estimates a quantile by linear interpolation within its bucket, like Prometheus's `histogram_quantile`.
-fn quantile_ms(counts: &RequestCounts, quantile: f64) -> Option<f64> {
+pub(super) fn quantile_ms(counts: &RequestCounts, quantile: f64) -> Option<f64> {
     let mut rank = quantile * counts.latency.iter().map(|count| *count as f64).sum::<f64>();
     for (bucket, count) in counts.latency.iter().enumerate().filter(|(_, count)| **count > 0) {
         let count = *count as f64;

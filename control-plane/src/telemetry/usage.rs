@@ -7,7 +7,7 @@ use std::time::Duration;
 use optimus_common::protocol::ALLOCS_PER_NODE_MAX;
 use optimus_common::stats::StatChange;
 use optimus_common::usage::{AllocUsage, UsageReport};
-use optimus_common::{AllocId, Millicores, ResourceStats, Span, Timestamp};
+use optimus_common::{AllocId, Millicores, NodeId, ResourceStats, Span, Timestamp};
 use serde::{Deserialize, Serialize};
 
 /// Samples older than this are left out of totals and of federation.
@@ -59,6 +59,17 @@ impl NodeUsage {
         }
         self.allocs.len() <= 2 * ALLOCS_PER_NODE_MAX
     }
+}
+
+/// Returns the newest usage of each node that has reported recently. A node that has just moved is known to two servers.
+pub(crate) fn freshest(usages: impl IntoIterator<Item = (NodeId, NodeUsage)>, now: Duration) -> BTreeMap<NodeId, NodeUsage> {
+    let mut newest: BTreeMap<NodeId, NodeUsage> = BTreeMap::new();
+    for (node, usage) in usages.into_iter().filter(|(_, usage)| now.saturating_sub(usage.received_at) <= MAX_SAMPLE_AGE) {
+        if newest.get(&node).is_none_or(|other| other.received_at < usage.received_at) {
+            newest.insert(node, usage);
+        }
+    }
+    newest
 }
 
 /// Summed CPU and memory usage.

@@ -5,8 +5,9 @@ use std::sync::Arc;
 
 use optimus_common::api::usage::WorkloadUsage;
 use optimus_common::{Span, WorkloadKey};
+use optimus_core::state::State;
 
-use super::usage::UsageTotal;
+use super::usage::{NodeUsage, UsageTotal};
 
 pub(crate) const STEP: Span = Span::secs(60);
 
@@ -43,7 +44,16 @@ fn push(series: &mut WorkloadUsage, total: Option<UsageTotal>) {
     }
 }
 
-pub(crate) fn sum_by_workload(usages: impl Iterator<Item = (WorkloadKey, UsageTotal)>) -> BTreeMap<WorkloadKey, UsageTotal> {
+/// Sums the usage of the nodes' replicas by workload.
+pub(crate) fn sum_replicas<'a>(state: &State, usages: impl Iterator<Item = &'a NodeUsage>) -> BTreeMap<WorkloadKey, UsageTotal> {
+    sum_by_workload(usages.flat_map(|usage| &usage.allocs).filter_map(|(id, sample)| {
+        // A replica that has just started has no previous sample from which to compute CPU usage.
+        let total = UsageTotal { cpu: sample.cpu?.0.into(), memory: sample.stats.memory_working().unwrap_or(0) };
+        Some((state.allocs.get(id)?.key.clone(), total))
+    }))
+}
+
+fn sum_by_workload(usages: impl Iterator<Item = (WorkloadKey, UsageTotal)>) -> BTreeMap<WorkloadKey, UsageTotal> {
     let mut all: BTreeMap<WorkloadKey, UsageTotal> = BTreeMap::new();
     for (key, usage) in usages {
         let sum = all.entry(key).or_default();
