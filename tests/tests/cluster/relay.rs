@@ -40,6 +40,12 @@ async fn logs_and_metrics_are_available_from_every_server() {
             assert!(began.elapsed() < WAIT_TIMEOUT, "server {server} has no usage for the replica: {top}");
         }
     }
+    // Every server keeps its own history, wherever the agent is connected.
+    for server in 0..3 {
+        wait_for(&format!("the workload's history on server {server}"), || {
+            cluster.cli(server, &["top", "talker"]).expect(0).stdout.contains("replica_memory").then_some(())
+        });
+    }
     // Every server also aggregates the usage metrics.
     for server in 0..3 {
         let began = Instant::now();

@@ -13,6 +13,7 @@ use optimus_control_plane::identity::SecretBox;
 use optimus_control_plane::identity::join_tokens::JoinTokens;
 use optimus_control_plane::leader::webhooks::WebhookSender;
 use optimus_control_plane::store::Store;
+use optimus_control_plane::telemetry::Telemetry;
 use optimus_control_plane::telemetry::metrics::Metrics;
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
@@ -41,6 +42,8 @@ pub struct ApiDeps {
     pub artifacts: Arc<Artifacts>,
     /// Metrics registry, shared with other components.
     pub metrics: Arc<Metrics>,
+    /// The latest observation of the cluster, and the history of its gauges.
+    pub telemetry: Telemetry,
     /// Circuit breakers for calls to the leader and to agents.
     pub breakers: Arc<Breakers>,
     /// Sends test deliveries to webhooks.

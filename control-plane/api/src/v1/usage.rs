@@ -1,16 +1,12 @@
-//! Resource usage of nodes and replicas: current values, history and Prometheus federation.
+//! Resource usage of nodes and replicas: current values and history.
 
 use std::collections::BTreeMap;
 
-use axum::body::Body;
 use axum::response::Response;
-use http::HeaderValue;
-use http::header::CONTENT_TYPE;
 use optimus_common::api::usage::{MetricHistory, MetricSeries, UsageList, UsageRow};
 use optimus_common::api::v1::{PAGE_DEFAULT, PAGE_MAX};
 use optimus_common::usage::{HistoryRequest, POINTS_MAX};
 use optimus_common::{AllocId, Bytes, Metric, Millicores, Name, NodeId, Span, Timestamp, WorkloadKey};
-use optimus_control_plane::telemetry::federation::{self, Selector};
 use optimus_control_plane::telemetry::usage::{MAX_SAMPLE_AGE, NodeUsage};
 use serde::Deserialize;
 use utoipa::{IntoParams, ToSchema};
@@ -28,8 +24,6 @@ const POINTS_DEFAULT: u64 = 180;
 const RANGE_DEFAULT: Span = Span::secs(15 * 60);
 /// Agents sample once a second.
 const STEP_MIN: Span = Span::secs(1);
-/// Maximum number of selectors per request.
-const SELECTORS_MAX: usize = 100;
 
 #[derive(Debug, Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
@@ -45,9 +39,34 @@ pub(crate) struct HistoryQuery {
     pub step: Option<Span>,
 }
 
+pub(super) fn invalid_param(param: &str, reason: String) -> ApiError {
+    ApiError::bad_request(format!("query: {param}: {reason}"))
+}
+
+/// Parses the `from` and `to` parameters. By default, the range is the last `default_length`.
+pub(super) fn parse_range(
+    from: Option<String>,
+    to: Option<String>,
+    default_length: Span,
+    now: Timestamp,
+) -> Result<(Timestamp, Timestamp), ApiError> {
+    let time = |param: &str, text: Option<String>, default: Timestamp| match text {
+        None => Ok(default),
+        Some(text) => match text.parse::<Span>() {
+            Ok(ago) => Ok(now - ago),
+            Err(_) => serde_json::from_value(serde_json::Value::String(text))
+                .map_err(|_| invalid_param(param, "must be a timestamp or a duration".into())),
+        },
+    };
+    let (from, to) = (time("from", from, now - default_length)?, time("to", to, now)?);
+    if from >= to {
+        return Err(invalid_param("from", "must be before `to`".into()));
+    }
+    Ok((from, to))
+}
+
 impl HistoryQuery {
     fn request(self, alloc: Option<AllocId>, now: Timestamp) -> Result<(HistoryRequest, Vec<Metric>), ApiError> {
-        let invalid_param = |param: &str, reason: String| ApiError::bad_request(format!("query: {param}: {reason}"));
         let names = self.metrics.as_deref().unwrap_or("cpu,memory_working");
         let mut metrics = Vec::new();
         for name in names.split(',') {
@@ -60,18 +79,7 @@ impl HistoryQuery {
             }
             metrics.push(metric);
         }
-        let time = |param: &str, text: Option<String>, default: Timestamp| match text {
-            None => Ok(default),
-            Some(text) => match text.parse::<Span>() {
-                Ok(ago) => Ok(now - ago),
-                Err(_) => serde_json::from_value(serde_json::Value::String(text))
-                    .map_err(|_| invalid_param(param, "must be a timestamp or a duration".into())),
-            },
-        };
-        let (from, to) = (time("from", self.from, now - RANGE_DEFAULT)?, time("to", self.to, now)?);
-        if from >= to {
-            return Err(invalid_param("from", "must be before `to`".into()));
-        }
+        let (from, to) = parse_range(self.from, self.to, RANGE_DEFAULT, now)?;
         let length = to.since(from).0;
         let step = self.step.unwrap_or(Span(length.div_ceil(POINTS_DEFAULT).max(STEP_MIN.0)));
         if step < STEP_MIN {
@@ -217,48 +225,6 @@ impl UsageQuery {
             && self.environment.as_ref().is_none_or(|name| *name == key.environment)
             && self.workload.as_ref().is_none_or(|name| *name == key.workload)
     }
-}
-
-#[derive(Debug, Deserialize, IntoParams)]
-#[into_params(parameter_in = Query)]
-#[allow(dead_code, reason = "documents the parameter; repeated ones are read from the query itself")]
-pub(crate) struct FederateQuery {
-    /// A Prometheus series selector. If repeated, series that match any selector are returned.
-    #[serde(rename = "match[]")]
-    #[param(rename = "match[]")]
-    pub selector: Vec<String>,
-}
-
-/// Get the latest metrics of all nodes, their replicas and the ingress, in the Prometheus text format. Every server can
-/// return all of them.
-///
-/// `optimus_node_measured` is 0 for nodes whose metrics no reachable server has.
-#[utoipa::path(get, path = "/federate", tag = "server", operation_id = "federate", params(FederateQuery),
-    responses((status = 200, description = "Prometheus text format.", body = String, content_type = "text/plain")))]
-pub(crate) async fn federate(ctx: Ctx) -> Result<Response, ApiError> {
-    let query = ctx.parts.uri.query().unwrap_or_default();
-    let mut selectors = Vec::new();
-    for (name, value) in form_urlencoded::parse(query.as_bytes()) {
-        if name != "match[]" {
-            return Err(ApiError::bad_request(format!("query: unknown parameter `{}`", name.chars().take(40).collect::<String>())));
-        }
-        if selectors.len() >= SELECTORS_MAX {
-            return Err(ApiError::bad_request(format!("query: at most {SELECTORS_MAX} selectors are allowed")));
-        }
-        selectors.push(Selector::parse(&value).map_err(|error| ApiError::bad_request(format!("query: match[]: {error}")))?);
-    }
-    if selectors.is_empty() {
-        return Err(ApiError::bad_request("query: match[] is required").hint(r#"to select all metrics: match[]={__name__=~"optimus_.*"}"#));
-    }
-    // Read local state, because a scrape must not depend on a leader.
-    let state = ctx.read(Freshness { consistency: Some(Consistency::Stale), ..Freshness::default() }).await?;
-    let agents = &ctx.shared.deps.agents;
-    let (usages, requests) = tokio::join!(agents.usages(false), agents.request_counters());
-    let now = ctx.store().env.clock.monotonic();
-    let body = federation::render(&state, &usages, &requests, now, &selectors).map_err(|error| ApiError::bad_request(error.to_string()))?;
-    let mut response = Response::new(Body::from(body));
-    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(prometheus::TEXT_FORMAT));
-    Ok(response)
 }
 
 #[cfg(test)]

@@ -86,6 +86,7 @@ impl Cluster {
                 breakers: Arc::new(Breakers::new(store.env.clock.clone())),
                 webhooks: WebhookSender::new(Arc::new(ReversingCipher), true),
                 sources: None,
+                telemetry: Default::default(),
             };
             let config = ApiConfig {
                 listeners: vec![listener],

@@ -18,6 +18,7 @@ use optimus_common::join_token::Role;
 use optimus_common::protocol::{
     Attach, BuildLogRequest, BuildRequest, LogChunk, LogLine, LogRequest, NodeFingerprint, VolumeDeleteRequest,
 };
+use optimus_common::protocol::{Scrape, ScrapeRequest};
 use optimus_common::secret::SecretValue;
 use optimus_common::spec::WorkloadSpec;
 use optimus_common::usage::HistoryRequest;
@@ -26,6 +27,7 @@ use optimus_control_plane::agent_calls::{
     AgentCallError, AgentCalls, AttachCall, BackupCall, BuildCall, FetchCall, HistoryCall, LogCall, NoAgents, RequestCountersCall,
     UsagesCall,
 };
+use optimus_control_plane::agent_calls::ScrapeCall;
 use optimus_control_plane::artifacts::{ArtifactFiles, Artifacts};
 use optimus_control_plane::breakers::Breakers;
 use optimus_control_plane::cluster::admin::{self, AdminError, ClusterAdmin, ClusterReport, MemberReport};
@@ -37,7 +39,7 @@ use optimus_control_plane::leader::webhooks::WebhookSender;
 use optimus_control_plane::store::{Consensus, ConsensusStatus, ProposeError, Store};
 use optimus_control_plane::telemetry::metrics::Metrics;
 use optimus_control_plane::telemetry::requests::RequestHistory;
-use optimus_control_plane::telemetry::{cluster_usage::ClusterUsageHistory, usage::NodeUsage, workload_usage::WorkloadUsageHistory};
+use optimus_control_plane::telemetry::{Telemetry, cluster_usage::ClusterUsageHistory, usage::NodeUsage, workload_usage::WorkloadUsageHistory};
 use optimus_core::state::access::SigningKey;
 use optimus_core::state::command::{Placement, Plan};
 use optimus_core::state::{ApplyResult, Command, LEVEL, Proposal, Rewrap, SecretKey, SecretVersion, ServerFacts, State, WrappedDataKey};
@@ -184,6 +186,9 @@ pub struct FakeAgents {
     pub outputs: Mutex<BTreeMap<AllocId, FakeLogs>>,
     pub open: Mutex<Vec<(AllocId, mpsc::Sender<LogChunk>)>>,
     pub log_requests: Mutex<Vec<LogRequest>>,
+    /// The response to every scrape request, whichever replicas it lists.
+    pub scrapes: Mutex<Vec<Scrape>>,
+    pub scrape_requests: Mutex<Vec<ScrapeRequest>>,
     /// Backup downloads in progress. None finishes before the test does.
     pub archives: Mutex<Vec<mpsc::Sender<BackupEvent>>>,
 }
@@ -236,6 +241,10 @@ impl AgentCalls for FakeAgents {
     fn history(&self, node: NodeId, request: HistoryRequest) -> HistoryCall<'_> {
         NoAgents.history(node, request)
     }
+    fn scrapes(&self, _node: NodeId, request: ScrapeRequest) -> ScrapeCall<'_> {
+        self.scrape_requests.lock().unwrap().push(request);
+        Box::pin(futures_util::stream::iter(self.scrapes.lock().unwrap().clone()))
+    }
     fn attach(&self, node: NodeId, request: Attach) -> AttachCall<'_> {
         NoAgents.attach(node, request)
     }
@@ -280,6 +289,7 @@ pub struct TestServer {
     pub store: Store,
     pub breakers: Arc<Breakers>,
     pub metrics: Arc<Metrics>,
+    pub telemetry: Telemetry,
     pub token: AdminToken,
     pub client: reqwest::Client,
     /// A client that connects through the root socket. The server is named `s1`.
@@ -335,6 +345,7 @@ pub async fn start_with(limits: Limits) -> TestServer {
     let (artifacts_dir, artifacts) = artifacts(&store);
     let breakers = Arc::new(Breakers::new(store.env.clock.clone()));
     let metrics = Arc::new(Metrics::new());
+    let telemetry = Telemetry::default();
     let deps = ApiDeps {
         store: store.clone(),
         agents: agents.clone(),
@@ -350,6 +361,7 @@ pub async fn start_with(limits: Limits) -> TestServer {
         breakers: breakers.clone(),
         webhooks: WebhookSender::new(Arc::new(ReversingCipher), true),
         sources: None,
+        telemetry: telemetry.clone(),
     };
     let shutdown = CancellationToken::new();
     let allowed_hosts = vec!["optimus.example".into()];
@@ -367,6 +379,7 @@ pub async fn start_with(limits: Limits) -> TestServer {
         store,
         breakers,
         metrics,
+        telemetry,
         token,
         client,
         root,

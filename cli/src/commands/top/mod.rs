@@ -1,10 +1,12 @@
 //! `optimus top`: shows the resource usage of replicas or nodes.
 
+mod history;
+
 use std::collections::BTreeMap;
 
-use optimus_common::AllocId;
 use optimus_common::api::usage::{UsageList, UsageRow};
 use optimus_common::api::v1::Allocation;
+use optimus_common::{AllocId, Span};
 
 use crate::client::short_id::NodeArg;
 use crate::client::{Session, rollouts, target};
@@ -17,10 +19,21 @@ pub const EXAMPLES: &str = "Examples:
   optimus top           show the replicas that use the most CPU
   optimus top --nodes   show nodes instead of replicas
   optimus top -w        refresh every two seconds
-  optimus top --by memory -n 10";
+  optimus top --by memory -n 10
+  optimus top web --since 7d   show a workload's mean and peak usage of the last week
+  optimus top --node fra-1 --since 30d";
+
+/// The length of a workload's history if `--since` is not given.
+const SINCE_DEFAULT: Span = Span::secs(3600);
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
+    /// Show the history of this workload
+    #[arg(value_name = "WORKLOAD", conflicts_with_all = ["nodes", "node", "by", "number", "watch"])]
+    workload: Option<String>,
+    /// Length of the history of the workload or of --node, up to 30d (1h for a workload if omitted)
+    #[arg(long, value_name = "DURATION", conflicts_with_all = ["by", "number", "watch"])]
+    since: Option<Span>,
     #[command(flatten)]
     scope: ScopeArgs,
     /// Show nodes instead of replicas
@@ -47,7 +60,17 @@ enum SortBy {
 }
 
 pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result<(), Failure> {
+    if args.since.is_some() && args.workload.is_none() && args.node.is_none() {
+        return Err(Failure::usage("--since needs a workload or a node").hint("for example, `optimus top web --since 7d`"));
+    }
     let session = Session::open(global, &args.scope, terminal)?;
+    if let Some(workload) = &args.workload {
+        let key = super::scale::resolve_workload(&session, workload, "top").await?;
+        return history::show(&session, &target::path(&key), args.since.unwrap_or(SINCE_DEFAULT)).await;
+    }
+    if let (Some(node), Some(since)) = (&args.node, args.since) {
+        return history::show(&session, &format!("/v1/nodes/{node}"), since).await;
+    }
     loop {
         show(args, &session).await?;
         if !args.watch {
