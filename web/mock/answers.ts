@@ -88,6 +88,8 @@ const PLACE = ["project", "environment", "workload"];
 /** Moments that are still to come. */
 const AHEAD = /^(next|next_at|next_attempt|not_after|until|deadline(_at)?|.*expires_at)$/;
 const UNITS: Record<string, string> = { cpu: "millicores", memory_working: "bytes", net_receive: "bytes_per_second" };
+/** The unit and a typical value of the gauges whose names match. */
+const GAUGE_UNITS: [RegExp, string, number][] = [[/percent|pressure/, "percent", 20], [/cpu/, "millicores", 100], [/memory/, "bytes", 2 ** 25], [/rate/, "per_second", 40], [/latency/, "milliseconds", 30]];
 const NUMBERS: Record<string, number[]> = { release: [4, 3], copies_wanted: [3, 8], copies_ready: [2, 8], cpu: [4, 2], cpu_reserved: [1.5, 1], weight: [5, 25, 50] };
 
 const pick = <T,>(of: T[], n: number): T | undefined => of[n % of.length];
@@ -134,6 +136,7 @@ export class Answers {
       const of = schema.$ref.split("/").at(-1) ?? "";
       if (of === "Timestamp") return new Date(this.now + (AHEAD.test(name) ? n + 1 : name === "ended_at" ? -n : -n - 1) * 7 * MINUTE_MS).toISOString();
       if (of === "MetricHistory") return this.#history();
+      if (of === "GaugeHistory") return this.#gaugeHistory();
       if (of === "TrafficHistory") return { ...(this.#value(this.document.components.schemas[of] ?? {}, of, depth, n) as object), ...this.#traffic() };
       if (of === "WorkloadUsage") return this.#usage(n);
       // What is on a page is written out in it, without a name of its own.
@@ -225,6 +228,16 @@ export class Answers {
     const wave = (scale: number) => Array.from({ length: points }, (_, i) => (this.amount === "empty" ? null : scale * (2 + Math.sin(i / 9))));
     const range = { from: new Date(this.now - 60 * MINUTE_MS).toISOString(), to: new Date(this.now).toISOString(), step: "10s" };
     return { ...range, request_rate: wave(40), error_rate: wave(0.2).reverse(), p50_ms: wave(8), p95_ms: wave(30), p99_ms: wave(70) };
+  }
+
+  #gaugeHistory(): Json {
+    const points = 168;
+    const series = this.#metrics.map((metric) => {
+      const [, unit, scale] = GAUGE_UNITS.find(([pattern]) => pattern.test(metric)) ?? [undefined, "count", 2];
+      const wave = (factor: number) => Array.from({ length: points }, (_, i) => (i < 5 || this.amount === "empty" ? null : factor * scale * (2 + Math.sin(i / 4))));
+      return { metric, unit, mean: wave(1), max: wave(1.4) };
+    });
+    return { from: new Date(this.now - points * 60 * MINUTE_MS).toISOString(), to: new Date(this.now).toISOString(), step: "1h", series };
   }
 
   #history(): Json {

@@ -1,7 +1,7 @@
 import { SegmentedControl } from "../../ui/tabs";
-import { RANGES, type Range, useRange } from "./range";
+import { type AnyRange, RANGES, useRange } from "./range";
 
-export function RangePicker({ ranges = RANGES }: { ranges?: readonly Range[] }) {
+export function RangePicker({ ranges = RANGES }: { ranges?: readonly AnyRange[] }) {
   const [range, setRange] = useRange(ranges);
   return <SegmentedControl label="Time range" options={ranges.map((value) => ({ value, label: value }))} value={range} onChange={setRange} />;
 }

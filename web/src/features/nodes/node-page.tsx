@@ -13,6 +13,7 @@ import { Loaded, useGet } from "../../ui/query";
 import { Time } from "../../ui/time";
 import { ActivityFeed } from "../events/activity-feed";
 import { NodeMetrics } from "../metrics/node-metrics";
+import { ALL_RANGES } from "../metrics/range";
 import { RangePicker } from "../metrics/range-picker";
 import { ReplicaTable } from "../replicas/replica-table";
 import { isDraining, nodeActions } from "./actions";
@@ -50,7 +51,7 @@ export function NodePage() {
           <div className="space-y-4">
             <Alerts node={node} />
             <Stats node={node} />
-            <Card title="Metrics" actions={<RangePicker />}>
+            <Card title="Metrics" actions={<RangePicker ranges={ALL_RANGES} />}>
               <NodeMetrics node={node} />
             </Card>
             <Card flush title="Replicas">
