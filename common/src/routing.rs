@@ -151,6 +151,9 @@ pub struct Service {
     pub policy: IngressPolicy,
     /// Whether the workload should have replicas. If not, requests are refused instead of held.
     pub expected: bool,
+    /// Whether the service stops when it is idle, so that proxies must list it in [`ProxyReport::in_use`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub scales_to_zero: bool,
     pub replicas: Vec<Replica>,
 }
 
@@ -236,6 +239,9 @@ pub struct ProxyReport {
     /// The generation that the proxy serves.
     pub generation: u64,
     pub traffic: Vec<Traffic>,
+    /// The services that scale to zero and have had a held or served request, or an open connection.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub in_use: Vec<WorkloadKey>,
 }
 
 /// The requests to one replica of a service.

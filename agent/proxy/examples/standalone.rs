@@ -88,6 +88,7 @@ fn service(number: u32, backend_port: u16) -> Result<Service> {
         published: vec![],
         policy: IngressPolicy { access_log: false, ..IngressPolicy::default() },
         expected: true,
+        scales_to_zero: false,
         replicas: vec![Replica {
             alloc: AllocId(Uuid::now_v7()),
             name: format!("{name}-0"),

@@ -222,6 +222,7 @@ mod fixtures {
             published: vec![],
             policy: Default::default(),
             expected: true,
+            scales_to_zero: false,
             replicas: vec![],
         }
     }

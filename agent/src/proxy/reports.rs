@@ -26,6 +26,7 @@ struct Unsent {
     traffic: BTreeMap<(WorkloadKey, Option<AllocId>), RequestCounts>,
     /// When the oldest counts were added, on the monotonic clock.
     traffic_since: Duration,
+    in_use: Vec<WorkloadKey>,
 }
 
 impl Reports {
@@ -47,6 +48,15 @@ impl Reports {
         }
     }
 
+    /// Replaces the unsent list of services in use, because an older one would wake services that no longer have requests.
+    pub fn set_in_use(&self, services: Vec<WorkloadKey>) {
+        let mut unsent = self.lock();
+        unsent.in_use = services;
+        if !unsent.in_use.is_empty() {
+            self.added.notify_one();
+        }
+    }
+
     /// Waits until there is something to report. Cancel-safe.
     pub async fn next(&self) -> ProxyReport {
         loop {
@@ -61,8 +71,9 @@ impl Reports {
         let mut unsent = self.lock();
         let counts = std::iter::from_fn(|| unsent.traffic.pop_first()).take(REPORT_REPLICAS_MAX);
         let traffic: Vec<Traffic> = counts.map(|((service, alloc), counts)| Traffic { service, alloc, counts }).collect();
-        let is_due = std::mem::take(&mut unsent.has_acknowledgement) || !traffic.is_empty();
-        is_due.then(|| ProxyReport { generation: unsent.generation, traffic })
+        let in_use = std::mem::take(&mut unsent.in_use);
+        let is_due = std::mem::take(&mut unsent.has_acknowledgement) || !traffic.is_empty() || !in_use.is_empty();
+        is_due.then(|| ProxyReport { generation: unsent.generation, traffic, in_use })
     }
 
     fn lock(&self) -> MutexGuard<'_, Unsent> {
@@ -89,7 +100,14 @@ mod tests {
         assert_eq!(reports.take(), None);
         reports.acknowledge(3);
         reports.acknowledge(4);
-        assert_eq!((reports.take(), reports.take()), (Some(ProxyReport { generation: 4, traffic: vec![] }), None));
+        assert_eq!((reports.take(), reports.take()), (Some(ProxyReport { generation: 4, ..ProxyReport::default() }), None));
+    }
+
+    #[test]
+    fn service_in_use_is_reported_once_even_without_counts() {
+        let reports = Reports::default();
+        reports.set_in_use(vec![key("p/dev/web")]);
+        assert_eq!((reports.take().unwrap().in_use, reports.take()), (vec![key("p/dev/web")], None));
     }
 
     #[test]

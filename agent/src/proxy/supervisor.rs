@@ -174,9 +174,10 @@ impl Supervisor<'_> {
     }
 
     async fn collect(&self) -> io::Result<()> {
-        let Collected { status, traffic, access_logs } = self.proxy.client.collect().await?;
+        let Collected { status, traffic, in_use, access_logs } = self.proxy.client.collect().await?;
         self.on_status(status);
         self.proxy.reports.add_traffic(traffic, self.proxy.env.clock.monotonic());
+        self.proxy.reports.set_in_use(in_use);
         if !access_logs.is_empty() && self.access_logs.try_send(access_logs).is_err() {
             tracing::warn!("dropped access log lines, because the disk is too slow");
         }

@@ -100,6 +100,8 @@ pub struct Status {
 pub struct Collected {
     pub status: Status,
     pub traffic: Vec<Traffic>,
+    /// The services that scale to zero and were in use.
+    pub in_use: Vec<WorkloadKey>,
     pub access_logs: Vec<AccessLog>,
 }
 

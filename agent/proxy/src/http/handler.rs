@@ -141,12 +141,12 @@ async fn serve(connection: &Connection, routed: Routed, mut request: Request<Inc
         headers::set_upgrade(response.headers_mut(), protocol);
         connection.framing.is_upgraded.store(true, Ordering::Relaxed);
         let replica_upgrade = hyper::upgrade::on(&mut response);
-        let permit = Arc::clone(&connection.permit);
+        let guards = (Arc::clone(&connection.permit), Arc::clone(&backend.activity.upgrades));
         shared.connections.spawn(async move {
             if let Ok((client, replica)) = tokio::try_join!(client_upgrade, replica_upgrade) {
                 relay(TokioIo::new(client), TokioIo::new(replica)).await;
             }
-            drop(permit);
+            drop(guards);
         });
     }
     if let (Some(key), None) = (sticky_key, known_key) {

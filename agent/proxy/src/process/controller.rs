@@ -208,6 +208,7 @@ impl Controller {
         let mut collected = Collected { status: self.status(), ..Collected::default() };
         self.shared.logged.store(0, Ordering::Relaxed);
         for (key, backend) in &self.shared.table.load().services {
+            collected.in_use.extend(backend.take_in_use().then(|| key.clone()));
             let mut records = lock(&backend.activity.records);
             let traffic = take(&mut records.counts).into_iter().map(|(alloc, counts)| Traffic { service: key.clone(), alloc, counts });
             collected.traffic.extend(traffic);

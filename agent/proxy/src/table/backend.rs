@@ -1,7 +1,7 @@
 //! A service with the live state of its replicas: load, circuit breakers, idle connections and request counts.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
@@ -34,6 +34,10 @@ pub struct Activity {
     turn: AtomicU64,
     pub rate_limiter: Mutex<RateLimiter>,
     pub records: Mutex<Records>,
+    /// Whether a request or connection has looked for a replica since the last collection.
+    was_requested: AtomicBool,
+    /// Each upgraded connection, such as a WebSocket, holds a clone.
+    pub upgrades: Arc<()>,
 }
 
 #[derive(Default)]
@@ -113,6 +117,25 @@ impl Backend {
     /// Whether a request that finds no replica should wait for one.
     pub fn expects_replicas(&self) -> bool {
         self.service.as_ref().is_none_or(|service| service.expected)
+    }
+
+    fn scales_to_zero(&self) -> bool {
+        self.service.as_ref().is_some_and(|service| service.scales_to_zero)
+    }
+
+    /// Records that a request or connection needs a replica now.
+    pub fn mark_requested(&self) {
+        if self.scales_to_zero() {
+            self.activity.was_requested.store(true, Ordering::Relaxed);
+        }
+    }
+
+    /// Returns whether the service scales to zero, and is in use or has been since the previous call.
+    pub fn take_in_use(&self) -> bool {
+        self.scales_to_zero()
+            && (self.activity.was_requested.swap(false, Ordering::Relaxed)
+                || Arc::strong_count(&self.activity.upgrades) > 1
+                || self.endpoints.iter().any(|endpoint| endpoint.in_flight() > 0))
     }
 }
 

@@ -28,6 +28,8 @@ impl Attempts {
     pub async fn next(&mut self, shared: &Shared) -> Option<Lease> {
         let mut permit = None;
         loop {
+            // A held request repeats this, so that its service is woken even if a report is lost.
+            self.backend.mark_requested();
             let now = Instant::now();
             if self.tried.len() < ROUND_MAX
                 && let Some(lease) = self.backend.choose(self.sticky_key, &self.tried, now)

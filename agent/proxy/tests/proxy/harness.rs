@@ -100,6 +100,7 @@ pub fn service(workload: &str, host: &str, path: &str, replicas: Vec<Replica>) -
         published: vec![],
         policy: IngressPolicy::default(),
         expected: true,
+        scales_to_zero: false,
         replicas,
     }
 }

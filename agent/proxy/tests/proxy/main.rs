@@ -5,6 +5,7 @@ mod backend;
 mod client;
 mod failures;
 mod harness;
+mod idle;
 mod lifecycle;
 mod policy;
 mod routing;
