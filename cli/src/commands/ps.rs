@@ -9,7 +9,7 @@ use optimus_common::spec::Kind;
 use crate::client::{Session, rollouts, target};
 use crate::flags::{GlobalArgs, ScopeArgs};
 use crate::project::Scope;
-use crate::ui::error::{Exit, Failure};
+use crate::ui::error::{Exit, Failure, escape_control};
 use crate::ui::output::{Paint, Terminal, format_age, now};
 use crate::ui::progress::colored_stage;
 use crate::ui::remote_text::reason_text;
@@ -21,6 +21,8 @@ pub const EXAMPLES: &str = "Examples:
   optimus ps -w          refresh every two seconds
   optimus ps --env prod";
 
+/// Maximum number of autoscaled services that are described below the table.
+const AUTOSCALED_SHOWN: usize = 20;
 const CANNOT_LIST: &str = "cannot list the replicas";
 
 #[derive(Debug, clap::Args)]
@@ -79,11 +81,14 @@ async fn show(
     let (now, paint) = (now(), terminal.stdout_paint());
     let mut pending = unschedulable_services(session, scope).await?;
     pending.retain(|service| replica_name.is_none() && workload.is_none_or(|named| service.key.workload == *named));
+    let mut autoscaled = autoscaled_services(session, scope).await;
+    autoscaled.retain(|service| replica_name.is_none() && workload.is_none_or(|named| service.key.workload == *named));
     if watch {
         clear_screen(&terminal)?;
     }
     if items.is_empty() && pending.is_empty() {
         terminal.note("no replicas");
+        print_autoscaling(&autoscaled, terminal);
         return Ok(());
     }
     let rows = items
@@ -104,6 +109,7 @@ async fn show(
         .chain(pending.iter().flat_map(|service| pending_rows(service, &items, paint)))
         .collect();
     terminal.table(&["REPLICA", "ENVIRONMENT", "STATUS", "RELEASE", "NODE", "ENDPOINT", "RESTARTS", "AGE", "REASON"], rows)?;
+    print_autoscaling(&autoscaled, terminal);
     for replica in items.iter().filter(|replica| !replica.unenforced.is_empty()).take(3) {
         terminal.note(&format!(
             "{} {}: not enforced: {}",
@@ -124,6 +130,19 @@ async fn unschedulable_services(session: &Session, scope: &Scope) -> Result<Vec<
         Ok(page) => Ok(page.items.into_iter().filter(|row| row.spec.kind == Kind::Service && row.is_unschedulable()).collect()),
         Err(failure) if matches!(failure.exit, Exit::Denied | Exit::NotFound) => Ok(Vec::new()),
         Err(failure) => Err(failure),
+    }
+}
+
+/// Lists the autoscaled services in `scope`. They only add notes, so a denied request or an older server yields none.
+async fn autoscaled_services(session: &Session, scope: &Scope) -> Vec<Workload> {
+    let mut query = scope.query();
+    query.push(("filter", "autoscaling:*".to_owned()));
+    session.client.list::<Workload>("/v1/workloads", &query, CANNOT_LIST).await.map(|page| page.items).unwrap_or_default()
+}
+
+fn print_autoscaling(services: &[Workload], terminal: Terminal) {
+    for (key, status) in services.iter().filter_map(|service| Some((&service.key, service.autoscaling.as_ref()?))).take(AUTOSCALED_SHOWN) {
+        terminal.note(&format!("{key}: {}", escape_control(&status.summary)));
     }
 }
 

@@ -6,12 +6,15 @@ use std::net::{Ipv4Addr, SocketAddr};
 use imbl::ordmap::DiffItem;
 use optimus_common::routing::{ApiRoute, Challenge, Peer, Replica, Service, Settings};
 use optimus_common::spec::Kind;
-use optimus_common::{NodeId, WorkloadKey};
+use optimus_common::{NodeId, Span, WorkloadKey};
 
 use crate::endpoints;
 use crate::ingress::{is_ingress_node, published_ports_of, route_rivals, routes_of};
 use crate::state::{Alloc, State};
 use crate::state_diff::{self, ChangedObject};
+
+/// Minimum time for which proxies hold a request for a service that scales to zero, which must cover a cold start.
+const WAKE_HOLD_MIN: Span = Span::secs(60);
 
 /// Returns a workload's entry, or `None` if it does not exist, is a job or has no ports.
 pub fn service(state: &State, key: &WorkloadKey) -> Option<Service> {
@@ -26,6 +29,11 @@ pub fn service(state: &State, key: &WorkloadKey) -> Option<Service> {
         weight,
         host_ports: alloc.ports.iter().cloned().collect(),
     };
+    let scales_to_zero = spec.autoscale.as_ref().is_some_and(|policy| policy.min == 0);
+    let mut policy = spec.network.ingress.clone();
+    if scales_to_zero {
+        policy.hold = policy.hold.max(WAKE_HOLD_MIN);
+    }
     Some(Service {
         key: key.clone(),
         ports: spec.service_ports(),
@@ -33,8 +41,9 @@ pub fn service(state: &State, key: &WorkloadKey) -> Option<Service> {
         routes: routes_of(state, key),
         http_port,
         published: published_ports_of(state, key),
-        policy: spec.network.ingress.clone(),
-        expected: !workload.stopped && !workload.removing && (workload.copies > 0 || spec.kind == Kind::Daemon),
+        policy,
+        expected: !workload.stopped && !workload.removing && (workload.copies > 0 || scales_to_zero || spec.kind == Kind::Daemon),
+        scales_to_zero,
         replicas: endpoints::serving(state, key).into_iter().map(to_replica).collect(),
     })
 }

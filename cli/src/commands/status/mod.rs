@@ -1,5 +1,6 @@
 //! `optimus status`: prints an overview of the cluster and its workloads, starting with the worst problem.
 
+mod alerts;
 mod ingress;
 mod problems;
 mod unschedulable;
@@ -55,7 +56,8 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
         first
     };
     if terminal.json {
-        terminal.json_document(&serde_json::json!({ "status": status, "workloads": workloads.items }))?;
+        let alerts = alerts::firing(&session, SHOWN_MAX).await;
+        terminal.json_document(&serde_json::json!({ "status": status, "alerts": alerts, "workloads": workloads.items }))?;
         return Ok(());
     }
     let failed = rollouts::list(&session, &session.scope, r#"phase = "failed""#).await?;
@@ -66,6 +68,7 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
         (problem.is_none(), problem.as_ref().map(|problem| (problem.severity, Reverse(missing))))
     });
     print_problems(&terminal, &diagnosed)?;
+    alerts::print(&session, PROBLEMS_MAX).await?;
     ingress::print_problems(&session, &workloads.items, PROBLEMS_MAX).await?;
     let paint = terminal.stdout_paint();
     let ClusterStatus { servers, nodes_up, nodes_down, leader, summary, .. } = &status;
@@ -137,9 +140,10 @@ fn colored_status(problem: &Problem, paint: Paint) -> String {
 
 fn row(workload: &Workload, problem: Option<&Problem>, now: Timestamp, paint: Paint) -> Vec<String> {
     let idle_job = workload.spec.kind == Kind::Job && workload.copies_wanted == 0;
+    let is_idle = idle_job || workload.autoscaling.as_ref().is_some_and(|status| status.idle);
     let status = match (problem, workload.phase) {
         (Some(problem), _) => colored_status(problem, paint),
-        (None, WorkloadPhase::Ready) => paint.good(if idle_job { "idle" } else { "ready" }),
+        (None, WorkloadPhase::Ready) => paint.good(if is_idle { "idle" } else { "ready" }),
         (None, WorkloadPhase::Deploying) => paint.busy("deploying"),
         (None, WorkloadPhase::Degraded) => paint.bad("degraded"),
         (None, WorkloadPhase::Stopped) => paint.dim("stopped"),
@@ -162,7 +166,7 @@ fn row(workload: &Workload, problem: Option<&Problem>, now: Timestamp, paint: Pa
         workload.restarts.to_string(),
         ago(workload.updated_at, now),
         endpoint,
-        reason.unwrap_or_default(),
+        reason.or_else(|| Some(escape_control(&workload.autoscaling.as_ref()?.summary))).unwrap_or_default(),
     ]
 }
 

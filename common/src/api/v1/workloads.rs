@@ -58,6 +58,9 @@ pub struct Workload {
     /// The URLs at which the ingress serves the workload: those of its domains, then the default URL.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub urls: Vec<String>,
+    /// The autoscaler's status. Set only if the service has a range of replicas.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub autoscaling: Option<super::AutoscaleStatus>,
     /// The replicas' resource usage. Included only in lists that request it with `fields`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<WorkloadUsage>)]

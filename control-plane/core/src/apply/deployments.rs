@@ -84,7 +84,8 @@ impl Applier<'_> {
         deployment
     }
 
-    pub(super) fn start_deployment(&mut self, workload: &mut Workload, params: DeploymentParams) {
+    pub(super) fn start_deployment(&mut self, workload: &mut Workload, mut params: DeploymentParams) {
+        params.from_copies = self.wake_for_deployment(workload, params.release, params.from_copies);
         let (id, release, trigger) = (params.id, params.release, params.trigger);
         self.end_running(workload, DeploymentPhase::Superseded, Some(Reason::Superseded { by: release }));
         let deployment = self.new_deployment(workload, params, DeploymentPhase::Preparing);
@@ -305,7 +306,9 @@ impl Applier<'_> {
     /// Starts a rollback as a phase of the same deployment. It creates no release, uses no canary and keeps the old
     /// replicas that still run.
     pub(super) fn roll_back(&mut self, deployment: &Deployment, workload: Workload, previous: u64, reason: Reason) {
-        let copies = deployment.from_copies.unwrap_or(workload.copies);
+        // Since the deployment ended, the autoscaler may have changed the count.
+        let keeps_count = workload.autoscaling.is_some() && deployment.phase.is_final();
+        let copies = deployment.from_copies.filter(|_| !keeps_count).unwrap_or(workload.copies);
         self.put_workload(Workload { release: previous, copies, updated_at: self.at, revision: self.index, ..workload });
         let at = self.at;
         if let Some(row) = self.deployment_mut(deployment.id) {

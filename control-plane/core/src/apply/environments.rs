@@ -75,6 +75,8 @@ impl Applier<'_> {
             return ApplyResult::Refused(CommandError::EnvironmentInUse { key, by: Box::new(by) });
         }
         self.state.environments.remove(&key);
+        let (project, environment) = (Some(key.project.clone()), Some(key.environment.clone()));
+        self.remove_alert_rules(&optimus_common::api::alerts::AlertScope { nodes: false, project, environment, workload: None });
         self.event(EventKind::EnvironmentChanged, &key.to_string(), EventDetail::EnvironmentRemoved, None);
         self.done()
     }
@@ -86,6 +88,7 @@ impl Applier<'_> {
         spec: &optimus_common::spec::WorkloadSpec,
         replicas: Option<u32>,
     ) -> Option<CommandError> {
+        let replicas = replicas.or(spec.autoscale.as_ref().map(|policy| policy.max));
         let above = self.state.rules_of(key)?.exceeded_maximum(&spec.resources, replicas.unwrap_or(0))?;
         Some(CommandError::AboveMaximum { key: key.clone(), above })
     }

@@ -175,6 +175,7 @@ impl Applier<'_> {
                 deployment: None,
                 held: None,
                 file: None,
+                autoscaling: None,
             },
             |w| Workload::clone(&w),
         );
@@ -249,6 +250,9 @@ impl Applier<'_> {
         if self.kind_of(&key) == Some(Kind::Daemon) {
             return ApplyResult::Refused(CommandError::NoCopies(key));
         }
+        if let Some(refusal) = self.autoscaled_refusal(&workload) {
+            return refusal;
+        }
         if workload.copies == copies && !workload.stopped {
             return self.unchanged();
         }
@@ -298,6 +302,9 @@ impl Applier<'_> {
         };
         if copies.is_some() && current.spec.kind == Kind::Daemon {
             return ApplyResult::Refused(CommandError::NoCopies(key));
+        }
+        if let Some(refusal) = copies.and_then(|_| self.autoscaled_refusal(&workload)) {
+            return refusal;
         }
         let resources = limits.applied_to(current.spec.resources);
         if resources == current.spec.resources {
@@ -387,6 +394,7 @@ impl Applier<'_> {
             static TICKS: std::sync::atomic::AtomicU64 = std::sync::atomic::AtomicU64::new(0);
             workload.updated_at.0 += TICKS.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
         }
+        self.fit_to_autoscale_policy(&mut workload);
         self.forget_failures(&workload.key, workload.copies);
         self.state.insert_workload(workload);
     }

@@ -9,7 +9,7 @@ use optimus_common::{DeploymentId, Name, Timestamp, WorkloadId, WorkloadKey};
 use serde::{Deserialize, Serialize};
 
 use super::tables::is_false;
-use super::{ReleaseOriginRecord, State};
+use super::{AutoscaleRow, ReleaseOriginRecord, State};
 
 pub const RELEASES_KEPT: usize = 20;
 pub const WORKLOADS_MAX: usize = 100_000;
@@ -43,6 +43,9 @@ pub struct Workload {
     /// Identifies the project file that last declared the workload.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub file: Option<Arc<str>>,
+    /// Present exactly while the target release has an autoscaling policy.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub autoscaling: Option<Box<AutoscaleRow>>,
 }
 
 impl Workload {

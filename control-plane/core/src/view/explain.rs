@@ -31,6 +31,10 @@ pub fn explain_workload(state: &State, row: &Workload, now: Timestamp) -> api::E
         view.copies_running,
         view.copies_ready
     )];
+    if let Some(status) = &view.autoscaling {
+        evidence.push(format!("autoscaling: {}", status.summary));
+        evidence.extend(status.last_decision.map(|decision| format!("latest autoscaling decision, at {}: {decision}", decision.at)));
+    }
     if let Some(d) = &view.deployment {
         let name = d.phase.as_str();
         evidence.push(format!("latest deployment ({}) of release {}: {name}", d.trigger, d.release));
@@ -53,6 +57,9 @@ pub fn explain_workload(state: &State, row: &Workload, now: Timestamp) -> api::E
     let subject = key.to_string();
     let summary = match (&view.reason, view.phase) {
         (_, WorkloadPhase::Stopped) => format!("{} was stopped on request", key.workload),
+        (_, WorkloadPhase::Ready) if view.autoscaling.as_ref().is_some_and(|status| status.idle) => {
+            format!("{} is idle; the next request starts it", key.workload)
+        }
         (_, WorkloadPhase::Ready) if view.spec.kind == Kind::Job => {
             format!("{} is healthy; replicas running for its active runs: {}", key.workload, view.copies_ready)
         }
@@ -179,6 +186,7 @@ fn workload_of_orphan(row: &Alloc) -> api::Workload {
         reason: None,
         endpoints: vec![],
         urls: vec![],
+        autoscaling: None,
         usage: None,
     }
 }

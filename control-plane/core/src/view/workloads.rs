@@ -9,6 +9,7 @@ use optimus_common::spec::Kind;
 use optimus_common::{Bytes, Millicores, Reason, Timestamp};
 
 use super::allocations::{allocation_reason, endpoint, is_on_live_node};
+use super::autoscaling::autoscale_status;
 use super::jobs::{job_problem, job_replica_counts};
 use super::{deployment, fleet};
 use crate::deployments::watch;
@@ -33,6 +34,7 @@ pub fn workload(state: &State, row: &Workload, now: Timestamp) -> api::Workload 
         deployment: _,
         held: _,
         file: _,
+        autoscaling: _,
     } = row;
     let allocs = live_allocs(state, row);
     let current = state.release(key, *release);
@@ -63,6 +65,7 @@ pub fn workload(state: &State, row: &Workload, now: Timestamp) -> api::Workload 
         reason: reason.as_ref().map(ReasonView::from),
         endpoints: allocs.iter().filter(|a| a.run && a.is_ready()).filter_map(|a| endpoint(state, a)).take(ENDPOINTS_SHOWN).collect(),
         urls: crate::ingress::urls_of(state, key),
+        autoscaling: autoscale_status(state, row),
         usage: None,
     }
 }
@@ -106,6 +109,8 @@ pub(super) fn missing_spec() -> optimus_common::spec::WorkloadSpec {
         runs: None,
         build: None,
         backup: None,
+        monitoring: Default::default(),
+        autoscale: None,
         network: Default::default(),
     }
 }

@@ -4,16 +4,19 @@
 //! state -> table::SharedTable -> session::TableSender -> frames -> agent
 //! agent -> session::ProxySession -> acks::Acks -> AckEndpoints or CountTraffic, one for all proxies of this server
 //!                                -> requests::RequestStore
+//!                                -> wake::UsedServices -> Autoscale, for services that scale to zero
 //! ```
 
 pub(super) mod acks;
 mod frames;
 pub(super) mod session;
 pub(super) mod table;
+pub(super) mod wake;
 
 /// The state shared by the sessions of agents that run a proxy.
 #[derive(Default)]
 pub(super) struct Proxies {
     table: table::SharedTable,
     acks: acks::Acks,
+    used: wake::UsedServices,
 }

@@ -55,12 +55,14 @@ impl<'a> ProxySession<'a> {
     }
 
     pub fn on_report(&self, frame: &ProxyReportFrame) -> Result<(), FrameError> {
-        let ProxyReport { generation, mut traffic } = frame.report.decode()?;
+        let ProxyReport { generation, mut traffic, mut in_use } = frame.report.decode()?;
         // A higher generation refers to a table of an earlier session, which this session's table replaces.
         self.shared.proxies.acks.acknowledge(self.id, generation.min(self.sent_generation.load(Ordering::Relaxed)));
-        if !traffic.is_empty() {
+        if !traffic.is_empty() || !in_use.is_empty() {
             traffic.truncate(TRAFFIC_ROWS_MAX);
+            in_use.truncate(TRAFFIC_ROWS_MAX);
             let state = self.shared.store.state();
+            self.shared.proxies.used.add(&in_use, &traffic, &state, self.shared.store.env.clock.now());
             self.shared.requests.count(&traffic, &state);
             self.shared.proxies.acks.count_canary_traffic(&traffic, &state);
         }

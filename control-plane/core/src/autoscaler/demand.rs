@@ -1,0 +1,103 @@
+//! Turns an observation into the number of replicas that a service's load needs.
+
+use optimus_common::api::v1::{ScaleHold, ScaleLoad};
+use optimus_common::gauge::{Finite, Gauge};
+use optimus_common::spec::Autoscale;
+use optimus_common::{Span, Timestamp};
+
+use crate::future_timestamps::wait_ends_at;
+use crate::observation::Observation;
+use crate::state::{Alloc, State, Workload, is_node_reachable};
+
+/// For this long after a replica becomes ready, its usage may be the cost of starting and not of load.
+const WARM_UP: Span = Span::secs(30);
+
+#[derive(Debug, Default)]
+pub(super) struct Demand {
+    /// The replicas needed by the metric that needs most, with that metric. `None` if no metric was measured.
+    pub highest: Option<(f64, ScaleLoad)>,
+    /// The reason why the real demand may be higher.
+    pub incomplete: Option<ScaleHold>,
+}
+
+/// The sum of a metric over all replicas, as far as it is known.
+struct Total {
+    sum: Option<f64>,
+    incomplete: Option<ScaleHold>,
+}
+
+/// Returns the ready replicas of a service that are not being removed.
+pub(super) fn ready_replicas<'s>(state: &'s State, workload: &'s Workload) -> impl Iterator<Item = &'s Alloc> {
+    let is_ready = |alloc: &&Alloc| alloc.run && alloc.is_ready() && alloc.draining_since.is_none() && alloc.index < workload.copies;
+    state.allocs_of(&workload.key).map(|alloc| &**alloc).filter(is_ready)
+}
+
+/// Returns whether every server has contributed the request counts of its proxies.
+pub(super) fn has_all_requests(state: &State, observation: &Observation) -> bool {
+    state.servers.iter().all(|(id, server)| server.leaving || observation.servers.contains(id))
+}
+
+pub(super) fn measure(state: &State, workload: &Workload, policy: &Autoscale, observation: &Observation, now: Timestamp) -> Demand {
+    let is_warm = |alloc: &&Alloc| {
+        let ready_since = alloc.status.as_ref().and_then(|status| status.ready_since);
+        ready_since.is_none_or(|since| now >= wait_ends_at(since, WARM_UP, now))
+    };
+    let (warm, cold): (Vec<&Alloc>, Vec<&Alloc>) = ready_replicas(state, workload).partition(is_warm);
+    let usage = |metric: Gauge| {
+        let measured = |replicas: &[&Alloc]| -> Vec<f64> {
+            let reachable = replicas.iter().filter(|alloc| is_node_reachable(state, alloc));
+            reachable.filter_map(|alloc| observation.replicas.get(&alloc.id)?.get(metric)).collect()
+        };
+        let (of_warm, of_cold) = (measured(&warm), measured(&cold));
+        let incomplete = if of_warm.len() < warm.len() {
+            Some(ScaleHold::MissingMetrics)
+        } else {
+            (warm.is_empty() || of_cold.len() < cold.len()).then_some(ScaleHold::Starting)
+        };
+        Total { sum: sum_without_spikes(&of_warm, &of_cold), incomplete }
+    };
+    let requests = |metric: Gauge| {
+        let sum = observation.workloads.get(&workload.key).and_then(|gauges| gauges.get(metric));
+        Total { sum, incomplete: (sum.is_none() || !has_all_requests(state, observation)).then_some(ScaleHold::MissingMetrics) }
+    };
+
+    let targets = [
+        (Gauge::CpuPercent, policy.cpu.map(f64::from)),
+        (Gauge::MemoryPercent, policy.memory.map(f64::from)),
+        (Gauge::RequestRate, policy.request_rate.map(Finite::get)),
+        (Gauge::Concurrency, policy.concurrency.map(Finite::get)),
+    ];
+    let mut demand = Demand::default();
+    for (metric, target) in targets.into_iter().filter_map(|(metric, target)| Some((metric, target?))) {
+        let Total { sum, incomplete } = match metric {
+            // Requests that were held while the first replica started are not load.
+            Gauge::Concurrency if warm.is_empty() => Total { sum: None, incomplete: Some(ScaleHold::Starting) },
+            Gauge::RequestRate | Gauge::Concurrency => requests(metric),
+            _ => usage(metric),
+        };
+        demand.incomplete = demand.incomplete.or(incomplete);
+        if let Some(sum) = sum.filter(|sum| demand.highest.is_none_or(|(replicas, _)| sum / target > replicas)) {
+            let value = Finite::new(sum / f64::from(workload.copies.max(1)));
+            demand.highest = Some((sum / target, ScaleLoad { metric, value, target: Finite::new(target) }));
+        }
+    }
+    demand
+}
+
+/// Sums the usage of replicas. One that has just started counts at most as much as the mean of the others.
+fn sum_without_spikes(warm: &[f64], cold: &[f64]) -> Option<f64> {
+    let sum: f64 = warm.iter().sum();
+    let mean = (!warm.is_empty()).then(|| sum / warm.len() as f64)?;
+    Some(sum + cold.iter().map(|usage| usage.min(mean)).sum::<f64>())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn starting_replica_counts_at_most_as_the_mean_of_the_others() {
+        assert_eq!(sum_without_spikes(&[20.0, 40.0], &[100.0, 5.0]), Some(95.0));
+        assert_eq!(sum_without_spikes(&[], &[100.0]), None);
+    }
+}
