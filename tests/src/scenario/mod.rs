@@ -15,6 +15,7 @@
 //! ```
 
 mod agents;
+mod load;
 mod parse;
 mod print;
 mod steps;

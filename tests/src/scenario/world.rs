@@ -7,7 +7,9 @@ use anyhow::{Context, bail, ensure};
 use optimus_common::lease::FENCED_AFTER;
 use optimus_common::spec::{Kind, WorkloadSpec};
 use optimus_common::{AllocId, ClusterId, DeploymentId, Name, NodeId, Span, Timestamp, WorkloadKey};
+use optimus_core::autoscaler::Autoscaler;
 use optimus_core::deployments::LeaderObservations;
+use optimus_core::observation::OBSERVATION_INTERVAL;
 use optimus_core::reconciler::{ReconcileOutcome, WorkloadTracker};
 use optimus_core::state::{
     Alloc, ApplyResult, BackupOutcome, BackupRun, BackupStep, BackupTask, Command, LEVEL, Node, Plan, Proposal, RecoveryPoint, ServerFacts,
@@ -17,6 +19,7 @@ use optimus_core::{backups, reconciler, scheduler};
 use uuid::Uuid;
 
 use super::agents::Agents;
+use super::load::{self, Load};
 use super::print;
 
 /// Maximum rounds of leader and agent activity in one `settle`. A scenario that needs more does not converge.
@@ -40,6 +43,7 @@ pub struct World {
     pub nodes: BTreeMap<String, NodeId>,
     pub specs: BTreeMap<String, WorkloadSpec>,
     pub agents: Agents,
+    pub loads: BTreeMap<WorkloadKey, Load>,
     /// The result of the latest user command.
     pub answer: Option<ApplyResult>,
     /// The number of non-empty plans that the leader has made.
@@ -59,6 +63,7 @@ pub struct World {
     pub trace: Vec<String>,
     tracing: bool,
     workloads: WorkloadTracker,
+    autoscaler: Autoscaler,
     rule_violation: Option<String>,
     ids: u128,
     log: Vec<(u64, Proposal)>,
@@ -73,6 +78,7 @@ impl World {
             nodes: BTreeMap::new(),
             specs: BTreeMap::new(),
             agents: Agents::default(),
+            loads: BTreeMap::new(),
             answer: None,
             decisions: 0,
             wake_at: None,
@@ -85,6 +91,7 @@ impl World {
             trace: vec![],
             tracing,
             workloads: WorkloadTracker::default(),
+            autoscaler: Autoscaler::default(),
             rule_violation: None,
             ids: 0,
             log: vec![],
@@ -286,7 +293,17 @@ impl World {
     pub fn advance(&mut self, span: Span) -> anyhow::Result<()> {
         for _ in 0..span.0 / 1000 {
             self.now = self.now + Span::secs(1);
+            self.autoscale()?;
             self.settle()?;
+        }
+        Ok(())
+    }
+
+    /// Runs the autoscaler, if an observation is due in this second.
+    fn autoscale(&mut self) -> anyhow::Result<()> {
+        if !self.leaderless && self.now.0 % OBSERVATION_INTERVAL.0 < 1000 {
+            let changes = self.autoscaler.decide(&self.state, &load::observe(&self.state, &self.loads, self.now), self.now);
+            self.apply_leader_commands(changes.into_iter().map(Command::Autoscale).collect())?;
         }
         Ok(())
     }
@@ -295,6 +312,7 @@ impl World {
     pub fn change_leader(&mut self) -> anyhow::Result<()> {
         self.state = State::from_bytes(&self.state.to_bytes()).context("the state does not survive a snapshot")?;
         self.wake_at = None;
+        self.autoscaler = Autoscaler::default();
         Ok(())
     }
 

@@ -5,6 +5,7 @@
 //! literal words wins. Settings, such as `copies=3` for a workload or `cpu=2` for a node, are added in the same way.
 
 mod agents;
+mod autoscaling;
 mod backups;
 mod deployments;
 mod environments;
@@ -40,6 +41,7 @@ const ALL: &[(&str, Vocabulary)] = &[
     ("environments", environments::VOCABULARY),
     ("how releases take over", rollouts::VOCABULARY),
     ("daemons, jobs and drains", operations::VOCABULARY),
+    ("autoscaling", autoscaling::VOCABULARY),
     ("backups", backups::VOCABULARY),
     ("volume moves", volumes::VOCABULARY),
     ("what copies do", agents::VOCABULARY),

@@ -45,8 +45,13 @@ pub struct Load {
 
 impl Load {
     pub fn start(runtime: &Runtime, nodes: &[Ipv4Addr], host: &'static str, methods: Methods) -> Load {
-        optimus_host::open_files::raise_limit();
         let rate = std::env::var("OPTIMUS_INGRESS_RATE").map_or(DEFAULT_RATE, |rate| rate.parse().unwrap());
+        Load::at_rate(runtime, nodes, host, methods, rate)
+    }
+
+    /// Like [`Load::start`], with `rate` requests per second.
+    pub fn at_rate(runtime: &Runtime, nodes: &[Ipv4Addr], host: &'static str, methods: Methods, rate: u32) -> Load {
+        optimus_host::open_files::raise_limit();
         let client = reqwest::Client::builder().no_proxy().timeout(WAIT_TIMEOUT).build().unwrap();
         let (tally, in_flight) = (Arc::<Mutex<Tally>>::default(), Arc::new(Semaphore::new(IN_FLIGHT_MAX as usize)));
         let (nodes, shared_tally, permits) = (nodes.to_vec(), Arc::clone(&tally), Arc::clone(&in_flight));
