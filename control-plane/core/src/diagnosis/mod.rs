@@ -1,0 +1,29 @@
+//! Finds the cause of a workload's problem, for `optimus diagnose` and the Council.
+//!
+//! [`Case::new`] collects the evidence that is in the state. The caller adds logs and metrics from the agents, and
+//! [`diagnose`] applies the rules. Findings may be stored and shown to any viewer of the workload, so they never quote
+//! logs, health check responses or the values of variables.
+
+mod case;
+mod log_errors;
+mod proof;
+mod rules;
+mod symptoms;
+
+pub use case::{Case, Replica, Series};
+pub use symptoms::{RECENT, Suspicion, is_suspect, suspicion};
+
+use optimus_common::api::diagnosis::{Diagnosis, Finding};
+
+/// Applies the rules. The result has one finding for each cause, and the log lines that support them.
+pub fn diagnose(case: &Case<'_>) -> Diagnosis {
+    let (mut findings, mut log_lines) = (Vec::<Finding>::new(), Vec::new());
+    for proof in rules::apply(case) {
+        if findings.iter().all(|known| known.cause != proof.finding.cause) {
+            findings.push(proof.finding);
+            log_lines.extend(proof.log_lines);
+        }
+    }
+    log_lines.dedup();
+    Diagnosis { key: case.workload.key.clone(), findings, log_lines, gaps: vec![] }
+}

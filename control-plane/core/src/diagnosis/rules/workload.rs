@@ -1,0 +1,66 @@
+//! Rules for problems of the whole workload, which keep replicas from being placed at all.
+
+use optimus_common::api::diagnosis::Confidence::High;
+use optimus_common::api::diagnosis::{Cause, EvidenceSource};
+use optimus_common::reason::InfeasibleReason;
+use optimus_common::{Name, Reason};
+
+use super::environment::dependency_down;
+use crate::diagnosis::case::Case;
+use crate::diagnosis::proof::{Proof, describe};
+use crate::diagnosis::symptoms;
+
+/// The number of last lines shown of a failed build.
+const BUILD_LINES_SHOWN: usize = 5;
+
+pub(super) fn blocked(case: &Case<'_>) -> Option<Proof> {
+    let ((reason, release), key) = (case.problem.as_ref()?, &case.workload.key);
+    let spec = &case.state.release(key, *release)?.spec;
+    let unschedulable = || {
+        let fix = format!("`optimus explain {key}` lists the failed checks; relax them, or add capacity");
+        Proof::new(Cause::Unschedulable, High, "a replica cannot be placed on any node", fix)
+    };
+    let proof = match reason {
+        Reason::NoNodeFits { nodes, counts } => {
+            // Nodes that the workload may never use say nothing about the others.
+            let refusals = nodes.iter().chain(counts.iter().map(|count| &count.nearest)).map(|node| &node.refusal);
+            let is_excluded = |refusal: &&InfeasibleReason| {
+                matches!(refusal, InfeasibleReason::Constraint { .. } | InfeasibleReason::Pool { .. } | InfeasibleReason::VolumeElsewhere { .. })
+            };
+            let eligible: Vec<&InfeasibleReason> = refusals.filter(|refusal| !is_excluded(refusal)).collect();
+            if !eligible.is_empty() && eligible.iter().all(|refusal| **refusal == InfeasibleReason::DiskFull) {
+                Proof::new(Cause::DiskFull, High, "every suitable node has a full disk", "free disk space on the nodes")
+            } else {
+                unschedulable()
+            }
+        }
+        Reason::NoNodes | Reason::OverQuota { .. } => unschedulable(),
+        Reason::WaitsFor { workload } => {
+            let name = Name::new(workload.as_str()).ok()?;
+            dependency_down(case, (name.clone(), case.outage(name)?), High)
+        }
+        Reason::Missing { what } if what.starts_with("volume ") => unschedulable(),
+        Reason::Missing { what } if what.starts_with("secret ") => {
+            Proof::new(Cause::BadConfiguration, High, "a secret of the workload does not exist", "create it with `optimus secret set`")
+        }
+        Reason::Missing { what } if what.starts_with("job ") => return Some(dependency_down(case, case.down_dependency(spec)?, High)),
+        Reason::Missing { what } if what.contains("pull image") => {
+            let fix = "check the image's name and tag, `container.auth_secret`, and that the nodes can reach the registry";
+            Proof::new(Cause::ImagePullFailed, High, format!("the nodes cannot pull the image of release {release}"), fix).quote([what.as_str()])
+        }
+        Reason::BuildFailed { why, last_lines } => {
+            let lines = last_lines[last_lines.len().saturating_sub(BUILD_LINES_SHOWN)..].iter().chain([why]).map(String::as_str);
+            let fix = "find the build with `optimus builds`, correct the failed step and deploy again";
+            Proof::new(Cause::BuildFailed, High, format!("the build of release {release} failed"), fix).quote(lines)
+        }
+        _ => return None,
+    };
+    Some(proof.evidence(EvidenceSource::Status, describe(reason)))
+}
+
+pub(super) fn late_start(case: &Case<'_>) -> Option<Proof> {
+    let (took, deadline) = symptoms::late_start(case.state, case.workload, case.now)?;
+    let summary = "the program became ready only after its deployment had failed";
+    let proof = Proof::new(Cause::SlowStart, High, summary, "raise `update.deadline` to more than the start takes");
+    Some(proof.evidence(EvidenceSource::Release, format!("a replica took {took} to become ready, and the deadline is {deadline}")))
+}
