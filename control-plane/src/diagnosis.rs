@@ -1,0 +1,128 @@
+//! Collects logs and metrics from the agents, and passes them to the rules in [`optimus_core::diagnosis`].
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use optimus_common::api::diagnosis::{Diagnosis, Finding};
+use optimus_common::metric::Metric;
+use optimus_common::protocol::{LogLine, LogRequest};
+use optimus_common::usage::HistoryRequest;
+use optimus_common::{AllocId, NodeId, Span, Timestamp, WorkloadKey};
+use optimus_core::diagnosis::{self, Case, RECENT, Replica, Series};
+use optimus_core::state::State;
+
+use crate::agent_calls::{AgentCallError, AgentCalls};
+use crate::telemetry::Telemetry;
+
+/// The time that an agent has to send the evidence about one replica.
+const COLLECT_TIMEOUT: Duration = Duration::from_secs(5);
+const LOG_LINES_MAX: u32 = 200;
+/// Longer log lines are cut, in bytes.
+const LINE_MAX: usize = 1024;
+/// The longest time over which memory growth is examined, and the number of steps that it is divided into.
+const MEMORY_SPAN_MAX: Span = Span::secs(6 * 3600);
+const MEMORY_STEPS: u64 = 140;
+const SECOND: Span = Span::secs(1);
+
+const REPLICA_METRICS: &[Metric] = &[
+    Metric::Cpu,
+    Metric::CpuThrottled,
+    Metric::MemoryPeak,
+    Metric::OomKills,
+    Metric::Pids,
+    Metric::Fds,
+    Metric::IoRead,
+    Metric::IoWrite,
+    Metric::PressureCpu,
+    Metric::PressureIo,
+];
+const HOST_METRICS: &[Metric] = &[Metric::Cpu, Metric::PressureCpu, Metric::IoRead, Metric::IoWrite];
+
+/// Returns the findings for a workload, the most likely cause first. They contain no log text and name no workload of
+/// another environment, so they may be stored and shown to any viewer of the workload.
+pub async fn diagnose(state: &State, agents: &dyn AgentCalls, telemetry: &Telemetry, key: &WorkloadKey, now: Timestamp) -> Vec<Finding> {
+    diagnose_with_logs(state, agents, telemetry, key, &|_| false, now).await.map(|diagnosis| diagnosis.findings).unwrap_or_default()
+}
+
+/// Like [`diagnose`], with the supporting log lines. `may_name` decides which workloads of other environments the
+/// findings may name. Returns `None` if the workload does not exist.
+pub async fn diagnose_with_logs(
+    state: &State,
+    agents: &dyn AgentCalls,
+    telemetry: &Telemetry,
+    key: &WorkloadKey,
+    may_name: &(dyn Fn(&WorkloadKey) -> bool + Sync),
+    now: Timestamp,
+) -> Option<Diagnosis> {
+    let mut case = Case::new(state, telemetry.latest(now).as_deref(), key, may_name, now)?;
+    let mut pending = Vec::new();
+    for replica in &mut case.replicas {
+        if replica.node.up && !replica.run.is_empty() {
+            pending.push(collect(agents, replica));
+        }
+    }
+    let gaps = join_all(pending).await.into_iter().flatten().collect();
+    Some(Diagnosis { gaps, ..diagnosis::diagnose(&case) })
+}
+
+/// Fills in a replica's logs and metrics. Returns a description of what is missing, if anything.
+async fn collect(agents: &dyn AgentCalls, replica: &mut Replica<'_>) -> Option<String> {
+    let (node, alloc, run) = (replica.node.id, replica.alloc.id, replica.run.clone());
+    // The last second may already hold a sample of the next run.
+    let end = run.end - SECOND;
+    let (recent, memory_start) = (run.start.max(end - RECENT), run.start.max(end - MEMORY_SPAN_MAX));
+    let memory_step = Span::secs(end.since(memory_start).0.div_ceil(MEMORY_STEPS * SECOND.0).max(1));
+    let calls = async {
+        tokio::join!(
+            logs(agents, node, alloc, run.start, run.end),
+            history(agents, node, Some(alloc), REPLICA_METRICS, recent, end, SECOND),
+            history(agents, node, None, HOST_METRICS, recent, end, SECOND),
+            history(agents, node, Some(alloc), &[Metric::MemoryWorking], memory_start, end, memory_step),
+        )
+    };
+    let error = match tokio::time::timeout(COLLECT_TIMEOUT, calls).await {
+        Ok((logs, usage, host, memory)) => {
+            let error = logs.as_ref().err().or(usage.as_ref().err()).or(host.as_ref().err()).or(memory.as_ref().err()).cloned();
+            replica.logs = logs.unwrap_or_default();
+            replica.usage = usage.unwrap_or_default();
+            replica.host = host.unwrap_or_default();
+            replica.memory = (memory.unwrap_or_default().0.remove(&Metric::MemoryWorking).unwrap_or_default(), memory_step);
+            error?
+        }
+        Err(_) => AgentCallError::TimedOut,
+    };
+    Some(format!("logs or metrics of {} on {} are unavailable: {error}", replica.alloc.name(), replica.node.facts.name))
+}
+
+async fn logs(agents: &dyn AgentCalls, node: NodeId, alloc: AllocId, from: Timestamp, to: Timestamp) -> Result<Vec<LogLine>, AgentCallError> {
+    // The start is derived from the exit, and the last output is stamped when it is read, so both need a margin.
+    let margin = Span::millis(100);
+    let request = LogRequest { alloc, since: Some(from - margin), tail: Some(LOG_LINES_MAX), follow: false, grep: None };
+    let (mut chunks, mut lines) = (agents.logs(node, request).await?, Vec::new());
+    while let Some(chunk) = chunks.recv().await {
+        let free = LOG_LINES_MAX as usize - lines.len();
+        for mut line in chunk.lines.into_iter().filter(|line| line.at <= to + margin).take(free) {
+            line.text.truncate(line.text.floor_char_boundary(LINE_MAX));
+            lines.push(line);
+        }
+    }
+    Ok(lines)
+}
+
+async fn history(
+    agents: &dyn AgentCalls,
+    node: NodeId,
+    alloc: Option<AllocId>,
+    metrics: &[Metric],
+    from: Timestamp,
+    to: Timestamp,
+    step: Span,
+) -> Result<Series, AgentCallError> {
+    if from >= to {
+        return Ok(Series::default());
+    }
+    let request = HistoryRequest { alloc, metrics: metrics.iter().map(|metric| *metric as u8).collect(), from, to, step };
+    let response = agents.history(node, request).await?;
+    let series = response.series.into_iter().map(|points| points.into_iter().flatten().map(|point| point.mean).collect::<Vec<u64>>());
+    Ok(Series(metrics.iter().copied().zip(series).collect()))
+}
