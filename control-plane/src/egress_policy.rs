@@ -34,14 +34,23 @@ impl Resolve for FilteringResolver {
     fn resolve(&self, name: reqwest::dns::Name) -> Resolving {
         let local = self.local;
         Box::pin(async move {
-            let found = tokio::net::lookup_host((name.as_str(), 0)).await?;
-            let allowed: Vec<SocketAddr> = found.filter(|address| is_allowed(address.ip(), local)).collect();
-            if allowed.is_empty() {
-                return Err(format!("{} does not resolve to an address that the egress policy allows", name.as_str()).into());
-            }
+            let allowed = resolve(name.as_str(), 0, local).await?;
             Ok(Box::new(allowed.into_iter()) as Addrs)
         })
     }
+}
+
+/// Returns the allowed addresses of a host name or IP address.
+///
+/// # Errors
+/// Fails if the name cannot be resolved, or none of its addresses is allowed.
+pub async fn resolve(host: &str, port: u16, local: bool) -> std::io::Result<Vec<SocketAddr>> {
+    let found = tokio::net::lookup_host((host, port)).await?;
+    let allowed: Vec<SocketAddr> = found.filter(|address| is_allowed(address.ip(), local)).collect();
+    if allowed.is_empty() {
+        return Err(std::io::Error::other(format!("{host} does not resolve to an address that the egress policy allows")));
+    }
+    Ok(allowed)
 }
 
 /// Parses a user-supplied URL and checks it against the policy.
@@ -53,10 +62,18 @@ pub fn check_url(url: &str, local: bool) -> Result<Url, String> {
     if !matches!(url.scheme(), "http" | "https") {
         return Err("the URL must start with https:// or http://".into());
     }
-    let host = url.host_str().unwrap_or_default();
+    check_host(url.host_str().unwrap_or_default(), local)?;
+    Ok(url)
+}
+
+/// Checks a host that is written as an IP address. A name is checked when it is resolved.
+///
+/// # Errors
+/// Fails if the address is not allowed.
+pub fn check_host(host: &str, local: bool) -> Result<(), String> {
     match host.trim_matches(['[', ']']).parse::<IpAddr>() {
         Ok(address) if !is_allowed(address, local) => Err(format!("address {address} is blocked by the egress policy")),
-        _ => Ok(url),
+        _ => Ok(()),
     }
 }
 

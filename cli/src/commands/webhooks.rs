@@ -2,10 +2,11 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use optimus_common::Name;
+use optimus_common::api::notifications::DroppedMessages;
 use optimus_common::api::v1::{Page, RemoveResponse};
 use optimus_common::api::webhooks::{Webhook, WebhookFormat, WebhookRequest, WebhookTestResult};
 use optimus_common::secret::SecretValue;
+use optimus_common::{Name, Timestamp};
 use optimus_host::env::HostEnv;
 use zeroize::Zeroizing;
 
@@ -95,20 +96,33 @@ async fn list(session: &Session) -> Result<(), Failure> {
         return Ok(());
     }
     let row = |hook: &Webhook| {
-        let error = escape_control(hook.failing_why.as_deref().unwrap_or_default());
-        vec![hook.name.to_string(), format_delivery_status(hook, terminal), hook.host.clone(), hook.filter.clone(), error]
+        let error = format_errors(hook.failing_why.as_deref(), hook.dropped.as_ref());
+        vec![hook.name.to_string(), format_delivery_status(hook.failing_since, hook.last_told_at, terminal), hook.host.clone(), hook.filter.clone(), error]
     };
     terminal.table(&["WEBHOOK", "STATUS", "HOST", "FILTER", "ERROR"], page.items.iter().map(row).collect())?;
     Ok(())
 }
 
-fn format_delivery_status(hook: &Webhook, terminal: Terminal) -> String {
+pub(super) fn format_delivery_status(failing_since: Option<Timestamp>, delivered_at: Option<Timestamp>, terminal: Terminal) -> String {
     let (now, paint) = (now(), terminal.stdout_paint());
-    match (&hook.failing_why, hook.failing_since, hook.last_told_at) {
-        (Some(_), Some(since), _) => paint.bad(&format!("failing for {}", format_age(now.since(since)))),
-        (_, _, Some(at)) => format!("delivered {}", ago(at, now)),
-        _ => paint.dim("no deliveries yet"),
+    match (failing_since, delivered_at) {
+        (Some(since), _) => paint.bad(&format!("failing for {}", format_age(now.since(since)))),
+        (None, Some(at)) => format!("delivered {}", ago(at, now)),
+        (None, None) => paint.dim("no deliveries yet"),
     }
+}
+
+/// Describes the current failure and the dropped messages. Returns an empty string if there are neither.
+pub(super) fn format_errors(failure: Option<&str>, dropped: Option<&DroppedMessages>) -> String {
+    let dropped = dropped.map(|dropped| format!("{} dropped, last {}: {}", dropped.count, ago(dropped.last_at, now()), dropped.last_reason));
+    escape_control(&failure.into_iter().chain(dropped.as_deref()).collect::<Vec<_>>().join("; "))
+}
+
+pub(super) fn generate_signing_secret(headline: &str) -> Result<SecretValue, Failure> {
+    let mut bytes = Zeroizing::new([0u8; SECRET_BYTES]);
+    HostEnv::new().entropy.fill(bytes.as_mut_slice());
+    let text = format!("whsec_{}", STANDARD.encode(bytes.as_slice()));
+    SecretValue::new(text).map_err(|error| Failure::new(Exit::Failed, headline).because(error.to_string()))
 }
 
 async fn show(session: &Session, name: &Name) -> Result<(), Failure> {
@@ -124,13 +138,14 @@ async fn show(session: &Session, name: &Name) -> Result<(), Failure> {
         ("webhook", format!("{name} at {}", escape_control(&hook.host))),
         ("format", form.to_owned()),
         ("filter", hook.filter.clone()),
-        ("status", format_delivery_status(&hook, terminal)),
+        ("status", format_delivery_status(hook.failing_since, hook.last_told_at, terminal)),
         ("updated", local_time(hook.changed_at)),
     ] {
         terminal.line(&format!("{key:<8} {value}"))?;
     }
-    if let Some(cause) = &hook.failing_why {
-        terminal.line(&format!("{:<8} {}", "error", escape_control(cause)))?;
+    let errors = format_errors(hook.failing_why.as_deref(), hook.dropped.as_ref());
+    if !errors.is_empty() {
+        terminal.line(&format!("{:<8} {errors}", "error"))?;
     }
     Ok(())
 }
@@ -139,14 +154,7 @@ async fn set(session: &Session, name: &Name, text: bool, filter: Option<String>,
     let terminal = session.terminal;
     let headline = format!("cannot set the webhook {name}");
     let url = read_password(&format!("URL for webhook {name}: "), &terminal)?;
-    let secret = if sign {
-        let mut bytes = Zeroizing::new([0u8; SECRET_BYTES]);
-        HostEnv::new().entropy.fill(bytes.as_mut_slice());
-        let text = format!("whsec_{}", STANDARD.encode(bytes.as_slice()));
-        Some(SecretValue::new(text).map_err(|error| Failure::new(Exit::Failed, &headline).because(error.to_string()))?)
-    } else {
-        None
-    };
+    let secret = sign.then(|| generate_signing_secret(&headline)).transpose()?;
     let form = if text { WebhookFormat::Text } else { WebhookFormat::Json };
     let request = WebhookRequest { url, form, filter, secret: secret.clone() };
     let hook = session.client.put::<Webhook>(&format!("/v1/webhooks/{name}"), &request, &headline).await?.value;

@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use super::notifications::DroppedMessages;
 use super::v1::Event;
 use crate::ids::{ClusterId, Name};
 use crate::secret::SecretValue;
@@ -10,7 +11,8 @@ use crate::time::Timestamp;
 
 /// The default event filter of a webhook. It matches events that may need a user's attention.
 pub const DEFAULT_WEBHOOK_FILTER: &str = "kind = deployment_ended OR kind = deployment_held OR kind = node_down OR kind = node_up \
-     OR kind = certificate_failed OR (reason:* AND (kind = run_ended OR kind = build)) OR (kind = backup AND (message:failed OR message:longer))";
+     OR kind = alert_firing OR kind = alert_resolved OR kind = certificate_failed OR (reason:* AND (kind = run_ended OR kind = build)) \
+     OR (kind = backup AND (message:failed OR message:longer OR message:RPO OR message:lost))";
 
 /// The payload format of a webhook.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -43,6 +45,9 @@ pub struct Webhook {
     pub failing_since: Option<Timestamp>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failing_why: Option<String>,
+    /// The events that the endpoint rejected. They are not sent again.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub dropped: Option<DroppedMessages>,
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
@@ -55,8 +60,8 @@ pub struct WebhookRequest {
     #[serde(default)]
     pub form: WebhookFormat,
     /// The events to deliver, in list filter syntax: `kind = deployment_ended AND subject = "shop/prod/*"`. The default
-    /// covers deployments that end or wait for a user, nodes that go down or come up, and failed runs, builds and
-    /// backups.
+    /// covers alerts that fire or resolve, deployments that end or wait for a user, nodes that go down or come up,
+    /// failed runs, builds and backups, and missed recovery point objectives.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub filter: Option<String>,
     /// A secret for signing payloads as specified by <https://www.standardwebhooks.com>. Either `whsec_` followed by
@@ -75,7 +80,7 @@ pub struct WebhookBody {
     pub webhook: Name,
     /// The events, in order. An event may be redelivered if the response was lost, so deduplicate by `index` and `n`.
     pub events: Vec<Event>,
-    /// Whether earlier events expired before they could be delivered.
+    /// Whether earlier events expired before they could be delivered, or were rejected.
     #[serde(default)]
     pub missed: bool,
 }

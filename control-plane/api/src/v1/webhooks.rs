@@ -23,7 +23,7 @@ use crate::request::idempotency::RequestFingerprint;
 const FILTER_FIELDS: [&str; 7] = ["index", "n", "at", "kind", "subject", "message", "reason"];
 
 fn to_api(name: &Name, row: &Row) -> Webhook {
-    let Row { sealed: _, host, form, filter, revision: _, changed_at, told: _, last_told_at, failing } = row;
+    let Row { sealed: _, host, form, filter, revision: _, changed_at, told: _, last_told_at, failing, dropped } = row;
     let (failing_since, failing_why) = failing.clone().unzip();
     Webhook {
         name: name.clone(),
@@ -34,6 +34,7 @@ fn to_api(name: &Name, row: &Row) -> Webhook {
         last_told_at: *last_told_at,
         failing_since,
         failing_why,
+        dropped: dropped.clone(),
     }
 }
 
@@ -101,6 +102,7 @@ pub(crate) async fn set_webhook(mut ctx: Ctx) -> Result<Response, ApiError> {
         told: (0, 0),
         last_told_at: None,
         failing: None,
+        dropped: None,
     };
     let committed = commit_change(&ctx, &bytes, WebhookChange::Set { name: name.clone(), hook, vault: Some(vault) }).await?;
     committed.respond_with_object(&ctx, &to_api(&name, &*find(&committed.state, &name)?))
@@ -134,6 +136,6 @@ pub(crate) async fn test_webhook(mut ctx: Ctx) -> Result<Response, ApiError> {
         count: None,
         reason: None,
     };
-    let why = ctx.shared.deps.webhooks.send(&state, (&name, &*hook), vec![event], false, at).await.err();
+    let why = ctx.shared.deps.webhooks.send(&state, (&name, &*hook), vec![event], false, at).await.err().map(|error| error.to_string());
     ctx.json(state.index, &WebhookTestResult { taken: why.is_none(), why })
 }

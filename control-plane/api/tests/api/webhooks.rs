@@ -14,16 +14,17 @@ use tokio::net::TcpListener;
 use crate::support::{DEADLINE, ReversingCipher, TestResponse, TestServer, WEB};
 use crate::users::start_upgraded;
 
-/// A webhook receiver that records its requests.
-struct WebhookReceiver {
-    url: String,
+/// A webhook receiver that records its requests. It rejects a body that contains `poison`, and, as Discord does, a text
+/// of more than 2,000 characters.
+pub struct WebhookReceiver {
+    pub url: String,
     /// The path, headers and body of each accepted request.
-    received: Arc<Mutex<Vec<(String, http::HeaderMap, Value)>>>,
-    response_status: Arc<Mutex<u16>>,
+    pub received: Arc<Mutex<Vec<(String, http::HeaderMap, Value)>>>,
+    pub response_status: Arc<Mutex<u16>>,
 }
 
 impl WebhookReceiver {
-    async fn start() -> Self {
+    pub async fn start() -> Self {
         // Install the crypto provider, as `optimus` does at startup.
         let _ = rustls::crypto::ring::default_provider().install_default();
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -37,8 +38,10 @@ impl WebhookReceiver {
                     let (requests, status_code) = shared.clone();
                     async move {
                         let (parts, body) = request.into_parts();
-                        let body = serde_json::from_slice(&body.collect().await?.to_bytes()).unwrap();
-                        let status = *status_code.lock().unwrap();
+                        let bytes = body.collect().await?.to_bytes();
+                        let body = if bytes.is_empty() { Value::Null } else { serde_json::from_slice(&bytes).unwrap() };
+                        let is_too_long = body["text"].as_str().is_some_and(|text| text.chars().count() > 2000);
+                        let status = if is_too_long || body.to_string().contains("poison") { 400 } else { *status_code.lock().unwrap() };
                         if status == 200 {
                             requests.lock().unwrap().push((parts.uri.path().to_owned(), parts.headers, body));
                         }
@@ -103,6 +106,28 @@ async fn webhook_receives_matching_events_and_missed_ones_are_retried() {
     let positions: Vec<(u64, u64)> =
         listener.events().iter().map(|event| (event["index"].as_u64().unwrap(), event["n"].as_u64().unwrap())).collect();
     assert!(positions.is_sorted_by(|a, b| a < b), "events must be delivered once each, in order: {positions:?}");
+    server.stop().await;
+}
+
+#[tokio::test]
+async fn long_backlog_and_rejected_event_do_not_block_a_chat() {
+    let (server, listener) = (start_upgraded().await, WebhookReceiver::start().await);
+    let body = json!({"url": listener.url, "form": "text", "filter": "subject = \"shop/prod/*\""});
+    assert_eq!(server.put("/v1/webhooks/chat", &body).await.status, 200);
+    let mut names: Vec<String> = (0..40).map(|n| format!("service-with-a-name-that-fills-the-message-{n:02}")).collect();
+    names.insert(0, "poison".into());
+    assert_eq!(server.deploy(&names.iter().map(String::as_str).collect::<Vec<_>>()).await.status, 200);
+    let sender = WebhookSender::new(Arc::new(ReversingCipher), true);
+    tokio::spawn(driver::run(server.store.clone(), WebhookTask::new(sender, server.breakers.clone()), server.shutdown.clone()));
+
+    let text = || listener.received.lock().unwrap().iter().map(|(_, _, body)| body["text"].as_str().unwrap()).collect::<String>();
+    let is_complete = async || {
+        let text = text();
+        text.contains("Some earlier events were lost.") && names[1..].iter().all(|name| text.contains(name))
+    };
+    wait_until(&server, "later events are blocked", is_complete).await;
+    let status = server.get("/v1/webhooks/chat").await.json();
+    assert_eq!(status["dropped"]["last_reason"], "the endpoint returned 400 Bad Request", "{status}");
     server.stop().await;
 }
 

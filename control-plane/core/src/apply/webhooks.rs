@@ -27,6 +27,13 @@ impl Applier<'_> {
                 Some(_) => self.done(),
                 None => ApplyResult::Refused(CommandError::NoSuchWebhook(name)),
             },
+            WebhookChange::Dropped { name, revision, cursor, reason } => {
+                let hook = self.state.webhooks.get_mut(&name).filter(|hook| hook.revision == revision);
+                let Some(hook) = hook.map(Arc::make_mut) else { return self.unchanged() };
+                (hook.told, hook.failing) = (hook.told.max(cursor), None);
+                super::notifications::count_dropped(&mut hook.dropped, self.at, reason);
+                self.done()
+            }
             WebhookChange::Told { name, revision, told: cursor, failed, tried } => {
                 let at = self.at;
                 let hook = self.state.webhooks.get_mut(&name).filter(|hook| hook.revision == revision);

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use optimus_common::api::notifications::DroppedMessages;
 use optimus_common::api::webhooks::WebhookFormat;
 use optimus_common::{Name, Timestamp};
 use serde::{Deserialize, Serialize};
@@ -36,6 +37,8 @@ pub struct Webhook {
     /// Time since which all deliveries have failed, and the last error.
     #[serde(default)]
     pub failing: Option<(Timestamp, String)>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub dropped: Option<DroppedMessages>,
 }
 
 impl Webhook {
@@ -68,5 +71,12 @@ pub enum WebhookChange {
         failed: Option<String>,
         /// Whether there was anything to deliver.
         tried: bool,
+    },
+    /// Moves the cursor past an event that the endpoint rejected.
+    Dropped {
+        name: Name,
+        revision: u64,
+        cursor: (u64, u32),
+        reason: String,
     },
 }

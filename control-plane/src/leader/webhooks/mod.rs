@@ -1,9 +1,11 @@
 //! Webhook delivery. The leader sends each webhook its matching events in order, retrying until they are accepted.
+//! An event that the webhook rejects is dropped, so that it does not block the later ones.
 //!
 //! Each webhook's cursor is in the replicated state, so a new leader resumes from it. An unresponsive webhook is
 //! retried with growing backoff and does not delay the others.
 
-mod send;
+pub mod outcome;
+pub(crate) mod send;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,12 +13,14 @@ use std::time::Duration;
 
 use optimus_common::Name;
 use optimus_common::api::v1::Event;
-use optimus_core::state::{Command, EVENTS_KEPT, State, Webhook, WebhookChange};
+use optimus_common::api::webhooks::WebhookFormat;
+use optimus_core::state::{Command, EVENTS_KEPT, NOTIFICATIONS_SINCE_VERSION, State, Webhook, WebhookChange};
 use optimus_core::view;
 use tokio::task::{JoinError, JoinSet};
 
 pub use send::{WebhookSender, host};
 
+use self::outcome::{BatchLimit, DeliveryError};
 use super::driver::{LeaderTask, NextPass, Wake};
 use crate::breakers::{Breakers, Downstream};
 use crate::filter::Filter;
@@ -46,6 +50,9 @@ struct DeliveryState {
     /// Earliest time of the next attempt, on the monotonic clock.
     not_before: Duration,
     is_busy: bool,
+    limit: BatchLimit,
+    /// Whether an event was dropped since the last delivery.
+    has_dropped: bool,
 }
 
 /// The result of a delivery attempt.
@@ -53,7 +60,8 @@ pub struct DeliveryAttempt {
     name: Name,
     revision: u64,
     up_to: EventCursor,
-    outcome: Result<(), String>,
+    events: usize,
+    outcome: Result<(), DeliveryError>,
 }
 
 /// Runs one job for each delivery in progress.
@@ -110,7 +118,7 @@ fn next_poll(delivery: &BTreeMap<Name, DeliveryState>, now: Duration) -> Duratio
 }
 
 /// Returns a webhook's next events after `at`, and the position up to which the log was scanned.
-fn next_batch(state: &State, filter: Option<&Filter>, at: EventCursor) -> (Vec<Event>, EventCursor) {
+fn next_batch(state: &State, filter: Option<&Filter>, at: EventCursor, limit: usize) -> (Vec<Event>, EventCursor) {
     let (mut events, mut up_to) = (Vec::new(), at);
     for (position, row) in state.events.range((std::ops::Bound::Excluded(at), std::ops::Bound::Unbounded)) {
         let event = view::event(row);
@@ -119,7 +127,7 @@ fn next_batch(state: &State, filter: Option<&Filter>, at: EventCursor) -> (Vec<E
             events.push(event);
         }
         up_to = *position;
-        if events.len() >= BATCH {
+        if events.len() >= limit {
             break;
         }
     }
@@ -149,8 +157,13 @@ async fn start_deliveries(
         if delivery.is_busy || now < delivery.not_before {
             continue;
         }
-        let (events, up_to) = next_batch(&state, delivery.filter.as_ref(), delivery.cursor);
+        let (mut events, mut up_to) = next_batch(&state, delivery.filter.as_ref(), delivery.cursor, delivery.limit.get());
+        let fitting = if hook.form == WebhookFormat::Text { send::events_in_one_text(&events) } else { events.len() };
+        if fitting < events.len() {
+            (events, up_to) = next_batch(&state, delivery.filter.as_ref(), delivery.cursor, fitting);
+        }
         if events.is_empty() {
+            delivery.limit.reset();
             delivery.cursor = up_to;
             if up_to.0.saturating_sub(hook.told.0) > CHECKPOINT_EVERY {
                 commit_progress(store, name, hook.revision, up_to, None, false).await;
@@ -162,11 +175,12 @@ async fn start_deliveries(
             continue;
         }
         delivery.is_busy = true;
-        let missed = state.events.len() >= EVENTS_KEPT && state.events.get_min().is_some_and(|(first, _)| *first > delivery.cursor);
+        let expired = state.events.len() >= EVENTS_KEPT && state.events.get_min().is_some_and(|(first, _)| *first > delivery.cursor);
+        let (missed, count) = (expired || delivery.has_dropped, events.len());
         let (sender, state, name, hook, at) = (sender.clone(), state.clone(), name.clone(), hook.clone(), store.env.clock.now());
         attempts.spawn(async move {
             let outcome = sender.send(&state, (&name, &*hook), events, missed, at).await;
-            DeliveryAttempt { revision: hook.revision, name, up_to, outcome }
+            DeliveryAttempt { revision: hook.revision, name, up_to, events: count, outcome }
         });
     }
 }
@@ -174,28 +188,55 @@ async fn start_deliveries(
 fn initial_state(hook: &Webhook) -> DeliveryState {
     // The filter was validated when it was set.
     let filter = Filter::parse(&hook.filter).ok();
-    DeliveryState { revision: hook.revision, filter, cursor: hook.told, not_before: Duration::ZERO, is_busy: false }
+    DeliveryState {
+        revision: hook.revision,
+        filter,
+        cursor: hook.told,
+        not_before: Duration::ZERO,
+        is_busy: false,
+        limit: BatchLimit::new(BATCH),
+        has_dropped: hook.dropped.as_ref().is_some_and(|dropped| Some(dropped.last_at) > hook.last_told_at),
+    }
 }
 
 async fn finish_attempt(store: &Store, breakers: &Breakers, delivery: &mut BTreeMap<Name, DeliveryState>, attempt: DeliveryAttempt) {
-    let DeliveryAttempt { name, revision, up_to, outcome } = attempt;
+    let DeliveryAttempt { name, revision, up_to, events, outcome } = attempt;
     let Some(delivery) = delivery.get_mut(&name).filter(|delivery| delivery.revision == revision) else { return };
     let now = store.env.clock.monotonic();
     delivery.is_busy = false;
-    breakers.record(&Downstream::Webhook(name.clone()), outcome.is_ok());
+    breakers.record(&Downstream::Webhook(name.clone()), !matches!(outcome, Err(DeliveryError::Unavailable { .. })));
     match outcome {
         Ok(()) => {
-            delivery.cursor = up_to;
+            (delivery.cursor, delivery.has_dropped) = (up_to, false);
+            delivery.limit.grow();
             commit_progress(store, &name, revision, up_to, None, true).await;
         }
-        Err(why) => {
-            delivery.not_before = now + RETRY_DELAY;
+        Err(DeliveryError::Rejected(reason) | DeliveryError::Partial(reason)) => {
+            if !delivery.limit.split(events) {
+                (delivery.cursor, delivery.has_dropped) = (up_to, true);
+                tracing::warn!(webhook = %name, reason, "webhook rejected an event; dropping it");
+                commit_drop(store, &name, revision, up_to, reason).await;
+            }
+        }
+        Err(DeliveryError::Unavailable { reason: why, retry_after }) => {
+            delivery.not_before = now + RETRY_DELAY.max(retry_after);
             let known = store.state().webhooks.get(&name).is_some_and(|hook| hook.failing.as_ref().is_some_and(|(_, known)| *known == why));
             if !known {
                 tracing::warn!(webhook = %name, why, "webhook delivery failed");
                 commit_progress(store, &name, revision, up_to, Some(why), true).await;
             }
         }
+    }
+}
+
+async fn commit_drop(store: &Store, name: &Name, revision: u64, cursor: EventCursor, reason: String) {
+    if store.state().cluster.as_ref().is_none_or(|cluster| cluster.version < NOTIFICATIONS_SINCE_VERSION) {
+        // Older servers cannot count dropped events.
+        return commit_progress(store, name, revision, cursor, None, false).await;
+    }
+    let change = WebhookChange::Dropped { name: name.clone(), revision, cursor, reason };
+    if let Err(error) = store.propose_as_leader(Command::Webhook(change)).await {
+        tracing::debug!(webhook = %name, %error, "failed to record a dropped event");
     }
 }
 

@@ -5,29 +5,35 @@ use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use http::header::CONTENT_TYPE;
+use http::header::{CONTENT_TYPE, RETRY_AFTER};
 use optimus_common::api::v1::Event;
 use optimus_common::api::webhooks::{WebhookBody, WebhookFormat, WebhookRequest};
 use optimus_common::secret::SecretValue;
 use optimus_common::{Name, Timestamp};
-use optimus_core::state::{State, Webhook};
-use reqwest::{Client, Url, redirect};
+use optimus_core::notifications::text::{DISCORD_MAX, defuse_mentions, one_line};
+use optimus_core::state::{SecretKey, SecretVersion, State, Webhook};
+use reqwest::{Client, RequestBuilder, Url, redirect};
 use serde::{Deserialize, Serialize};
 
+use super::outcome::DeliveryError;
 use crate::egress_policy::{FilteringResolver, check_url};
 use crate::identity::SecretBox;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// The sealed part of a webhook: its URL and signing secret.
+const MISSED_NOTICE: &str = "Some earlier events were lost.";
+/// Maximum length of the event lines in a text message. Discord has the lowest limit of the chats that accept the format.
+const TEXT_MAX: usize = DISCORD_MAX - MISSED_NOTICE.len() - 1;
+
+/// The sealed part of a webhook or a notification receiver: its URL and signing secret.
 #[derive(Serialize, Deserialize)]
-struct WebhookSecrets {
-    url: String,
+pub(crate) struct WebhookSecrets {
+    pub url: String,
     #[serde(default)]
-    secret: Option<String>,
+    pub secret: Option<String>,
 }
 
-/// The HTTP client for webhooks.
+/// The HTTP client for webhooks and notification receivers.
 #[derive(Clone)]
 pub struct WebhookSender {
     secrets: Arc<dyn SecretBox>,
@@ -58,8 +64,8 @@ impl WebhookSender {
         serde_json::to_string(&sealed).expect("webhook secrets always serialize to JSON")
     }
 
-    fn unseal(&self, state: &State, name: &Name, hook: &Webhook) -> Result<WebhookSecrets, String> {
-        let opened = self.secrets.open(state, &Webhook::secret_key(name), &hook.sealed).map_err(|error| error.to_string())?;
+    pub(crate) fn unseal(&self, state: &State, key: &SecretKey, sealed: &SecretVersion) -> Result<WebhookSecrets, String> {
+        let opened = self.secrets.open(state, key, sealed).map_err(|error| error.to_string())?;
         serde_json::from_str(opened.reveal()).map_err(|_| "the stored webhook URL is corrupt".to_owned())
     }
 
@@ -69,7 +75,7 @@ impl WebhookSender {
     /// # Errors
     /// Fails if the URL cannot be unsealed.
     pub fn to_request(&self, state: &State, name: &Name, hook: &Webhook) -> Result<WebhookRequest, String> {
-        let WebhookSecrets { url, secret } = self.unseal(state, name, hook)?;
+        let WebhookSecrets { url, secret } = self.unseal(state, &Webhook::secret_key(name), &hook.sealed)?;
         let text = |text: String| SecretValue::new(text).map_err(|error| error.to_string());
         let secret = secret.map(text).transpose()?;
         Ok(WebhookRequest { url: text(url)?, form: hook.form, filter: Some(hook.filter.clone()), secret })
@@ -100,30 +106,41 @@ impl WebhookSender {
         events: Vec<Event>,
         missed: bool,
         now: Timestamp,
-    ) -> Result<(), String> {
-        let WebhookSecrets { url, secret } = self.unseal(state, name, hook)?;
-        let url = check_url(&url, self.allow_loopback)?;
+    ) -> Result<(), DeliveryError> {
+        let target = self.unseal(state, &Webhook::secret_key(name), &hook.sealed)?;
         let id = events.last().map(|last| format!("{name}-{}-{}", last.index, last.n)).unwrap_or_default();
         let body = match hook.form {
             WebhookFormat::Json => {
-                let cluster = state.cluster.as_ref().map(|cluster| cluster.id).ok_or("the cluster has not been created yet")?;
+                let cluster = state.cluster.as_ref().map(|cluster| cluster.id).ok_or("the cluster has not been created yet".to_owned())?;
                 serde_json::to_vec(&WebhookBody { cluster, webhook: name.clone(), events, missed })
             }
             WebhookFormat::Text => serde_json::to_vec(&serde_json::json!({ "text": format_text(&events, missed) })),
         };
-        let body = body.map_err(|error| error.to_string())?;
-        let seconds = now.0 / 1000;
-        let mut request = self.client()?.post(url).header(CONTENT_TYPE, "application/json");
-        if let Some(secret) = secret {
-            request = request.header("webhook-signature", signature(&secret, &id, seconds, &body));
-        }
-        let request = request.header("webhook-id", id).header("webhook-timestamp", seconds.to_string()).body(body);
-        let response = request.send().await.map_err(|error| root_cause(&error.without_url()))?;
-        match response.status() {
-            status if status.is_success() => Ok(()),
-            status => Err(format!("the endpoint returned {status}")),
-        }
+        self.post(&target, &id, body.map_err(|error| error.to_string())?, now).await
     }
+
+    /// Posts a JSON body with the headers of Standard Webhooks. It is signed if the target has a secret.
+    pub(crate) async fn post(&self, target: &WebhookSecrets, id: &str, body: Vec<u8>, now: Timestamp) -> Result<(), DeliveryError> {
+        let seconds = now.0 / 1000;
+        let mut request = self.client()?.post(check_url(&target.url, self.allow_loopback)?).header(CONTENT_TYPE, "application/json");
+        if let Some(secret) = &target.secret {
+            request = request.header("webhook-signature", signature(secret, id, seconds, &body));
+        }
+        execute(request.header("webhook-id", id).header("webhook-timestamp", seconds.to_string()).body(body)).await
+    }
+
+    pub(crate) async fn get(&self, target: &WebhookSecrets) -> Result<(), DeliveryError> {
+        let request = self.client()?.get(check_url(&target.url, self.allow_loopback)?);
+        execute(request).await
+    }
+}
+
+async fn execute(request: RequestBuilder) -> Result<(), DeliveryError> {
+    let response = request.send().await.map_err(|error| root_cause(&error.without_url()))?;
+    if response.status().is_success() {
+        return Ok(());
+    }
+    Err(DeliveryError::from_response(response.status(), response.headers().get(RETRY_AFTER).and_then(|value| value.to_str().ok())))
 }
 
 /// Computes the `v1,BASE64` signature of Standard Webhooks.
@@ -136,16 +153,29 @@ fn signature(secret: &str, id: &str, seconds: u64, body: &[u8]) -> String {
 
 /// Formats one line per event, for chat services.
 fn format_text(events: &[Event], missed: bool) -> String {
-    let missed = missed.then(|| "Some earlier events were lost.".to_owned());
-    let line = |event: &Event| match &event.reason {
+    let missed = missed.then(|| MISSED_NOTICE.to_owned());
+    missed.into_iter().chain(events.iter().map(text_line)).collect::<Vec<_>>().join("\n")
+}
+
+fn text_line(event: &Event) -> String {
+    let line = match &event.reason {
         Some(reason) => format!("{}: {} ({})", event.subject, event.message, reason.message),
         None => format!("{}: {}", event.subject, event.message),
     };
-    missed.into_iter().chain(events.iter().map(line)).collect::<Vec<_>>().join("\n")
+    one_line(&defuse_mentions(&line), TEXT_MAX)
+}
+
+/// Returns how many of the first events fit into one text message. The first event always fits.
+pub(super) fn events_in_one_text(events: &[Event]) -> usize {
+    let lengths = events.iter().scan(0, |length, event| {
+        *length += text_line(event).len() + 1;
+        Some(*length - 1)
+    });
+    lengths.take_while(|length| *length <= TEXT_MAX).count()
 }
 
 /// Returns the root cause, which is more informative than the errors that wrap it.
-fn root_cause(error: &dyn std::error::Error) -> String {
+pub(crate) fn root_cause(error: &dyn std::error::Error) -> String {
     let mut error = error;
     while let Some(source) = error.source() {
         error = source;
@@ -157,6 +187,36 @@ fn root_cause(error: &dyn std::error::Error) -> String {
 #[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
+
+    fn event(kind: &str, message: &str) -> Event {
+        let (kind, subject, message) = (kind.into(), "shop/prod/web".into(), message.into());
+        Event { index: 1, n: 0, at: Timestamp(0), kind, subject, message, count: None, reason: None }
+    }
+
+    #[test]
+    fn text_messages_fit_the_smallest_chat() {
+        for length in [0, 40, 900, 1953, 1954, 1955, 50_000] {
+            let events = vec![event("backup", &"x".repeat(length)); 200];
+            let fitting = events_in_one_text(&events);
+            assert!((1..200).contains(&fitting), "{length}: {fitting}");
+            assert!(format_text(&events[..fitting], true).len() <= DISCORD_MAX, "{length}");
+        }
+    }
+
+    #[test]
+    fn default_filter_matches_alerts_and_missed_recovery_points() {
+        let filter = crate::filter::Filter::parse(optimus_common::api::webhooks::DEFAULT_WEBHOOK_FILTER).unwrap();
+        for (kind, message, is_expected) in [
+            ("alert_firing", "", true),
+            ("alert_resolved", "", true),
+            ("backup", "the latest backup is older than the RPO of 1h", true),
+            ("backup", "the latest backup meets the RPO again", true),
+            ("backup", "database changes since noon may be lost: disk full", true),
+            ("backup", "backed up", false),
+        ] {
+            assert_eq!(filter.matches(&serde_json::to_value(event(kind, message)).unwrap()), is_expected, "{kind}: {message}");
+        }
+    }
 
     #[test]
     fn signature_matches_standard_webhooks() {
