@@ -49,6 +49,8 @@ impl Webhook {
     }
 }
 
+/// A change to a webhook. Like other commands, it is short-lived, so its large variant is not boxed.
+#[allow(clippy::large_enum_variant)]
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum WebhookChange {
     /// Creates or replaces a webhook. It receives only later events.
