@@ -15,9 +15,9 @@ pub(super) fn policy() -> BackupPolicy {
 }
 
 /// A workload with a volume, and a model agent that completes or fails backup tasks.
-struct BackupHarness {
-    world: World,
-    fails: bool,
+pub(super) struct BackupHarness {
+    pub(super) world: World,
+    pub(super) fails: bool,
     restore_duration: Span,
     /// How far the node's clock is ahead.
     clock_ahead: Span,
@@ -25,7 +25,7 @@ struct BackupHarness {
 }
 
 impl BackupHarness {
-    fn new(policy: BackupPolicy) -> Self {
+    pub(super) fn new(policy: BackupPolicy) -> Self {
         let mut world = World::new(1);
         let volume = VolumeKey { project: key("db").project, environment: key("db").environment, name: Name::new("data").unwrap() };
         let node = *world.state.nodes.keys().next().unwrap();
@@ -41,7 +41,7 @@ impl BackupHarness {
         &self.world.state.backups[&key("db")]
     }
 
-    fn request(&mut self, task: BackupTask) {
+    pub(super) fn request(&mut self, task: BackupTask) {
         let id = optimus_common::RunId(self.world.next_id());
         self.world.apply(Command::Backup { key: key("db"), step: BackupStep::Ask { id, task, trigger: Trigger::Request } });
         self.settle();
@@ -102,7 +102,7 @@ impl BackupHarness {
         })
     }
 
-    fn advance_hours(&mut self, hours: u64) {
+    pub(super) fn advance_hours(&mut self, hours: u64) {
         for _ in 0..hours {
             self.world.now = self.world.now + HOUR;
             self.settle();
