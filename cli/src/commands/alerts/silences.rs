@@ -1,0 +1,89 @@
+//! `optimus alerts silence`, `silences` and `unsilence`.
+
+use optimus_common::api::alerts::{Silence, SilenceRequest};
+use optimus_common::api::v1::{Page, RemoveResponse};
+use optimus_common::{Name, Span};
+
+use super::scope::AlertScopeArgs;
+use crate::client::Session;
+use crate::ui::error::{Failure, escape_control};
+use crate::ui::format::local_time;
+
+pub const EXAMPLES: &str = "Examples:
+  optimus alerts silence 3f9c01d2a7b4 --for 4h
+  optimus alerts silence --node host-3 --for 2h --comment 'new disk'
+  optimus alerts silence --rule cpu-throttled --project shop --env staging --for 7d";
+
+#[derive(Debug, clap::Args)]
+pub struct SilenceArgs {
+    /// ID of an alert, to silence its rule for its subject
+    #[arg(value_parser = super::parse_id, conflicts_with_all = ["rule", "node", "nodes", "project", "environment", "workload", "all"])]
+    id: Option<String>,
+    /// How long the silence lasts, at most 30d
+    #[arg(long = "for", value_name = "TIME", default_value = "1h")]
+    duration: Span,
+    /// Silence only the alerts of this rule
+    #[arg(long, value_name = "NAME")]
+    rule: Option<Name>,
+    /// Silence the alerts about one node, and those that its failure causes
+    #[arg(long, value_name = "NODE")]
+    node: Option<String>,
+    #[command(flatten)]
+    scope: AlertScopeArgs,
+    /// Silence every alert of the cluster
+    #[arg(long, conflicts_with_all = ["rule", "node", "nodes", "project", "environment", "workload"])]
+    all: bool,
+    /// Reason for the silence
+    #[arg(long, value_name = "TEXT")]
+    comment: Option<String>,
+}
+
+pub async fn create(session: &Session, args: &SilenceArgs) -> Result<(), Failure> {
+    let (rule, scope, node) = match &args.id {
+        Some(id) => {
+            let alert = super::get(session, id).await?;
+            let scope = alert.scope();
+            (Some(alert.rule), Some(scope), alert.node.filter(|_| alert.project.is_none()))
+        }
+        None => (args.rule.clone(), args.scope.resolve(session).await?, args.node.clone()),
+    };
+    if rule.is_none() && scope.is_none() && node.is_none() && !args.all {
+        return Err(Failure::usage("nothing to silence").hint("give an alert's ID, or one of --rule, --node, --project, --workload and --all"));
+    }
+    let request = SilenceRequest { rule, scope, node, duration: args.duration, comment: args.comment.clone().unwrap_or_default() };
+    let silence = session.client.post::<Silence>("/v1/silences", &request, "cannot silence the alerts").await?.value;
+    if session.terminal.json {
+        session.terminal.json_document(&silence)?;
+    } else {
+        let (what, id) = (escape_control(&silence.describe()), escape_control(&silence.id));
+        session.terminal.note(&format!("silenced {what} until {}\n  hint: optimus alerts unsilence {id}", local_time(silence.ends_at)));
+    }
+    Ok(())
+}
+
+pub async fn list(session: &Session) -> Result<(), Failure> {
+    let terminal = session.terminal;
+    let page: Page<Silence> = session.client.list("/v1/silences", &[], "cannot list the silences").await?;
+    if terminal.json {
+        terminal.json_document(&page)?;
+    } else if page.items.is_empty() {
+        terminal.note("no silences");
+    } else {
+        let row = |silence: &Silence| -> Vec<String> {
+            let cells = [&silence.id, &silence.describe(), &local_time(silence.ends_at), &silence.created_by, &silence.comment];
+            cells.into_iter().map(|cell| escape_control(cell)).collect()
+        };
+        terminal.table(&["ID", "MATCHES", "ENDS", "BY", "COMMENT"], page.items.iter().map(row).collect())?;
+    }
+    Ok(())
+}
+
+pub async fn remove(session: &Session, id: &str) -> Result<(), Failure> {
+    let response = session.client.delete::<RemoveResponse>(&format!("/v1/silences/{id}"), "cannot end the silence").await?.value;
+    if session.terminal.json {
+        session.terminal.json_document(&response)?;
+    } else {
+        session.terminal.note(&format!("ended silence {id}"));
+    }
+    Ok(())
+}

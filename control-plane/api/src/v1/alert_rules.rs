@@ -1,0 +1,111 @@
+//! Handlers for alert rules.
+
+use axum::response::Response;
+use optimus_common::Name;
+use optimus_common::alert::AlertRuleSpec;
+use optimus_common::api::alerts::{AlertRule, AlertRuleSource, AlertScope};
+use optimus_common::api::v1::{Page, RemoveResponse};
+use optimus_core::alerts;
+use optimus_core::state::{AlertChange, Command};
+use serde::Deserialize;
+use utoipa::IntoParams;
+
+use super::alerts::{access_scope, may_view, overlaps, require_change};
+use super::settings::read_body;
+use super::{ScopedQuery, actions};
+use crate::problem::ApiError;
+use crate::request::commit::{ChangeQuery, commit};
+use crate::request::context::Ctx;
+use crate::request::idempotency::RequestFingerprint;
+
+/// The scope of the rule to change. Without any parameter, it is all workloads of the cluster.
+#[derive(Debug, Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+pub(crate) struct RuleQuery {
+    /// The rule applies to all nodes and the control plane.
+    #[serde(default)]
+    nodes: bool,
+    /// The rule applies to this project.
+    project: Option<Name>,
+    /// The rule applies to this environment of the project.
+    environment: Option<Name>,
+    /// The rule applies to this workload of the environment.
+    workload: Option<Name>,
+    /// Validate the request and show the result without changing anything.
+    #[serde(default)]
+    dry_run: bool,
+}
+
+fn parse_query(ctx: &Ctx) -> Result<(AlertScope, ChangeQuery), ApiError> {
+    let RuleQuery { nodes, project, environment, workload, dry_run } = ctx.query()?;
+    let scope = AlertScope { nodes, project, environment, workload };
+    match scope.error() {
+        Some(error) => Err(ApiError::bad_request(format!("query: {error}"))),
+        None => Ok((scope, ChangeQuery { dry_run })),
+    }
+}
+
+/// Users see the broader rules that apply to their workloads, too.
+fn is_visible(ctx: &Ctx, scope: &AlertScope) -> bool {
+    match scope {
+        _ if *scope == AlertScope::WORKLOADS => true,
+        AlertScope { project: Some(_), environment: None, .. } => ctx.principal().may_know_of(&access_scope(scope)),
+        _ => may_view(ctx, scope),
+    }
+}
+
+/// Returns the position of a rule in the list: by name, and then each rule after those that it replaces.
+fn list_key(rule: &AlertRule) -> String {
+    let AlertScope { nodes, project, environment, workload } = &rule.scope;
+    let names = [project, environment, workload].map(|name| name.as_ref().map_or("", Name::as_str));
+    format!("{} {} {} {}", rule.name, u8::from(!nodes), names.join(" "), rule.source as u8)
+}
+
+/// List the alert rules from all sources. Each rule comes after those that it replaces.
+#[utoipa::path(get, path = "/v1/alert-rules", tag = "events", operation_id = "list_alert_rules", params(ScopedQuery),
+    responses((status = 200, body = Page<AlertRule>)))]
+pub(crate) async fn list_alert_rules(ctx: Ctx) -> Result<Response, ApiError> {
+    let query: ScopedQuery = ctx.query()?;
+    let request = query.page(&ctx, "alert rules")?;
+    let state = ctx.read(query.fresh()).await?;
+    let selected = alerts::all_rules(&state).filter(|rule| overlaps(&query, &rule.scope) && is_visible(&ctx, &rule.scope));
+    let mut rows: Vec<(String, AlertRule)> = selected.map(|rule| (list_key(&rule), rule)).collect();
+    rows.retain(|(key, _)| request.after.as_deref().is_none_or(|after| key.as_str() > after));
+    rows.sort_unstable_by(|one, other| one.0.cmp(&other.0));
+    ctx.page(&request.list(state.index, rows.into_iter(), |(key, _)| key.clone(), |(_, rule)| Some(rule))?)
+}
+
+/// Add or replace an alert rule in a scope. It replaces broader rules of the same name there. A rule for nodes also needs
+/// `nodes:admin`.
+#[utoipa::path(put, path = "/v1/alert-rules/{rule}", tag = "events", operation_id = "set_alert_rule", params(RuleQuery),
+    request_body = AlertRuleSpec, responses((status = 200, body = AlertRule)))]
+pub(crate) async fn set_alert_rule(mut ctx: Ctx) -> Result<Response, ApiError> {
+    let (bytes, spec) = read_body::<AlertRuleSpec>(&mut ctx).await?;
+    let (name, (scope, query)) = (ctx.name("rule")?, parse_query(&ctx)?);
+    require_change(&ctx, &scope)?;
+    if let Some(error) = alerts::rule_error(&scope, &spec) {
+        return Err(ApiError::bad_request(format!("alert rule {name}: {error}")));
+    }
+    let command = Command::Alerts(AlertChange::SetRule { scope: scope.clone(), name: name.clone(), spec: spec.clone() });
+    let committed = commit(&ctx, RequestFingerprint::from_request(&ctx, &bytes)?, &query, |_| Ok(command)).await?;
+    committed.respond(&ctx, &AlertRule { name, scope, source: AlertRuleSource::Api, spec })
+}
+
+/// Remove an alert rule that was set through the API. A broader rule of the same name applies again.
+#[utoipa::path(delete, path = "/v1/alert-rules/{rule}", tag = "events", operation_id = "remove_alert_rule", params(RuleQuery),
+    responses((status = 200, body = RemoveResponse)))]
+pub(crate) async fn remove_alert_rule(mut ctx: Ctx) -> Result<Response, ApiError> {
+    let bytes = actions::read_empty_body(&mut ctx).await?;
+    let (name, (scope, query)) = (ctx.name("rule")?, parse_query(&ctx)?);
+    let committed = commit(&ctx, RequestFingerprint::from_request(&ctx, &bytes)?, &query, |state| {
+        if !is_visible(&ctx, &scope) || !state.alerts.rules.get(&scope).is_some_and(|rules| rules.contains_key(&name)) {
+            return Err(ApiError::not_found(format!("alert rule {name} is not set for {scope}"))
+                .hint("a default rule or a rule from a project file can only be disabled: `optimus alerts rules set NAME --disable`"));
+        }
+        require_change(&ctx, &scope)?;
+        Ok(Command::Alerts(AlertChange::RemoveRule { scope, name }))
+    })
+    .await?;
+    committed.respond_removed(&ctx)
+}
