@@ -17,12 +17,14 @@ use tokio::net::{TcpSocket, TcpStream};
 
 use super::{grpc, tls};
 use crate::driver::{ExecOutput, Run, exec_captured};
-use crate::network::ports;
+use crate::network::ports::{self, PortState};
 
 /// Maximum number of response body bytes read.
 pub const BODY_MAX: usize = 4 << 10;
 /// Maximum number of body characters quoted in a reason.
 const EXCERPT_MAX: usize = 160;
+/// The first wait for the engine to forward a connection to a container.
+const ARRIVAL_DELAY: Duration = Duration::from_millis(5);
 
 /// Describes a check for users: `GET http://127.0.0.1:20001/healthz`.
 pub fn describe(probe: &Probe, port: u16) -> String {
@@ -64,12 +66,23 @@ pub async fn run_network_check(probe: &Probe, port: u16, private_pid: Option<u32
     }
 }
 
-/// Checks that a process listens on `port` inside a container. Passes if that cannot be determined.
-pub async fn check_listening(pid: u32, port: u16) -> Result<(), String> {
-    match tokio::task::spawn_blocking(move || ports::is_listened_on(pid, port)).await {
-        Ok(Some(false)) => Err(format!("nothing is listening on port {port} in the container")),
-        _ => Ok(()),
-    }
+/// Performs a TCP check of a container's published port. The engine accepts every connection, so the check passes only
+/// when a connection arrives at `container_port`, or if that cannot be determined.
+pub async fn run_mapped_port_check(probe: &Probe, port: u16, pid: u32, container_port: u16) -> Result<String, String> {
+    let attempt = async {
+        let _connection = connect(port, None).await.map_err(|e| describe_io_error(&e))?;
+        let mut delay = ARRIVAL_DELAY;
+        loop {
+            match tokio::task::spawn_blocking(move || ports::port_state(pid, container_port)).await {
+                Ok(Some(PortState::Closed)) => return Err(format!("nothing is listening on port {container_port} in the container")),
+                Ok(Some(PortState::Listening)) => tokio::time::sleep(delay).await,
+                _ => return Ok("connected".to_owned()),
+            }
+            delay *= 2;
+        }
+    };
+    let unreached = |_| Err(format!("the connection did not reach port {container_port} in the container; the program must listen on 0.0.0.0"));
+    tokio::time::timeout(probe.timeout.as_duration(), attempt).await.unwrap_or_else(unreached)
 }
 
 async fn connect(port: u16, private_pid: Option<u32>) -> std::io::Result<TcpStream> {

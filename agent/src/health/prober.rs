@@ -74,13 +74,10 @@ pub async fn run(config: ProberConfig, clock: Arc<dyn Clock>, out: mpsc::Sender<
     loop {
         clock.sleep(state.next_delay()).await;
         let (at, check_start) = (clock.now(), clock.monotonic());
-        let result = match &probe.check {
-            Check::Command { argv } => check::run_command_check(&*run, argv, probe.timeout.as_duration()).await,
-            _ => check::run_network_check(&probe, port, is_private.then(|| run.pid())).await,
-        };
-        let result = match container_port {
-            Some(container_port) if result.is_ok() => check::check_listening(run.pid(), container_port).await.and(result),
-            _ => result,
+        let result = match (&probe.check, container_port) {
+            (Check::Command { argv }, _) => check::run_command_check(&*run, argv, probe.timeout.as_duration()).await,
+            (_, Some(container_port)) => check::run_mapped_port_check(&probe, port, run.pid(), container_port).await,
+            (_, None) => check::run_network_check(&probe, port, is_private.then(|| run.pid())).await,
         };
         let up = clock.monotonic().saturating_sub(started);
         results.add(

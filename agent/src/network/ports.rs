@@ -95,13 +95,27 @@ pub fn listening(pids: &[u32]) -> Vec<u16> {
     ports.into_iter().take(LISTENING_MAX).collect()
 }
 
-/// Whether any process listens on `port` in the network namespace of `pid`. Returns `None` if that cannot be
-/// determined.
-pub fn is_listened_on(pid: u32, port: u16) -> Option<bool> {
+/// The use of a TCP port.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum PortState {
+    Closed,
+    Listening,
+    /// A process listens, and a connection to it is open or has just closed.
+    Connected,
+}
+
+/// Returns the state of `port` in the network namespace of `pid`, or `None` if that cannot be determined.
+pub fn port_state(pid: u32, port: u16) -> Option<PortState> {
     let process = Process::new(i32::try_from(pid).ok()?).ok()?;
     // The IPv6 table is missing on a host without IPv6.
-    let mut entries = process.tcp().ok()?.into_iter().chain(process.tcp6().unwrap_or_default());
-    Some(entries.any(|entry| entry.state == TcpState::Listen && entry.local_address.port() == port))
+    let entries = process.tcp().ok()?.into_iter().chain(process.tcp6().unwrap_or_default());
+    let (listeners, connections): (Vec<_>, Vec<_>) =
+        entries.filter(|entry| entry.local_address.port() == port).partition(|entry| entry.state == TcpState::Listen);
+    Some(match (listeners.is_empty(), connections.is_empty()) {
+        (true, _) => PortState::Closed,
+        (false, true) => PortState::Listening,
+        (false, false) => PortState::Connected,
+    })
 }
 
 fn host_sockets() -> Vec<TcpNetEntry> {
@@ -145,11 +159,11 @@ mod tests {
             let holder = holder(port).unwrap();
             assert!(holder.ends_with(&format!("(pid {})", std::process::id())), "{holder}");
             assert!(listening(&[std::process::id()]).contains(&port));
-            assert_eq!(is_listened_on(std::process::id(), port), Some(true), "{address}");
+            assert_ne!(port_state(std::process::id(), port).unwrap(), PortState::Closed, "{address}");
             drop(listener);
             wait_until_free(port);
             assert!(is_free(port).unwrap(), "{address} after it closed");
-            assert_eq!(is_listened_on(std::process::id(), port), Some(false), "{address} after it closed");
+            assert_eq!(port_state(std::process::id(), port), Some(PortState::Closed), "{address} after it closed");
         }
     }
 

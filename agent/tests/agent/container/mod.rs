@@ -123,10 +123,11 @@ fn ten_replicas_start_together_serve_their_ports_and_leave_nothing() {
 
 /// An engine accepts connections on a published port as soon as the container starts.
 #[test]
-fn container_is_ready_only_when_its_program_listens() {
+fn container_is_ready_only_when_its_program_is_reachable() {
     let engine = Engine::new();
     let mut node = node(&engine);
-    let line = "until [ -e /tmp/go ]; do usleep 50000; done; exec httpd -f -p $PORT -h /";
+    let line = "until [ -e /tmp/local ]; do usleep 50000; done; httpd -f -p 127.0.0.1:$PORT & \
+                until [ -e /tmp/go ]; do usleep 50000; done; kill $!; wait; exec httpd -f -p $PORT -h /";
     let mut spec = WorkloadSpec { run: shell(line).run, ..web() };
     if let Driver::Container(container) = &mut spec.driver {
         container.ports.insert("http".into(), 8080);
@@ -137,8 +138,11 @@ fn container_is_ready_only_when_its_program_listens() {
     let early = node.until(alloc.id, "not ready", |s| matches!(s.reason, Some(Reason::NotReady { .. })));
     let Some(Reason::NotReady { last, port, .. }) = early.reason else { panic!() };
     assert_eq!((last.as_str(), port), ("nothing is listening on port 8080 in the container", Some(8080)));
-    let argv = ["touch", "/tmp/go"].map(str::to_owned).to_vec();
-    assert_eq!(node.attach(alloc.id, AttachRequest::Exec { argv, terminal: None }, b"").0, AttachExit::Code(0));
+    let touch = |path: &str| AttachRequest::Exec { argv: vec!["touch".into(), path.into()], terminal: None };
+    assert_eq!(node.attach(alloc.id, touch("/tmp/local"), b"").0, AttachExit::Code(0));
+    let is_unreached = |reason: &Option<Reason>| matches!(reason, Some(Reason::NotReady { last, .. }) if last.contains("did not reach"));
+    assert!(!node.until(alloc.id, "a result for the loopback listener", |s| s.ready || is_unreached(&s.reason)).ready);
+    assert_eq!(node.attach(alloc.id, touch("/tmp/go"), b"").0, AttachExit::Code(0));
     node.ready(alloc.id);
     assert!(get(alloc.ports[0].1, "/mark").contains(" 200 "));
 }
