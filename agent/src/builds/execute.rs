@@ -80,7 +80,8 @@ impl BuildLogWriter {
         let dir = self.dir.join(attempt.to_string());
         let Timestamp(now) = self.env.clock.now();
         let lines: String = text.lines().map(|line| format!("{now} E {line}\n")).collect();
-        let written = make_dir(&dir)
+        let written = make_dir(&self.dir)
+            .and_then(|()| make_dir(&dir))
             .and_then(|()| fs::OpenOptions::new().append(true).create(true).open(dir.join("log.0")))
             .and_then(|mut file| file.write_all(lines.as_bytes()));
         if let Err(error) = written {

@@ -17,7 +17,9 @@ fn publish(mirror: &Path, version: &str) {
     let node = format!(
         "#!/bin/sh\n[ \"$1\" = -v ] && echo v{version} && exit\nexport NODE_RELEASE={version} PATH=/usr/local/bin:/usr/bin\nexec node \"$@\"\n"
     );
-    write(&dir.join(&name), &[("bin/node", &node), ("bin/npm", "#!/bin/sh\necho 10.0.0\n")]);
+    // mise replaces `bin/npm` with a wrapper that runs `npm-cli.js`.
+    let npm = ("lib/node_modules/npm/bin/npm-cli.js", "console.log('10.0.0')\n");
+    write(&dir.join(&name), &[("bin/node", &node), ("bin/npm", "#!/bin/sh\necho 10.0.0\n"), npm]);
     let pack = format!("chmod +x {name}/bin/* && tar czf {name}.tar.gz {name} && sha256sum {name}.tar.gz > SHASUMS256.txt");
     assert!(Command::new("sh").args(["-c", &pack]).current_dir(dir).status().unwrap().success());
 }
