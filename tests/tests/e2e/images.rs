@@ -227,7 +227,7 @@ fn private_base_image_is_pulled_with_the_secret() {
     let sandbox = cluster(&engine, 50);
     let login = sandbox.path("login");
     fs::write(&login, format!("{}:{}", Registry::USER, Registry::PASSWORD)).unwrap();
-    sandbox.run(&["secret", "set", "shop/prod/LOGIN", "--file", login.to_str().unwrap()]).expect(0);
+    sandbox.run(&["secret", "set", "shop/dev/LOGIN", "--file", login.to_str().unwrap()]).expect(0);
     let settings =
         "project = \"shop\"\nbuild = { dockerfile = \"Dockerfile\" }\ncontainer.pull = \"always\"\ncontainer.auth_secret = \"LOGIN\"";
     deploy_image(&sandbox, "web", settings, &[("Dockerfile", &format!("FROM {base}\n{SERVE}"))]);
