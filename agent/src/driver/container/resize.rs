@@ -7,9 +7,9 @@
 use std::io;
 use std::sync::Arc;
 
-use optimus_common::AllocId;
 use optimus_common::reason::Reason;
 use optimus_common::spec::{Io, Resources};
+use optimus_common::{AllocId, Millicores};
 
 use super::create;
 use super::engine::CALL_TIMEOUT;
@@ -23,9 +23,11 @@ impl Shared {
         let failed = |why: String| Reason::LimitNotEnforceable { what: "the container's limits".into(), why };
         let name = container_name(alloc, attempt);
         let found = self.inspect(&name).await.map_err(|e| failed(e.to_string()))?;
-        let quota = found.host_config.and_then(|host| host.cpu_quota).filter(|quota| *quota > 0);
-        let max_cpu = quota.map_or(wanted.cpu, |quota| create::cores(quota).max(wanted.cpu));
         let pid = found.state.and_then(|state| u32::try_from(state.pid?).ok()).unwrap_or(0);
+        // Podman keeps reporting the quota that the container started with, so the kernel's value counts as well.
+        let reported = found.host_config.and_then(|host| host.cpu_quota).filter(|quota| *quota > 0).map(create::cores);
+        let enforced = run_blocking(move || Ok(cgroup_of(pid).and_then(|group| group.read_back().cpu_millicores))).await.ok().flatten();
+        let max_cpu = reported.into_iter().chain(enforced.map(Millicores)).fold(wanted.cpu, Millicores::max);
         self.limit_io(pid, wanted.io).await?;
         self.resize_group(alloc, attempt, Resources { cpu: max_cpu, ..wanted }).await?;
         let body = create::update(&wanted);
