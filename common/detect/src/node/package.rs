@@ -5,6 +5,9 @@ use serde_json::Value;
 use crate::DetectError;
 use crate::tree::SourceTree;
 
+/// Frameworks for writing an HTTP server.
+pub(super) const WEB_FRAMEWORKS: [&str; 6] = ["express", "fastify", "koa", "@nestjs/core", "hono", "elysia"];
+
 pub(super) struct Package {
     pub json: Value,
 }

@@ -1,7 +1,7 @@
 //! Decides how to start a Node.js or Bun server, and on which port it listens.
 
 use super::install::{self, Installed};
-use super::package::Package;
+use super::package::{Package, WEB_FRAMEWORKS};
 use super::workspace;
 use crate::tree::SourceTree;
 use crate::{AtRun, DetectError, Draft, FRAMEWORK_MEMORY, Port, mentions, port_of};
@@ -257,22 +257,8 @@ pub(super) fn port(tree: &SourceTree<'_>, package: &Package, dir: &str, command:
 }
 
 fn port_from_dependencies(package: &Package) -> (Port, String) {
-    let web_frameworks = [
-        "express",
-        "fastify",
-        "koa",
-        "@nestjs/core",
-        "hono",
-        "elysia",
-        "@hapi/hapi",
-        "restify",
-        "socket.io",
-        "ws",
-        "polka",
-        "serve",
-        "http-server",
-    ];
-    match web_frameworks.into_iter().find(|name| package.depends(name)) {
+    let other_servers = ["@hapi/hapi", "restify", "socket.io", "ws", "polka", "serve", "http-server"];
+    match WEB_FRAMEWORKS.into_iter().chain(other_servers).find(|name| package.depends(name)) {
         Some(name) => (Port::Given, format!("package.json depends on {name}")),
         None => (Port::None, "no listening port detected".into()),
     }

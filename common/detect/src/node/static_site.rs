@@ -2,12 +2,12 @@
 
 use serde_json::Value;
 
-use super::package::Package;
+use super::package::{Package, WEB_FRAMEWORKS};
 use super::start::is_dev_server;
 use crate::tree::SourceTree;
 
 /// Dependencies that mean that the project has a server, even if it is built with Vite.
-const SERVER_DEPENDENCIES: [&str; 14] = [
+const SERVER_DEPENDENCIES: [&str; 8] = [
     "nuxt",
     "nitro",
     "@sveltejs/kit",
@@ -16,12 +16,6 @@ const SERVER_DEPENDENCIES: [&str; 14] = [
     "@solidjs/start",
     "@tanstack/react-start",
     "@tanstack/solid-start",
-    "express",
-    "fastify",
-    "koa",
-    "@nestjs/core",
-    "hono",
-    "elysia",
 ];
 
 /// Detects a static site that needs no server of its own. Returns its framework and output directory.
@@ -60,7 +54,7 @@ pub(super) fn detect(tree: &SourceTree<'_>, package: &Package) -> Option<(&'stat
         let server = ["output: 'server'", "output: \"server\"", "adapter:"].iter().any(|sign| text.contains(sign));
         return (!server).then(|| ("Astro", config_dir(&text, "outDir").unwrap_or_else(|| "dist".into())));
     }
-    if SERVER_DEPENDENCIES.iter().any(|name| package.depends(name)) {
+    if SERVER_DEPENDENCIES.iter().chain(&WEB_FRAMEWORKS).any(|name| package.depends(name)) {
         return None;
     }
     if package.depends("expo") && package.depends("react-native-web") {
