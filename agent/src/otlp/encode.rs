@@ -1,0 +1,222 @@
+//! Encodes OTLP export requests. The field numbers are those of `opentelemetry-proto`.
+
+use std::mem;
+
+use optimus_common::Timestamp;
+use optimus_common::protocol::LogLine;
+
+use super::protobuf::Writer;
+
+/// Uncompressed size at which a request is closed. The last record may exceed it. Hosted receivers and reverse proxies
+/// commonly limit bodies to between 0.5 and 1 MB.
+pub const REQUEST_BYTES: usize = 400_000;
+
+/// An `ExportLogsServiceRequest` or an `ExportMetricsServiceRequest`. Both have the same outer layout.
+#[derive(Debug, Default)]
+pub struct Request {
+    pub body: Writer,
+    /// The number of log records or data points.
+    pub count: u64,
+}
+
+impl Request {
+    /// Returns the bytes that still fit.
+    pub fn space(&self) -> usize {
+        REQUEST_BYTES.saturating_sub(self.body.0.len())
+    }
+
+    /// Adds `count` records or points of one resource.
+    pub fn add(&mut self, resource: &Writer, items: &Writer, count: u64) {
+        self.count += count;
+        self.body.message(1, |entry| {
+            entry.bytes(1, &resource.0);
+            entry.message(2, |scoped| {
+                scoped.message(1, |scope| scope.bytes(1, "optimus"));
+                scoped.0.extend_from_slice(&items.0);
+            });
+        });
+    }
+}
+
+/// Encodes a `Resource`.
+pub fn resource(attributes: &[(&str, &str)]) -> Writer {
+    let mut resource = Writer::default();
+    attributes.iter().for_each(|(key, value)| attribute(&mut resource, 1, key, value));
+    resource
+}
+
+fn attribute(out: &mut Writer, field: u64, key: &str, value: &str) {
+    out.message(field, |pair| {
+        pair.bytes(1, key);
+        pair.message(2, |any| any.bytes(1, value));
+    });
+}
+
+fn nanos(at: Timestamp) -> u64 {
+    at.0.saturating_mul(1_000_000)
+}
+
+/// The `LogRecord`s of one replica.
+#[derive(Default)]
+pub struct LogRecords {
+    pub items: Writer,
+    pub count: u64,
+    /// The time of the previous line, and the number of earlier lines with that time.
+    previous: (Timestamp, u64),
+}
+
+impl LogRecords {
+    pub fn add(&mut self, line: &LogLine, observed_at: Timestamp) {
+        // Lines of the same millisecond get consecutive nanoseconds, so that backends neither reorder them nor discard
+        // equal ones as duplicates. Time zero means unknown and stays zero.
+        let sequence = if line.at == self.previous.0 && line.at.0 > 0 { self.previous.1 + 1 } else { 0 };
+        self.previous = (line.at, sequence);
+        self.count += 1;
+        self.items.message(2, |record| {
+            record.fixed64(1, nanos(line.at).saturating_add(sequence));
+            record.message(5, |body| body.bytes(1, &line.text));
+            attribute(record, 6, "log.iostream", if line.stderr { "stderr" } else { "stdout" });
+            record.fixed64(11, nanos(observed_at));
+        });
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum MetricKind {
+    Gauge,
+    /// A monotonic sum with delta temporality.
+    Delta,
+    /// A monotonic sum with cumulative temporality.
+    Cumulative,
+}
+
+#[derive(Debug, PartialEq)]
+pub struct Point<'a> {
+    pub labels: Vec<(&'a str, &'a str)>,
+    /// The start of the period that a sum covers.
+    pub start: Option<Timestamp>,
+    pub at: Timestamp,
+    pub value: f64,
+}
+
+/// Distributes metrics over requests of about [`REQUEST_BYTES`].
+#[derive(Default)]
+pub struct MetricRequests {
+    /// Requests that are ready to be sent.
+    pub complete: Vec<Request>,
+    current: Request,
+    /// The current resource, its encoded metrics and the number of their points.
+    resource: Writer,
+    metrics: Writer,
+    points: u64,
+}
+
+impl MetricRequests {
+    /// Sets the resource of the metrics that follow.
+    pub fn set_resource(&mut self, resource: Writer) {
+        self.flush_resource();
+        self.resource = resource;
+    }
+
+    pub fn add<'a>(&mut self, name: &str, unit: &str, kind: MetricKind, points: impl IntoIterator<Item = Point<'a>>) {
+        let mut points = points.into_iter().peekable();
+        while points.peek().is_some() {
+            let space = self.current.space();
+            self.metrics.message(2, |metric| {
+                metric.bytes(1, name);
+                if !unit.is_empty() {
+                    metric.bytes(3, unit);
+                }
+                metric.message(if kind == MetricKind::Gauge { 5 } else { 7 }, |data| {
+                    for point in points.by_ref() {
+                        data.message(1, |out| write_point(out, &point));
+                        self.points += 1;
+                        if data.0.len() >= space {
+                            break;
+                        }
+                    }
+                    if kind != MetricKind::Gauge {
+                        data.varint(2, if kind == MetricKind::Delta { 1 } else { 2 });
+                        data.varint(3, 1); // is_monotonic
+                    }
+                });
+            });
+            if self.metrics.0.len() >= space {
+                self.close_request();
+            }
+        }
+    }
+
+    /// Completes the current request, unless it is empty.
+    pub fn close_request(&mut self) {
+        self.flush_resource();
+        if self.current.count > 0 {
+            self.complete.push(mem::take(&mut self.current));
+        }
+    }
+
+    fn flush_resource(&mut self) {
+        if self.points > 0 {
+            self.current.add(&self.resource, &mem::take(&mut self.metrics), mem::take(&mut self.points));
+        }
+    }
+}
+
+fn write_point(out: &mut Writer, point: &Point<'_>) {
+    if let Some(start) = point.start {
+        out.fixed64(2, nanos(start));
+    }
+    out.fixed64(3, nanos(point.at));
+    out.fixed64(4, point.value.to_bits());
+    point.labels.iter().for_each(|(key, value)| attribute(out, 7, key, value));
+}
+
+/// The expected bytes were produced by the Python package `opentelemetry-proto` 1.46.2.
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn hex(request: &Request) -> String {
+        request.body.0.iter().flat_map(|byte| [byte >> 4, byte & 15]).filter_map(|digit| char::from_digit(digit.into(), 16)).collect()
+    }
+
+    #[test]
+    fn logs_match_the_reference_encoding() {
+        let (mut request, mut records) = (Request::default(), LogRecords::default());
+        records.add(&LogLine { at: Timestamp(5), stderr: false, text: "héllo".into() }, Timestamp(9));
+        records.add(&LogLine { at: Timestamp(5), stderr: true, text: String::new() }, Timestamp(9));
+        request.add(&resource(&[("service.name", "web")]), &records.items, records.count);
+        assert_eq!(
+            hex(&request),
+            "0a90010a170a150a0c736572766963652e6e616d6512050a0377656212750a090a076f7074696d7573123609404b4c00000000002a080a0668c3a96c\
+             6c6f32180a0c6c6f672e696f73747265616d12080a067374646f7574594054890000000000123009414b4c00000000002a020a0032180a0c6c6f672e\
+             696f73747265616d12080a06737464657272594054890000000000"
+        );
+    }
+
+    #[test]
+    fn metrics_match_the_reference_encoding() {
+        let (mut requests, at) = (MetricRequests::default(), Timestamp(9));
+        requests.set_resource(resource(&[("service.name", "web")]));
+        requests.add("memory", "By", MetricKind::Gauge, [Point { labels: vec![], start: None, at, value: 0.0 }]);
+        let orders = Point { labels: vec![("code", "200")], start: Some(Timestamp(5)), at, value: 2.5 };
+        requests.add("orders_total", "", MetricKind::Delta, [orders]);
+        requests.close_request();
+        assert_eq!(
+            hex(&requests.complete[0]),
+            "0a8c010a170a150a0c736572766963652e6e616d6512050a0377656212710a090a076f7074696d757312220a066d656d6f72791a0242792a140a1219\
+             405489000000000021000000000000000012400a0c6f72646572735f746f74616c3a300a2a11404b4c00000000001940548900000000002100000000\
+             000004403a0d0a04636f646512050a0332303010011801"
+        );
+    }
+
+    #[test]
+    fn a_large_metric_is_split_into_bounded_requests() {
+        let mut requests = MetricRequests::default();
+        let point = |_| Point { labels: vec![("path", "/orders")], start: None, at: Timestamp(9), value: 1.0 };
+        requests.add("requests", "", MetricKind::Gauge, (0..30_000).map(point));
+        requests.close_request();
+        assert_eq!(requests.complete.iter().map(|request| request.count).sum::<u64>(), 30_000);
+        assert!(requests.complete.iter().all(|request| request.body.0.len() < REQUEST_BYTES + 100));
+    }
+}

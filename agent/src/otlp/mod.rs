@@ -1,0 +1,200 @@
+//! Exports the node's logs and metrics to an OTLP/HTTP receiver.
+//!
+//! Logs are read from the segments on disk, so the disk is the only queue and workloads never wait for the receiver.
+//! Each replica has a cursor that advances when the receiver has responded. The cursors are stored with the settings,
+//! so the export continues after a restart and without a server. Metrics are sent periodically and are not queued.
+
+mod client;
+mod cursor;
+mod encode;
+mod logs;
+mod loops;
+mod metrics;
+mod protobuf;
+mod replica;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::{fs, io, mem};
+
+use optimus_common::AllocId;
+use optimus_common::api::otlp::OtlpProgress;
+use optimus_common::protocol::{DesiredAlloc, OtlpSettings, Scrape};
+use optimus_host::files;
+use optimus_host::spawn::restart_on_panic;
+use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
+use uuid::Uuid;
+
+use self::logs::{Backlog, Cursors, Start};
+use self::replica::Replica;
+use crate::ledger::{KIND_OTLP, Sealer, error_chain};
+use crate::metrics::history::Subject;
+use crate::metrics::rates::Reading;
+use crate::runtime::Runtime;
+use crate::scrape::Target;
+
+/// Name of the encrypted file in the data directory that holds [`Stored`]. It exists only while the export is on.
+const STATE_FILE: &str = "otlp";
+
+/// The node's replicas and metrics.
+pub trait Source: Send + Sync {
+    /// Returns the allocations that the node holds, running or not.
+    fn held(&self) -> Vec<Arc<DesiredAlloc>>;
+    fn readings(&self) -> Vec<(Subject, Reading)>;
+    fn scrapes(&self) -> Vec<(Arc<Target>, Arc<Scrape>)>;
+}
+
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
+struct Stored {
+    settings: Arc<OtlpSettings>,
+    progress: OtlpProgress,
+    cursors: Cursors,
+}
+
+/// The node's OTLP export. While it is off, its task only waits for settings.
+pub struct Exporter {
+    /// The node's name.
+    node: String,
+    path: PathBuf,
+    sealer: Sealer,
+    runtime: Runtime,
+    source: Arc<dyn Source>,
+    settings: watch::Sender<Option<Arc<OtlpSettings>>>,
+    /// Replicas to add to the backlog, which is locked during disk access.
+    arrivals: Mutex<BTreeMap<AllocId, (Replica, Start)>>,
+    backlog: Mutex<Backlog>,
+    progress: Mutex<OtlpProgress>,
+    /// The content of the state file.
+    stored: Mutex<Option<Stored>>,
+}
+
+impl Exporter {
+    /// Resumes the export that is stored in the data directory, if any.
+    pub fn start(node: String, data_dir: &Path, allocs_dir: &Path, sealer: Sealer, runtime: Runtime, source: Arc<dyn Source>) -> Arc<Self> {
+        let path = data_dir.join(STATE_FILE);
+        let stored = load(&path, &sealer);
+        let (settings, progress, cursors) = match stored.clone() {
+            Some(Stored { settings, progress, cursors }) => (Some(settings), progress, cursors),
+            None => Default::default(),
+        };
+        let exporter = Arc::new(Exporter {
+            node,
+            path,
+            sealer,
+            runtime,
+            source,
+            settings: watch::Sender::new(settings),
+            arrivals: Mutex::default(),
+            backlog: Mutex::new(Backlog::new(allocs_dir.to_owned(), cursors)),
+            progress: Mutex::new(progress),
+            stored: Mutex::new(stored),
+        });
+        // The previous agent may have been killed before it stored the cursors of its newest replicas.
+        exporter.observe(exporter.source.held().iter().map(|alloc| &**alloc));
+        let running = Arc::clone(&exporter);
+        exporter.runtime.spawn("otlp", async move {
+            let Runtime { env, detach, leave, .. } = &running.runtime;
+            tokio::select! {
+                () = restart_on_panic("otlp", &*env.clock, detach, || loops::run(&running)) => {}
+                () = detach.cancelled() => {}
+                () = leave.cancelled() => {}
+            }
+            running.blocking(Exporter::save).await;
+        });
+        exporter
+    }
+
+    /// Applies the settings that a server read at Raft index `index`. `None` turns the export off.
+    pub fn configure(&self, index: u64, settings: Option<OtlpSettings>) {
+        let mut arrivals = lock(&self.arrivals);
+        let current = self.settings.borrow().clone();
+        if current.as_deref() == settings.as_ref() || current.is_some_and(|current| index < current.revision) {
+            return;
+        }
+        for alloc in self.source.held() {
+            arrivals.entry(alloc.id).or_insert_with(|| (Replica::of(&alloc), Start::NextLine));
+        }
+        tracing::info!(url = settings.as_ref().map(|settings| settings.export.url.as_str()), "the OTLP export was changed");
+        self.settings.send_replace(settings.map(Arc::new));
+    }
+
+    /// Notes the allocations of a desired set, so that even the shortest run has its logs exported.
+    pub fn observe<'a>(&self, allocs: impl IntoIterator<Item = &'a DesiredAlloc>) {
+        let mut arrivals = lock(&self.arrivals);
+        if self.settings.borrow().as_ref().is_some_and(|settings| settings.export.logs) {
+            for alloc in allocs {
+                let start = arrivals.get(&alloc.id).map_or(Start::FirstLine, |(_, start)| *start);
+                arrivals.insert(alloc.id, (Replica::of(alloc), start));
+            }
+        }
+    }
+
+    pub fn progress(&self) -> OtlpProgress {
+        lock(&self.progress).clone()
+    }
+
+    /// Locks the backlog and applies the current settings and new replicas to it. Blocking.
+    fn current_backlog(&self) -> (MutexGuard<'_, Backlog>, Option<Arc<OtlpSettings>>) {
+        let mut backlog = lock(&self.backlog);
+        let mut waiting = lock(&self.arrivals);
+        let (arrivals, settings) = (mem::take(&mut *waiting), self.settings.borrow().clone());
+        drop(waiting);
+        let export = settings.as_ref().map(|settings| &settings.export).filter(|export| export.logs);
+        let is_included = |replica: &Replica| export.is_some_and(|export| export.includes(&replica.key));
+        backlog.retain(is_included);
+        for (id, (replica, start)) in arrivals.into_iter().filter(|(_, (replica, _))| is_included(replica)) {
+            backlog.track(id, replica, start);
+        }
+        (backlog, settings)
+    }
+
+    /// Updates the state file if it is out of date. Blocking.
+    fn save(&self) {
+        let mut stored = lock(&self.stored);
+        let (backlog, settings) = self.current_backlog();
+        let current = settings.map(|settings| Stored { settings, progress: self.progress(), cursors: backlog.cursors() });
+        drop(backlog);
+        if *stored == current {
+            return;
+        }
+        let written = match &current {
+            Some(state) => files::write_private(&self.path, &self.sealer.seal(KIND_OTLP, AllocId(Uuid::nil()), state)),
+            None => fs::remove_file(&self.path),
+        };
+        match written {
+            Ok(()) => *stored = current,
+            Err(error) => tracing::warn!(path = %self.path.display(), %error, "failed to store the state of the OTLP export"),
+        }
+    }
+
+    async fn blocking<T: Send + 'static>(self: &Arc<Self>, work: impl FnOnce(&Exporter) -> T + Send + 'static) -> T {
+        let exporter = Arc::clone(self);
+        run_blocking(move || work(&exporter)).await
+    }
+}
+
+fn load(path: &Path, sealer: &Sealer) -> Option<Stored> {
+    let bytes = match fs::read(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return None,
+        read => read.map_err(|error| error.to_string()),
+    };
+    let opened = bytes.and_then(|bytes| sealer.open(KIND_OTLP, AllocId(Uuid::nil()), &bytes).map_err(|error| error_chain(&error)));
+    opened.inspect_err(|error| tracing::warn!(path = %path.display(), error, "ignoring the unreadable state of the OTLP export")).ok()
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Runs `work` on a blocking thread, and passes on its panic.
+async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+    match tokio::task::spawn_blocking(work).await.map_err(tokio::task::JoinError::try_into_panic) {
+        Ok(value) => value,
+        Err(Ok(panic)) => std::panic::resume_unwind(panic),
+        Err(Err(_)) => std::future::pending().await, // the runtime is shutting down
+    }
+}
