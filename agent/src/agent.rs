@@ -32,6 +32,7 @@ use crate::driver::mock::MockDriver;
 use crate::driver::process::{ProcessConfig, ProcessDriver};
 use crate::handlers;
 use crate::handlers::facts::NodeFacts;
+use crate::handlers::otlp::NodeSource;
 use crate::isolation::protect_reservations;
 use crate::ledger::{self, LedgerError, Sealer};
 use crate::link::handler::Handlers;
@@ -42,6 +43,7 @@ use crate::node;
 use crate::node::conditions::{self, Conditions};
 use crate::node::devices::Devices;
 use crate::node::fingerprint::{self, ConfiguredFacts};
+use crate::otlp::Exporter;
 use crate::proxy::{Proxy, ProxyConfig, RunNetworks};
 use crate::runtime::Runtime;
 use crate::storage::artifacts::Artifacts;
@@ -226,7 +228,7 @@ impl Agent {
             allocs_dir: allocs_dir.clone(),
             allow_unenforced,
             workload_user,
-            node,
+            node: node.clone(),
             cgroup_owner,
             reserved: node_info.node_config.reserved,
             devices,
@@ -258,6 +260,7 @@ impl Agent {
             leases: Arc::default(),
             run_registry: Arc::default(),
             checks: Arc::default(),
+            scrapes: Arc::default(),
             artifacts: Some(artifacts),
             backups,
             files: Arc::new(files),
@@ -268,8 +271,10 @@ impl Agent {
         let drivers = BTreeMap::from([(process.name(), runs), (container.name(), Arc::clone(&container) as Arc<dyn Driver>)]);
         // The facts must be set first: config files of recovered allocations can refer to them.
         let facts = Arc::new(NodeFacts::new(facts, Arc::clone(&ctx.files)));
-        let manager = Manager::start(Arc::clone(&ctx), drivers, sealer, ledger_state).await;
-        let handlers = handlers::create(&manager, &ctx, Arc::clone(&facts), builds);
+        let manager = Manager::start(Arc::clone(&ctx), drivers, sealer.clone(), ledger_state).await;
+        let source = Arc::new(NodeSource { manager: Arc::clone(&manager), ctx: Arc::clone(&ctx) });
+        let otlp = Exporter::start(node, &data_dir, &ctx.allocs_dir, sealer, ctx.runtime.clone(), source);
+        let handlers = handlers::create(&manager, &ctx, Arc::clone(&facts), builds, otlp);
         let owners = Arc::clone(&manager);
         backup::wal::listen(&data_dir, &ctx.backups, Arc::new(move |pid| owners.owner_of(pid)), &ctx.runtime);
         ctx.backups.run_pending_hooks(&ctx.for_backups());

@@ -47,7 +47,9 @@ async fn main() {
             }
         };
         let (subjects, recorded, elapsed) = (round.subjects, round.recorded, started.elapsed());
-        println!("{name}: {subjects} subjects in {elapsed:.2?}, {recorded} recommendations written, other tasks delayed by at most {delay:.1?}");
+        println!(
+            "{name}: {subjects} subjects in {elapsed:.2?}, {recorded} recommendations written, other tasks delayed by at most {delay:.1?}"
+        );
     }
 }
 
@@ -88,7 +90,8 @@ async fn deploy(store: &Store, workloads: u32) {
         let state = store.state();
         for node in state.nodes.keys().copied() {
             let started = desired_allocs(&state, node).filter(|alloc| alloc.status.is_none());
-            let statuses = started.map(|alloc| AllocStatus { seq: 1, phase: Phase::Running, ready: true, ..AllocStatus::unknown(alloc.id) });
+            let statuses =
+                started.map(|alloc| AllocStatus { seq: 1, phase: Phase::Running, ready: true, ..AllocStatus::unknown(alloc.id) });
             store.propose(Command::Report { node, statuses: statuses.collect(), gone: vec![] }).await.unwrap();
         }
     }

@@ -6,8 +6,11 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use futures_util::stream::{self, BoxStream};
+use optimus_common::api::otlp::OtlpProgress;
 use optimus_common::backup::{BackupEvent, BackupRequest};
-use optimus_common::protocol::{Attach, BuildLogRequest, BuildRequest, BuildUpdate, LogChunk, LogRequest, Scrape, ScrapeRequest, VolumeDeleteRequest};
+use optimus_common::protocol::{
+    Attach, BuildLogRequest, BuildRequest, BuildUpdate, LogChunk, LogRequest, Scrape, ScrapeRequest, VolumeDeleteRequest,
+};
 use optimus_common::spec::WorkloadSpec;
 use optimus_common::usage::{HistoryRequest, HistoryResponse};
 use optimus_common::{NodeId, Span};
@@ -45,6 +48,8 @@ pub type HistoryCall<'a> = Pin<Box<dyn Future<Output = Result<HistoryResponse, A
 /// The latest scrapes of a node's replicas. The stream ends early if the request fails.
 pub type ScrapeCall<'a> = BoxStream<'a, Scrape>;
 
+pub type OtlpCall<'a> = Pin<Box<dyn Future<Output = Result<OtlpProgress, AgentCallError>> + Send + 'a>>;
+
 /// An attach stream to a replica. Dropping it ends the remote operation.
 pub struct AttachStream {
     pub to_agent: FrameWriter,
@@ -80,6 +85,8 @@ pub trait AgentCalls: Send + Sync + 'static {
     fn history(&self, node: NodeId, request: HistoryRequest) -> HistoryCall<'_>;
     /// Streams the application metrics that a node has scraped. Nothing is read ahead, and the caller sets the deadline.
     fn scrapes(&self, node: NodeId, request: ScrapeRequest) -> ScrapeCall<'_>;
+    /// Returns the progress of a node's OTLP export.
+    fn otlp_progress(&self, node: NodeId) -> OtlpCall<'_>;
     /// Attaches to a replica; see [`optimus_common::attach`].
     fn attach(&self, node: NodeId, request: Attach) -> AttachCall<'_>;
     /// Starts a backup operation on an agent, or follows one in progress. Dropping the receiver does not cancel the
@@ -122,6 +129,9 @@ impl AgentCalls for NoAgents {
     }
     fn scrapes(&self, _node: NodeId, _request: ScrapeRequest) -> ScrapeCall<'_> {
         Box::pin(stream::empty())
+    }
+    fn otlp_progress(&self, _node: NodeId) -> OtlpCall<'_> {
+        Box::pin(async { Err(AgentCallError::NotConnected) })
     }
     fn attach(&self, _node: NodeId, _request: Attach) -> AttachCall<'_> {
         Box::pin(async { Err(AgentCallError::NotConnected) })

@@ -38,8 +38,9 @@ pub async fn read_sources<T: Send + 'static>(
     let telemetry = telemetry.clone();
     let task = tokio::task::spawn_blocking(move || {
         let observation = telemetry.latest(now);
-        let history =
-            |subject: &Measured, gauges: &[Gauge], from: Timestamp, to: Timestamp, step: Span| telemetry.history(subject, gauges, from, to, step);
+        let history = |subject: &Measured, gauges: &[Gauge], from: Timestamp, to: Timestamp, step: Span| {
+            telemetry.history(subject, gauges, from, to, step)
+        };
         read(Sources { state: &state, observation: observation.as_deref(), history: &history, now })
     });
     match task.await.map_err(tokio::task::JoinError::try_into_panic) {
@@ -81,7 +82,9 @@ pub async fn run_round(
 fn select_suspects(sources: Sources<'_>, mut subjects: Vec<CouncilSubject>) -> (Vec<CouncilSubject>, Vec<WorkloadKey>) {
     let mut suspects = Vec::new();
     subjects.retain(|subject| {
-        let Some(key) = subject.workload().filter(|key| is_suspect(sources.state, sources.observation, key, sources.now)) else { return true };
+        let Some(key) = subject.workload().filter(|key| is_suspect(sources.state, sources.observation, key, sources.now)) else {
+            return true;
+        };
         let is_selected = suspects.len() < DIAGNOSES_MAX;
         suspects.extend(is_selected.then(|| key.clone()));
         is_selected

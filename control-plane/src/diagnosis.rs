@@ -94,7 +94,13 @@ async fn collect(agents: &dyn AgentCalls, replica: &mut Replica<'_>) -> Option<S
     Some(format!("logs or metrics of {} on {} are unavailable: {error}", replica.alloc.name(), replica.node.facts.name))
 }
 
-async fn logs(agents: &dyn AgentCalls, node: NodeId, alloc: AllocId, from: Timestamp, to: Timestamp) -> Result<Vec<LogLine>, AgentCallError> {
+async fn logs(
+    agents: &dyn AgentCalls,
+    node: NodeId,
+    alloc: AllocId,
+    from: Timestamp,
+    to: Timestamp,
+) -> Result<Vec<LogLine>, AgentCallError> {
     // The start is derived from the exit, and the last output is stamped when it is read, so both need a margin.
     let margin = Span::millis(100);
     let request = LogRequest { alloc, since: Some(from - margin), tail: Some(LOG_LINES_MAX), follow: false, grep: None };

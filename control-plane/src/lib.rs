@@ -7,6 +7,8 @@ pub mod agent_calls;
 pub mod artifacts;
 pub mod breakers;
 pub mod cluster;
+pub mod council;
+pub mod diagnosis;
 pub mod egress_policy;
 pub mod filter;
 pub mod gateway;

@@ -9,6 +9,7 @@ pub mod facts;
 mod lease;
 pub mod logs;
 mod metrics;
+pub mod otlp;
 mod prefetch;
 mod routing;
 mod services;
@@ -31,9 +32,16 @@ use crate::builds::Builds;
 use crate::data_dir::VOLUMES;
 use crate::link::handler::{ConnectionListener, Handlers};
 use crate::manager::Manager;
+use crate::otlp::Exporter;
 
 /// Creates the handlers of a running agent.
-pub fn create(manager: &Arc<Manager>, ctx: &Arc<AllocContext>, facts: Arc<NodeFacts>, builds: Arc<Builds>) -> Handlers {
+pub fn create(
+    manager: &Arc<Manager>,
+    ctx: &Arc<AllocContext>,
+    facts: Arc<NodeFacts>,
+    builds: Arc<Builds>,
+    otlp: Arc<Exporter>,
+) -> Handlers {
     let mut connection_listeners: Vec<Arc<dyn ConnectionListener>> = vec![ctx.backups.clone()];
     if let Some(artifacts) = &ctx.artifacts {
         connection_listeners.push(artifacts.clone());
@@ -46,6 +54,7 @@ pub fn create(manager: &Arc<Manager>, ctx: &Arc<AllocContext>, facts: Arc<NodeFa
         routing: Arc::new(RoutingUpdates { proxy: ctx.networks.0.clone() }),
         metrics: Arc::new(MetricsRequests { ctx: ctx.clone() }),
         logs: Arc::new(LogRequests { manager: manager.clone(), ctx: ctx.clone() }),
+        otlp,
         attach: Arc::new(AttachRequests::new(ctx.clone())),
         prefetch: Arc::new(PrefetchRequests { manager: manager.clone() }),
         volumes: Arc::new(VolumeRequests { volumes_dir: ctx.allocs_dir.with_file_name(VOLUMES) }),

@@ -7,8 +7,8 @@ use optimus_common::Metric;
 use optimus_common::attach::{AttachExit, AttachRequest, STREAM_CHUNK_MAX, channel};
 use optimus_common::backup::BackupRequest;
 use optimus_common::protocol::{
-    Attach, BackupEventFrame, BackupRequestFrame, Blob, BuildRequest, BuildRequestFrame, BuildUpdateFrame, Message, PeerRejection,
-    PrefetchRequestFrame, PrefetchResponseFrame, Scrape, ScrapeRequest, StreamChunk, VolumeDeleteResponse,
+    Attach, BackupEventFrame, BackupRequestFrame, Blob, BuildRequest, BuildRequestFrame, BuildUpdateFrame, Message, OtlpStatusResponse,
+    PeerRejection, PrefetchRequestFrame, PrefetchResponseFrame, Scrape, ScrapeRequest, StreamChunk, VolumeDeleteResponse,
 };
 use optimus_common::reason::code;
 use optimus_common::usage::{HistoryRequest, HistoryResponse};
@@ -58,6 +58,10 @@ pub(super) async fn serve(handlers: Arc<Handlers>, send: quinn::SendStream, rece
             }
             Err(error) => refuse(&mut writer, code::BAD_REQUEST.code, error.to_string()).await,
         },
+        Ok(Ok(Some(Message::OtlpStatusRequest(_)))) => {
+            let sent = writer.send(OtlpStatusResponse { progress: Blob::encode(&handlers.otlp.otlp_progress()) }).await;
+            sent.and_then(|()| writer.finish())
+        }
         Ok(Ok(Some(Message::VolumeDeleteRequest(volume)))) => {
             let error = handlers.volumes.erase_volume(volume).await.err();
             let sent = writer.send(VolumeDeleteResponse { error }).await;

@@ -8,11 +8,12 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use optimus_common::AllocId;
+use optimus_common::api::otlp::OtlpProgress;
 use optimus_common::attach::{AttachExit, AttachRequest};
 use optimus_common::backup::{BackupEvent, BackupRequest};
 use optimus_common::protocol::{
-    BuildLogRequest, BuildRequest, BuildUpdate, DesiredSetFrame, LogChunk, LogRequest, NodeFingerprint, Report, RepositoryServe,
-    Scrape, ServiceList, VolumeDeleteRequest,
+    BuildLogRequest, BuildRequest, BuildUpdate, DesiredAlloc, DesiredSetFrame, LogChunk, LogRequest, NodeFingerprint, OtlpSettingsFrame,
+    Report, RepositoryServe, Scrape, ServiceList, VolumeDeleteRequest,
 };
 use optimus_common::routing::{ProxyReport, TableUpdate};
 use optimus_common::spec::WorkloadSpec;
@@ -36,6 +37,7 @@ pub struct Handlers {
     pub routing: Arc<dyn RoutingHandler>,
     pub metrics: Arc<dyn MetricsHandler>,
     pub logs: Arc<dyn LogHandler>,
+    pub otlp: Arc<dyn OtlpHandler>,
     pub attach: Arc<dyn AttachHandler>,
     pub prefetch: Arc<dyn PrefetchHandler>,
     pub volumes: Arc<dyn VolumeHandler>,
@@ -110,6 +112,14 @@ pub trait MetricsHandler: Send + Sync {
 pub trait LogHandler: Send + Sync {
     /// Streams an allocation's logs to `out` until their end or, when following, until `out` closes.
     fn logs(&self, request: LogRequest, out: mpsc::Sender<LogChunk>) -> BoxFuture<'_, Result<(), LogError>>;
+}
+
+/// Exports logs and metrics over OTLP. No method blocks.
+pub trait OtlpHandler: Send + Sync {
+    fn update_otlp(&self, frame: OtlpSettingsFrame);
+    /// Called with each desired set before it is applied.
+    fn observe_allocs(&self, allocs: &[DesiredAlloc]);
+    fn otlp_progress(&self) -> OtlpProgress;
 }
 
 /// Serves exec, port forwarding and file copy.

@@ -287,6 +287,7 @@ async fn read_loop(
                     }
                 }
             }
+            Message::OtlpSettingsFrame(frame) => link.handlers.otlp.update_otlp(frame),
             Message::ServiceList(services) => link.handlers.services.update_services(services),
             // Applied before the next message is read, so that a new replica finds the services deployed with it.
             Message::RoutingFrame(frame) => match table_parts.add(&frame) {
@@ -346,6 +347,7 @@ async fn apply_desired_sets(
         }
         let Some(set) = desired.borrow_and_update().clone() else { continue };
         let (generation, allocs) = (set.generation, set.allocs.len());
+        link.handlers.otlp.observe_allocs(&set.allocs);
         match link.handlers.allocs.accept(set).await {
             Ok(()) => {
                 tracing::debug!(generation, allocs, "accepted a desired set");

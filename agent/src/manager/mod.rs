@@ -340,9 +340,14 @@ impl Manager {
         self.lock().held.values().filter(|handle| handle.alloc.key == *workload).map(|handle| Arc::clone(&handle.alloc)).collect()
     }
 
+    /// Returns the allocations that this node holds, running or not.
+    pub fn held_allocs(&self) -> Vec<Arc<DesiredAlloc>> {
+        self.lock().held.values().map(|handle| Arc::clone(&handle.alloc)).collect()
+    }
+
     /// Returns the allocation that a process belongs to. Blocks briefly.
     pub fn owner_of(&self, pid: u32) -> Option<Arc<DesiredAlloc>> {
-        let held: Vec<_> = self.lock().held.values().map(|handle| Arc::clone(&handle.alloc)).collect();
+        let held = self.held_allocs();
         // Without cgroups, only ancestry identifies the owner.
         let ancestor_pids = ancestors(pid);
         held.into_iter().find(|alloc| {

@@ -130,7 +130,8 @@ impl Node {
     /// Places a replica on the node and returns its directory.
     fn place(&self, id: u128, project: &str) -> PathBuf {
         let key = WorkloadKey { project: project.parse().unwrap(), environment: "prod".parse().unwrap(), workload: "web".parse().unwrap() };
-        let alloc = DesiredAlloc { id: AllocId(Uuid::from_u128(id)), key, index: 0, release: 1, run: true, ports: vec![], spec: Blob(vec![]) };
+        let alloc =
+            DesiredAlloc { id: AllocId(Uuid::from_u128(id)), key, index: 0, release: 1, run: true, ports: vec![], spec: Blob(vec![]) };
         lock(&self.held.0).push(Arc::new(alloc.clone()));
         self.exporter.observe([&alloc]);
         alloc_dir(self.dir.path(), alloc.id)

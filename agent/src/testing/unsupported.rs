@@ -5,9 +5,13 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use optimus_common::AllocId;
+use optimus_common::api::otlp::OtlpProgress;
 use optimus_common::attach::{AttachExit, AttachRequest};
 use optimus_common::backup::{BackupEvent, BackupFailure, BackupRequest, FailureKind};
-use optimus_common::protocol::{BuildLogRequest, BuildRequest, BuildUpdate, LogChunk, RepositoryServe, Scrape, ServiceList, VolumeDeleteRequest};
+use optimus_common::protocol::{
+    BuildLogRequest, BuildRequest, BuildUpdate, DesiredAlloc, LogChunk, OtlpSettingsFrame, RepositoryServe, Scrape, ServiceList,
+    VolumeDeleteRequest,
+};
 use optimus_common::routing::{ProxyReport, TableUpdate};
 use optimus_common::spec::WorkloadSpec;
 use optimus_host::transport::{FrameReader, FrameWriter};
@@ -15,7 +19,7 @@ use tokio::sync::mpsc;
 
 use crate::attach::AttachChannels;
 use crate::link::handler::{
-    AttachHandler, BackupHandler, BuildHandler, LeaseHandler, MetricsHandler, PrefetchHandler, RoutingHandler, ServiceHandler,
+    AttachHandler, BackupHandler, BuildHandler, LeaseHandler, MetricsHandler, OtlpHandler, PrefetchHandler, RoutingHandler, ServiceHandler,
     VolumeHandler,
 };
 use crate::logs::LogError;
@@ -53,6 +57,14 @@ impl MetricsHandler for Unsupported {
     }
     fn scrape(&self, _alloc: AllocId) -> Option<Arc<Scrape>> {
         None
+    }
+}
+
+impl OtlpHandler for Unsupported {
+    fn update_otlp(&self, _frame: OtlpSettingsFrame) {}
+    fn observe_allocs(&self, _allocs: &[DesiredAlloc]) {}
+    fn otlp_progress(&self) -> OtlpProgress {
+        OtlpProgress::default()
     }
 }
 

@@ -225,7 +225,17 @@ impl Client {
         body: &impl Serialize,
         error_headline: &str,
     ) -> Result<ApiResponse<T>, Failure> {
-        self.update(Method::PUT, path, body, error_headline).await
+        self.put_query(path, &[], body, error_headline).await
+    }
+
+    pub async fn put_query<T: DeserializeOwned>(
+        &self,
+        path: &str,
+        query: &[(&str, String)],
+        body: &impl Serialize,
+        error_headline: &str,
+    ) -> Result<ApiResponse<T>, Failure> {
+        self.update(Method::PUT, path, query, body, error_headline).await
     }
 
     pub async fn patch<T: DeserializeOwned>(
@@ -234,13 +244,14 @@ impl Client {
         body: &impl Serialize,
         error_headline: &str,
     ) -> Result<ApiResponse<T>, Failure> {
-        self.update(Method::PATCH, path, body, error_headline).await
+        self.update(Method::PATCH, path, &[], body, error_headline).await
     }
 
     async fn update<T: DeserializeOwned>(
         &self,
         method: Method,
         path: &str,
+        query: &[(&str, String)],
         body: &impl Serialize,
         error_headline: &str,
     ) -> Result<ApiResponse<T>, Failure> {
@@ -248,7 +259,7 @@ impl Client {
         self.send_json(ApiRequest {
             method,
             path,
-            query: &[],
+            query,
             body: Some(body),
             timeout: REQUEST_TIMEOUT,
             ndjson: false,

@@ -3,10 +3,10 @@
 use clap::{Parser, Subcommand};
 
 use super::{
-    access, agent, api, audit, backup, builds, cluster, completion, config, console, context, cp, deploy, deployments, dev, doctor,
-    domains, env, events, exec, explain, forward, healthcheck, help, import, init, jobs, login, logs, manpages, nodes, pick_jar, plan,
-    pool, projects, promote, proxy, ps, quota, rebalance, releases, restart, rm, rollout, run, runs, scale, secret, serve, server, setup,
-    signal, status, stop, support_bundle, teardown, top, validate, version, volume, wal, webhooks,
+    access, agent, api, audit, backup, builds, cluster, completion, config, console, context, cp, deploy, deployments, dev, diagnose,
+    doctor, domains, env, events, exec, explain, forward, healthcheck, help, import, init, jobs, login, logs, manpages, nodes, pick_jar,
+    plan, pool, projects, promote, proxy, ps, quota, rebalance, releases, restart, rm, rollout, run, runs, scale, secret, serve, server,
+    setup, signal, status, stop, support_bundle, teardown, top, validate, version, volume, wal, webhooks,
 };
 use crate::flags::GlobalArgs;
 
@@ -143,6 +143,9 @@ pub enum Command {
     /// Diagnose a replica or workload, or describe a field or error
     #[command(after_help = explain::EXAMPLES)]
     Explain(explain::Args),
+    /// Find the cause of a workload's problem, with evidence and a fix
+    #[command(after_help = diagnose::EXAMPLES)]
+    Diagnose(diagnose::Args),
     /// List, label, cordon and drain nodes; create join tokens
     #[command(after_help = nodes::EXAMPLES, visible_alias = "node")]
     Nodes(nodes::Args),
@@ -219,9 +222,21 @@ pub enum Command {
     /// View, verify and export the audit log
     #[command(after_help = audit::EXAMPLES)]
     Audit(audit::Args),
+    /// List, acknowledge and silence alerts, and manage alert rules
+    #[command(after_help = super::alerts::EXAMPLES)]
+    Alerts(super::alerts::Args),
     /// Manage webhooks that send events to other services
     #[command(after_help = webhooks::EXAMPLES)]
     Webhooks(webhooks::Args),
+    /// Export logs and metrics to an OpenTelemetry (OTLP) receiver
+    #[command(after_help = super::otlp::EXAMPLES)]
+    Otlp(super::otlp::Args),
+    /// Manage where alerts are sent: chats, e-mail, webhooks and Alertmanager
+    #[command(after_help = super::notifications::EXAMPLES)]
+    Notifications(super::notifications::Args),
+    /// Review recommendations and forecasts, and configure self-healing
+    #[command(after_help = super::council::EXAMPLES)]
+    Council(super::council::Args),
     /// Make an authenticated API request
     #[command(after_help = api::EXAMPLES)]
     Api(api::Args),

@@ -58,7 +58,8 @@ async fn diagnose_scope(session: &Session) -> Result<bool, Failure> {
         terminal.line("")?;
     }
     let checked = pluralize(list.checked.into(), "workload", "workloads");
-    let summary = if is_healthy { format!("no problems found in {checked}") } else { format!("problems found in {} of {checked}", list.items.len()) };
+    let summary =
+        if is_healthy { format!("no problems found in {checked}") } else { format!("problems found in {} of {checked}", list.items.len()) };
     terminal.line(&summary)?;
     if list.skipped > 0 {
         terminal.note(&format!("{} more with symptoms were not diagnosed; name a workload, or use --project and --env", list.skipped));

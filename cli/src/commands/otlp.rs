@@ -80,7 +80,11 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
         OtlpCommand::Show => show(&session).await,
         OtlpCommand::Set(args) => set(&session, args).await,
         OtlpCommand::Rm { yes } => {
-            confirm_if_interactive(&terminal, *yes, "This will stop the OTLP export and delete its headers. Pending logs will not be sent.")?;
+            confirm_if_interactive(
+                &terminal,
+                *yes,
+                "This will stop the OTLP export and delete its headers. Pending logs will not be sent.",
+            )?;
             let removed = session.client.delete::<RemoveResponse>(PATH, "cannot remove the OTLP export").await?.value;
             if terminal.json {
                 terminal.json_document(&removed)?;
@@ -131,7 +135,8 @@ async fn set(session: &Session, args: &SetArgs) -> Result<(), Failure> {
 fn read_header_file(path: &Path) -> Result<Zeroizing<String>, Failure> {
     let mut text = Zeroizing::new(String::new());
     let mut read = |source: &mut dyn Read| source.take(SECRET_MAX as u64).read_to_string(&mut text);
-    let result = if path == Path::new("-") { read(&mut io::stdin()) } else { std::fs::File::open(path).and_then(|mut file| read(&mut file)) };
+    let result =
+        if path == Path::new("-") { read(&mut io::stdin()) } else { std::fs::File::open(path).and_then(|mut file| read(&mut file)) };
     result.map_err(|error| Failure::new(Exit::Failed, format!("cannot read {}", path.display())).because(error.to_string()))?;
     Ok(text)
 }

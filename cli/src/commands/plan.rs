@@ -86,6 +86,7 @@ pub fn print_workload_plan(workload: &PlannedWorkload, terminal: &Terminal) -> R
     }
     let replicas = |n: &u32| pluralize(u64::from(*n), "replica", "replicas");
     let mut summary = vec![format!("release {release}, {strategy}")];
+    summary.extend(workload.replica_range.as_ref().map(|range| format!("autoscales within {} replicas", escape_control(range))));
     summary.extend((*placed > 0).then(|| format!("places {}", replicas(placed))));
     summary.extend((*stopped > 0).then(|| format!("stops {}", replicas(stopped))));
     summary.extend((*in_place > 0).then(|| format!("changes {} in place", replicas(in_place))));

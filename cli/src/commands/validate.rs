@@ -57,7 +57,10 @@ pub fn run(args: &Args, terminal: &Terminal) -> Result<(), Failure> {
             let resources = &spec.resources;
             rows.push(vec![
                 format!("{}/{}/{workload}", parsed.spec.project, parsed.spec.environment),
-                spec.copies.map_or_else(|| "unchanged".to_owned(), |copies| copies.to_string()),
+                match &spec.autoscale {
+                    Some(policy) => format!("{}..{}", policy.min, policy.max),
+                    None => spec.copies.map_or_else(|| "unchanged".to_owned(), |copies| copies.to_string()),
+                },
                 resources.cpu.to_string(),
                 if resources.memory_request == resources.memory_limit {
                     resources.memory_limit.to_string()

@@ -97,7 +97,13 @@ async fn list(session: &Session) -> Result<(), Failure> {
     }
     let row = |hook: &Webhook| {
         let error = format_errors(hook.failing_why.as_deref(), hook.dropped.as_ref());
-        vec![hook.name.to_string(), format_delivery_status(hook.failing_since, hook.last_told_at, terminal), hook.host.clone(), hook.filter.clone(), error]
+        vec![
+            hook.name.to_string(),
+            format_delivery_status(hook.failing_since, hook.last_told_at, terminal),
+            hook.host.clone(),
+            hook.filter.clone(),
+            error,
+        ]
     };
     terminal.table(&["WEBHOOK", "STATUS", "HOST", "FILTER", "ERROR"], page.items.iter().map(row).collect())?;
     Ok(())
@@ -114,7 +120,8 @@ pub(super) fn format_delivery_status(failing_since: Option<Timestamp>, delivered
 
 /// Describes the current failure and the dropped messages. Returns an empty string if there are neither.
 pub(super) fn format_errors(failure: Option<&str>, dropped: Option<&DroppedMessages>) -> String {
-    let dropped = dropped.map(|dropped| format!("{} dropped, last {}: {}", dropped.count, ago(dropped.last_at, now()), dropped.last_reason));
+    let dropped =
+        dropped.map(|dropped| format!("{} dropped, last {}: {}", dropped.count, ago(dropped.last_at, now()), dropped.last_reason));
     escape_control(&failure.into_iter().chain(dropped.as_deref()).collect::<Vec<_>>().join("; "))
 }
 

@@ -8,7 +8,7 @@ use crate::harness::TestEnv;
 const ID: &str = "0193f7a2-5c1e-7b3a-9d44-2f6e8a1b9c07";
 
 /// Each command, and the object that its warning must name.
-const IRREVERSIBLE: [(&str, &str); 22] = [
+const IRREVERSIBLE: [(&str, &str); 24] = [
     ("nodes rm host-7", "node host-7"),
     ("nodes join-token rm ID", "join token 8a1b9c07"),
     ("secret rm shop/prod/KEY", "secret shop/prod/KEY"),
@@ -17,6 +17,8 @@ const IRREVERSIBLE: [(&str, &str); 22] = [
     ("pool rm gpu", "pool gpu"),
     ("quota rm shop", "quota of shop"),
     ("webhooks rm chat", "webhook chat"),
+    ("otlp rm", "OTLP export"),
+    ("notifications rm chat", "receiver chat"),
     ("domains cert rm wildcard", "certificate wildcard"),
     ("access users rm ana", "user ana"),
     ("access roles rm releaser", "role releaser"),

@@ -196,6 +196,7 @@ pub fn workload(text: &str) -> Workload {
         reason: None,
         endpoints: vec!["http://127.0.0.1:20000".into(), "http://127.0.0.1:20001".into()],
         urls: vec![],
+        autoscaling: None,
         usage: None,
     }
 }

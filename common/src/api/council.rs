@@ -171,7 +171,9 @@ impl fmt::Display for CouncilAction {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             CouncilAction::RollBack { from, to } => write!(f, "roll back from release {from} to release {to}"),
-            CouncilAction::Resize { .. } => write!(f, "set {}", Vec::from_iter(self.diff().into_iter().map(|(_, line)| line)).join(" and ")),
+            CouncilAction::Resize { .. } => {
+                write!(f, "set {}", Vec::from_iter(self.diff().into_iter().map(|(_, line)| line)).join(" and "))
+            }
         }
     }
 }

@@ -151,14 +151,24 @@ pub enum EvidenceSource {
 #[serde(rename_all = "snake_case")]
 pub enum Remedy {
     /// Set each replica's memory limit.
-    RaiseMemory { limit: Bytes },
+    RaiseMemory {
+        limit: Bytes,
+    },
     /// Set each replica's CPU limit.
-    RaiseCpu { cpu: Millicores },
+    RaiseCpu {
+        cpu: Millicores,
+    },
     /// Set each replica's limit of processes and threads.
-    RaisePids { pids: u32 },
+    RaisePids {
+        pids: u32,
+    },
     /// Roll back to this release.
-    RollBack { release: u64 },
+    RollBack {
+        release: u64,
+    },
     /// Restart the workload's replicas.
     Restart,
-    CordonNode { node: NodeId },
+    CordonNode {
+        node: NodeId,
+    },
 }

@@ -21,8 +21,10 @@ mod desired;
 mod fingerprint;
 mod join;
 mod logs;
+mod otlp;
 mod prefetch;
 mod routing;
+mod scrape;
 mod session;
 mod status;
 mod volumes;
@@ -35,8 +37,10 @@ pub use desired::*;
 pub use fingerprint::*;
 pub use join::*;
 pub use logs::*;
+pub use otlp::*;
 pub use prefetch::*;
 pub use routing::*;
+pub use scrape::*;
 pub use session::*;
 pub use status::*;
 pub use volumes::*;
@@ -64,7 +68,9 @@ pub const ALPN_RELAY: &[u8] = b"optimus-relay/1";
 ///   addresses of services that config files refer to ([`ServiceList`]).
 /// - 6: the server sends desired sets as deltas ([`DesiredSetDelta`]).
 /// - 7: the server sends routing tables ([`RoutingFrame`]), and agents report on their proxies ([`ProxyReportFrame`]).
-/// - 8: agents support UDP ports, capabilities, ulimits, mounts of project files and Dockerfile targets.
+/// - 8: agents support UDP ports, capabilities, ulimits, mounts of project files and Dockerfile targets. They scrape
+///   application metrics and serve them ([`ScrapeRequest`]).
+///   They also export logs and metrics ([`OtlpSettingsFrame`]).
 pub const PROTOCOL: (u16, u16) = (1, 8);
 /// The node attribute that holds the agent's newest protocol version. Agents older than version 8 do not set it.
 pub const PROTOCOL_ATTRIBUTE: &str = "agent.protocol";
@@ -169,6 +175,11 @@ messages! {
         DesiredSetDelta = 72 v 1,
         RoutingFrame = 80 v 1,
         ProxyReportFrame = 81 v 1,
+        ScrapeRequest = 90 v 1,
+        Scrape = 91 v 1,
+        OtlpSettingsFrame = 95 v 1,
+        OtlpStatusRequest = 96 v 1,
+        OtlpStatusResponse = 97 v 1,
     }
 }
 

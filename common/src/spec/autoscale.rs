@@ -88,7 +88,10 @@ impl ScaleSchedule {
     /// Returns the times at which the window opens.
     fn openings(&self) -> Result<CronSchedule, CronError> {
         let (hour, minute) = self.window.start();
-        CronSchedule::parse(&Schedule { timezone: self.timezone.clone(), ..Schedule::from_cron(format!("{minute} {hour} * * {}", self.days)) })
+        CronSchedule::parse(&Schedule {
+            timezone: self.timezone.clone(),
+            ..Schedule::from_cron(format!("{minute} {hour} * * {}", self.days))
+        })
     }
 
     fn is_open(&self, now: Timestamp) -> bool {
@@ -117,7 +120,8 @@ impl SpecReader<'_> {
         if let Some(table) = f.entries.iter().find(|entry| entry.key == "autoscale")
             && (table.overlay.is_some() || replicas.is_none_or(|entry| entry.overlay.is_none()))
         {
-            self.error(&table.key_span, Some("autoscale"), "`autoscale` needs a range of replicas").hint = Some("set `replicas = \"2..10\"`".into());
+            self.error(&table.key_span, Some("autoscale"), "`autoscale` needs a range of replicas").hint =
+                Some("set `replicas = \"2..10\"`".into());
         }
         (replicas.and_then(|entry| self.integer(&entry.key, &entry.node, 0, REPLICAS_MAX.into())).map(|n| n as u32), None)
     }
@@ -145,7 +149,8 @@ impl SpecReader<'_> {
         self.within("schedules", |r| {
             r.reject_unknown_keys(f.entries, &["window", "days", "timezone", "min"], "autoscale.schedules");
             let (Some(window), Some(min)) = (f.get("window"), f.get("min")) else {
-                r.error(&node.span, None, "a schedule needs `window` and `min`").hint = Some("{ window = \"08:00-18:00\", min = 4 }".into());
+                r.error(&node.span, None, "a schedule needs `window` and `min`").hint =
+                    Some("{ window = \"08:00-18:00\", min = 4 }".into());
                 return None;
             };
             Some(ScaleSchedule {
@@ -170,7 +175,9 @@ pub(super) fn check(rules: &mut Validator, spec: &WorkloadSpec) {
     rules.require(*min > 0 || has_requests, "replicas", || "only a web service can scale to 0, because a request starts it again".into());
     rules.require(policy.has_target(), "autoscale", || "`autoscale` needs a target".into());
     for (path, percent) in [("autoscale.cpu", cpu), ("autoscale.memory", memory)] {
-        rules.require(percent.is_none_or(|percent| (1..=PERCENT_TARGET_MAX).contains(&percent)), path, || format!("`{path}` must be from 1 to {PERCENT_TARGET_MAX}"));
+        rules.require(percent.is_none_or(|percent| (1..=PERCENT_TARGET_MAX).contains(&percent)), path, || {
+            format!("`{path}` must be from 1 to {PERCENT_TARGET_MAX}")
+        });
     }
     for (path, target) in [("autoscale.request_rate", request_rate), ("autoscale.concurrency", concurrency)] {
         rules.require(target.is_none_or(|target| target.get() >= 0.01), path, || format!("`{path}` must be at least 0.01"));
@@ -182,7 +189,8 @@ pub(super) fn check(rules: &mut Validator, spec: &WorkloadSpec) {
     let path = "autoscale.schedules";
     rules.require(schedules.len() <= SCHEDULES_MAX, path, || format!("at most {SCHEDULES_MAX} schedules are allowed"));
     for schedule in schedules.iter().take(SCHEDULES_MAX) {
-        rules.require(schedule.min <= *max, path, || format!("a schedule's `min` is {}, above the maximum of {max} replicas", schedule.min));
+        rules
+            .require(schedule.min <= *max, path, || format!("a schedule's `min` is {}, above the maximum of {max} replicas", schedule.min));
         if let Err(error) = schedule.openings() {
             rules.require(false, path, || match error {
                 CronError::Zone(message) => message,
@@ -220,7 +228,8 @@ mod tests {
         let schedule = "{ window = '22:00-02:00', days = 'fri', timezone = 'Europe/Berlin', min = 4 }";
         let policy = read(&format!("replicas = '1..10'\nautoscale.schedules = [{schedule}]")).unwrap().autoscale.unwrap();
         let min_at = |time: &str| policy.min_at(Timestamp(time.parse::<jiff::Timestamp>().unwrap().as_millisecond() as u64));
-        let times = ["2026-01-01T22:00Z", "2026-01-02T20:59Z", "2026-01-02T21:00Z", "2026-01-03T00:59Z", "2026-01-03T01:00Z", "2026-01-03T22:00Z"];
+        let times =
+            ["2026-01-01T22:00Z", "2026-01-02T20:59Z", "2026-01-02T21:00Z", "2026-01-03T00:59Z", "2026-01-03T01:00Z", "2026-01-03T22:00Z"];
         assert_eq!(times.map(min_at), [1, 1, 4, 4, 1, 1]);
     }
 

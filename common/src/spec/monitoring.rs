@@ -84,7 +84,8 @@ impl SpecReader<'_> {
             path: f.get("path").and_then(|n| r.text("path", n)).unwrap_or(default.path),
             port: f.get("port").and_then(|n| r.text("port", n)),
             interval: f.get("interval").and_then(|n| r.span("interval", n)).unwrap_or(default.interval),
-            max_series: f.get("max_series").and_then(|n| r.integer("max_series", n, 1, SERIES_MAX.into())).map_or(default.max_series, |n| n as u32),
+            max_series:
+                f.get("max_series").and_then(|n| r.integer("max_series", n, 1, SERIES_MAX.into())).map_or(default.max_series, |n| n as u32),
         }))
     }
 
@@ -114,7 +115,8 @@ impl SpecReader<'_> {
         let gauge = text.parse().ok();
         if gauge.is_none() {
             let known: Vec<_> = Gauge::ALL.iter().filter(|gauge| gauge.applies_to_workloads()).map(|gauge| gauge.as_str()).collect();
-            let hint = nearest(&text, &known).map_or_else(|| format!("valid metrics: {}", known.join(", ")), |n| format!("did you mean `{n}`?"));
+            let hint =
+                nearest(&text, &known).map_or_else(|| format!("valid metrics: {}", known.join(", ")), |n| format!("did you mean `{n}`?"));
             self.error(&node.span, Some("metric"), format!("unknown metric `{}`", printable(&text))).hint = Some(hint);
         }
         gauge
@@ -133,7 +135,8 @@ pub(super) fn check(rules: &mut Validator, spec: &WorkloadSpec) {
     let Monitoring { metrics, alerts } = &spec.monitoring;
     if let Some(MetricsEndpoint { path, port, interval, max_series }) = metrics {
         let is_path = path.starts_with('/') && path.len() <= PATH_MAX && path.bytes().all(|byte| byte.is_ascii_graphic());
-        rules.require(is_path, "metrics.path", || "the metrics path must start with `/` and contain no spaces, such as \"/metrics\"".into());
+        rules
+            .require(is_path, "metrics.path", || "the metrics path must start with `/` and contain no spaces, such as \"/metrics\"".into());
         let has_port = spec.port_names().any(|name| port.as_ref().is_none_or(|port| port == name.as_str()));
         rules.require(has_port, "metrics.port", || match port {
             Some(port) => format!("`metrics.port` is `{}`, but the workload has no port of that name", printable(port)),
@@ -141,7 +144,9 @@ pub(super) fn check(rules: &mut Validator, spec: &WorkloadSpec) {
         });
         let is_usable = (Span::secs(1)..=Span::secs(300)).contains(interval);
         rules.require(is_usable, "metrics.interval", || "`metrics.interval` must be from 1s to 5m".into());
-        rules.require((1..=SERIES_MAX).contains(max_series), "metrics.max_series", || format!("`metrics.max_series` must be from 1 to {SERIES_MAX}"));
+        rules.require((1..=SERIES_MAX).contains(max_series), "metrics.max_series", || {
+            format!("`metrics.max_series` must be from 1 to {SERIES_MAX}")
+        });
     }
     rules.require(alerts.len() <= RULES_MAX, "alerts", || format!("at most {RULES_MAX} alert rules are allowed"));
     for (name, rule) in alerts.iter().take(RULES_MAX) {
@@ -163,7 +168,8 @@ mod tests {
         let lines = "port = 'auto'\nmetrics = '/stats'\nalerts.big = { metric = 'memory', above = '1G', for = '5m' }\n\
                      [env.staging]\nalerts.crash-loop = false";
         let spec = read(lines).unwrap();
-        let rules: Vec<_> = spec.monitoring.alerts.values().map(|rule| (rule.above.map(Finite::get), rule.duration, rule.disabled)).collect();
+        let rules: Vec<_> =
+            spec.monitoring.alerts.values().map(|rule| (rule.above.map(Finite::get), rule.duration, rule.disabled)).collect();
         assert_eq!(rules, [(Some(f64::from(1 << 30)), Span::secs(300), false), (None, Span(0), true)]);
         assert_eq!(spec.monitoring.metrics.as_ref().unwrap().path, "/stats");
         assert!(!read("port = 'auto'").unwrap().must_restart_for(&spec));

@@ -58,7 +58,8 @@ mod tests {
 
     #[test]
     fn other_shapes_have_no_forecast() {
-        let shapes: [(&str, fn(u64) -> f64); 5] = [
+        type Shape = fn(u64) -> f64;
+        let shapes: [(&str, Shape); 5] = [
             ("flat", |_| 5.0),
             ("falling", |n| 200.0 - n as f64),
             ("one step", |n| if n < 50 { 1.0 } else { 9.0 }),

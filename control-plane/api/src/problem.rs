@@ -329,6 +329,7 @@ impl From<CommandError> for ApiError {
             | CommandError::NoSuchVolume(_)
             | CommandError::NoSuchSecret(_)
             | CommandError::NoSuchWebhook(_)
+            | CommandError::NoSuchReceiver(_)
             | CommandError::NoBackups(_) => ApiError::not_found(detail),
             CommandError::Ingress(refusal) => match *refusal {
                 IngressError::NoSuchDomain(_) => ApiError::not_found(detail).hint("`optimus domains` lists the domains"),
@@ -373,10 +374,12 @@ impl From<CommandError> for ApiError {
             | CommandError::Stopped(_)
             | CommandError::RunOver(..)
             | CommandError::NoCopies(_)
+            | CommandError::Autoscaled { .. }
             | CommandError::AfterCircle { .. }
             | CommandError::ArtifactNotStored(_)
             | CommandError::VolumeInUse { .. }
             | CommandError::VolumeMoving(_)
+            | CommandError::Council(_)
             | CommandError::KindChanged { .. } => ApiError::conflict(detail),
         }
     }

@@ -131,7 +131,7 @@ permissions! {
     Metrics = "metrics:view", Some(Viewer);
     /// Read events.
     Events = "events", Some(Viewer);
-    /// Manage webhooks.
+    /// Manage webhooks and notification receivers.
     Webhooks = "webhooks", Some(Operator);
     /// View the control plane's servers.
     Cluster = "cluster:view", Some(Viewer);

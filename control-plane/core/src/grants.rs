@@ -15,10 +15,13 @@ pub fn event_scope(event: &Event) -> Scope {
             return Scope::Everything;
         }
         CertificateIssued | CertificateFailed => return Scope::Everything,
-        DeploymentStarted | DeploymentEnded | WorkloadScaled | WorkloadStopped | WorkloadRemoved | CopyPlaced | CopyStarted | CopyReady
-        | CopyNotReady | CopyExited | CopyStopped | CopyFailed | DeploymentShifted | DeploymentPromoted | DeploymentPaused
-        | CopyUpdated | CopyOomKill | RunStarted | RunEnded | RunSkipped | SecretSet | CopyEntered | Backup | EnvironmentChanged
-        | DeploymentHeld | DeploymentApproved | Build => {}
+        // The subject is a workload, `node/NAME` or `cluster`.
+        AlertFiring | AlertResolved if event.subject.split('/').count() < 3 => return Scope::Everything,
+        AlertFiring | AlertResolved => {}
+        DeploymentStarted | DeploymentEnded | WorkloadScaled | AutoscaleLimited | WorkloadStopped | WorkloadRemoved | CopyPlaced
+        | CopyStarted | CopyReady | CopyNotReady | CopyExited | CopyStopped | CopyFailed | DeploymentShifted | DeploymentPromoted
+        | DeploymentPaused | CopyUpdated | CopyOomKill | RunStarted | RunEnded | RunSkipped | SecretSet | CopyEntered | Backup
+        | EnvironmentChanged | DeploymentHeld | DeploymentApproved | Council | Build => {}
     }
     // Subjects look like `shop/prod/web-0` or `shop/prod`.
     let mut names = event.subject.split('/').map(|name| Name::new(name).ok());

@@ -15,11 +15,15 @@
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
 pub mod access;
+pub mod alerts;
 pub mod apply;
+pub mod autoscaler;
 pub mod backups;
 pub mod builds;
 pub mod ca_rotation;
+pub mod council;
 pub mod deployments;
+pub mod diagnosis;
 pub mod drain;
 pub mod dry_run;
 pub mod endpoints;
@@ -27,6 +31,8 @@ mod future_timestamps;
 pub mod grants;
 pub mod ingress;
 pub mod jobs;
+pub mod notifications;
+pub mod observation;
 pub mod reconciler;
 pub mod routing_table;
 pub mod scheduler;

@@ -26,6 +26,7 @@ use optimus_control_plane::recovery::archiver::{ArchiveOptions, Archiver};
 use optimus_control_plane::recovery::schedule::{RecoveryMetrics, Schedule, ScheduleOptions};
 use optimus_control_plane::store::Store;
 use optimus_control_plane::store::consensus::CoreMachine;
+use optimus_control_plane::telemetry::Telemetry;
 use optimus_control_plane::telemetry::metrics::Metrics;
 use optimus_host::disk::HostDisk;
 use optimus_raft::RaftNode;
@@ -41,6 +42,8 @@ use crate::tasks::Tasks;
 
 /// The artifact directory within the server's data directory.
 const ARTIFACTS_DIR: &str = "artifacts";
+/// The directory of the metric history within the server's data directory.
+const HISTORY_DIR: &str = "history";
 
 /// The services of a server, opened and connected to each other.
 pub(crate) struct Services {
@@ -52,6 +55,7 @@ pub(crate) struct Services {
     artifacts: Arc<Artifacts>,
     rate_limits: Arc<RateLimitSync>,
     metrics: Arc<Metrics>,
+    telemetry: Telemetry,
     recovery: Recovery,
     registration: ServerRegistration,
     pub api_addr: SocketAddr,
@@ -83,6 +87,8 @@ impl Services {
         let recovery = Recovery::open(config, consensus, &metrics)?;
         let network = Network::bind(config, consensus, &identity, &admin_token)?;
         let artifacts = open_artifacts(dir, consensus, &network.gateway)?;
+        let telemetry = Telemetry::open(&dir.join(HISTORY_DIR));
+        network.gateway.set_telemetry(telemetry.clone());
         let listener = TcpListener::bind(config.api_listen).await.map_err(step(format!("listen for the API on {}", config.api_listen)))?;
         let api_addr = listener.local_addr().map_err(step("listen for the API"))?;
         let registration = ServerRegistration {
@@ -103,6 +109,7 @@ impl Services {
             artifacts,
             rate_limits,
             metrics,
+            telemetry,
             recovery,
             registration,
             api_addr,
@@ -178,6 +185,7 @@ impl Services {
             identity: self.identity.clone(),
             webhooks,
             breakers: self.network.gateway.breakers(),
+            telemetry: self.telemetry.clone(),
             exports: self.recovery.exports.clone(),
         }
     }
@@ -200,6 +208,7 @@ impl Services {
                 rate_limits: self.rate_limits.clone(),
             }),
             metrics: self.metrics.clone(),
+            telemetry: self.telemetry.clone(),
             breakers: gateway.breakers(),
             webhooks,
             sources: config.http.sources.clone(),

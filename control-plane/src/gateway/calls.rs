@@ -10,7 +10,8 @@ use optimus_common::NodeId;
 use optimus_common::backup::BackupRequest;
 use optimus_common::protocol::{
     Attach, BackupEventFrame, BackupRequestFrame, Blob, BuildLogRequest, BuildRequest, BuildRequestFrame, BuildUpdateFrame, LogChunk,
-    LogRequest, LogSearch, Message, Ping, PrefetchRequestFrame, PrefetchResponseFrame, SCRAPE_FRAME_MAX, ScrapeRequest, VolumeDeleteRequest, VolumeDeleteResponse,
+    LogRequest, LogSearch, Message, OtlpStatusRequest, Ping, PrefetchRequestFrame, PrefetchResponseFrame, SCRAPE_FRAME_MAX, ScrapeRequest,
+    VolumeDeleteRequest, VolumeDeleteResponse,
 };
 use optimus_common::spec::WorkloadSpec;
 use optimus_common::usage::HistoryRequest;
@@ -21,8 +22,8 @@ use tokio::sync::mpsc;
 
 use super::{Gateway, Shared, relay};
 use crate::agent_calls::{
-    AgentCallError, AgentCalls, AttachCall, AttachStream, BackupCall, BuildCall, FetchCall, HistoryCall, LogCall, RequestCountersCall,
-    ScrapeCall, UsagesCall,
+    AgentCallError, AgentCalls, AttachCall, AttachStream, BackupCall, BuildCall, FetchCall, HistoryCall, LogCall, OtlpCall,
+    RequestCountersCall, ScrapeCall, UsagesCall,
 };
 use crate::breakers::Downstream;
 use crate::telemetry::cluster_usage::ClusterUsageHistory;
@@ -240,6 +241,18 @@ impl AgentCalls for Gateway {
             })
         };
         stream::once(open_stream).flatten().boxed()
+    }
+
+    fn otlp_progress(&self, node: NodeId) -> OtlpCall<'_> {
+        Box::pin(async move {
+            match self.send_request(node, OtlpStatusRequest {}, CHUNK_MAX).await?.1 {
+                Ok(Some(Message::OtlpStatusResponse(response))) => {
+                    response.progress.decode().map_err(|error| AgentCallError::Refused(error.to_string()))
+                }
+                Ok(Some(Message::PeerRejection(refused))) => Err(AgentCallError::Refused(refused.message)),
+                _ => Err(AgentCallError::NotConnected),
+            }
+        })
     }
 
     fn attach(&self, node: NodeId, request: Attach) -> AttachCall<'_> {

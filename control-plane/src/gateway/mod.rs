@@ -30,6 +30,7 @@ pub mod join;
 mod known_keys;
 pub mod leases;
 mod observation;
+mod otlp;
 mod proxies;
 mod relay;
 mod reports;

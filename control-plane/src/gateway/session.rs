@@ -11,7 +11,8 @@ use std::time::Duration;
 use optimus_common::lease::FENCED_AFTER;
 use optimus_common::protocol::{
     ALLOCS_PER_NODE_MAX, DesiredSetDelta, DesiredSetFrame, FingerprintUpdate, LeaseGrant, LeaseRequest, Message, NodeFingerprint, Ping,
-    RenewRequest, RenewResponse, ServerList, VERSION_ARTIFACTS, VERSION_DELTAS, VERSION_SERVERS, VERSION_TRUST, VERSION_USAGE,
+    RenewRequest, RenewResponse, ServerList, VERSION_ARTIFACTS, VERSION_DELTAS, VERSION_OTLP, VERSION_SERVERS, VERSION_TRUST,
+    VERSION_USAGE,
 };
 use optimus_common::reason::code;
 use optimus_common::usage::{USAGE_INTERVAL, UsageInterval};
@@ -28,6 +29,7 @@ use super::desired::SentSet;
 use super::handshake::{
     AgentPeer, Rejection, ReportedFacts, cluster_version, decode_facts, ensure_serving, identify, registered_node, renew, welcome,
 };
+use super::otlp::SentOtlp;
 use super::proxies::session::{ProxySession, TableSender};
 use super::sessions::Session;
 use super::trust::{self, TrustTracker};
@@ -352,6 +354,7 @@ impl ActiveSession<'_> {
                     self.send_usage_interval(&mut writer, &mut usage_interval).await?;
                     self.send_trust_bundle(&mut writer, &mut trusted).await?;
                     self.send_services(&mut writer, &mut sent).await?;
+                    self.send_otlp(&mut writer, &mut sent.otlp).await?;
                     table.send_first(&mut writer).await?;
                     // The first set is delayed until this server's state reaches the agent's generation.
                     if sent.set.is_none() || n.is_multiple_of(RESYNC_HEARTBEATS) {
@@ -416,6 +419,18 @@ impl ActiveSession<'_> {
         }
     }
 
+    /// Sends the settings of the OTLP export if they have changed.
+    async fn send_otlp(&self, writer: &mut FrameWriter, sent: &mut SentOtlp) -> Result<(), WriteError> {
+        if self.version < VERSION_OTLP {
+            return Ok(());
+        }
+        let due = sent.pending_update(&self.shared.store.state(), &*self.shared.identity);
+        match due {
+            Some(settings) => Ok(writer.send(settings).await?),
+            None => Ok(()),
+        }
+    }
+
     /// Sends the desired set if it has changed, as a delta if the agent has the previous set.
     async fn push_desired_set(
         &self,
@@ -462,6 +477,7 @@ impl ActiveSession<'_> {
         };
         // Send the routing table and the endpoints before the replicas that need them.
         table.send(writer).await?;
+        self.send_otlp(writer, &mut sent.otlp).await?;
         self.send_services(writer, sent).await?;
         let pause = Duration::from_secs_f64(frame.len() as f64 / PUSH_RATE);
         sent.next_at = self.shared.store.env.clock.monotonic() + pause;
@@ -517,6 +533,7 @@ struct PushState {
     /// The agent received the set; false if it was too large to send.
     is_delivered: bool,
     services: discovery::SentServices,
+    otlp: SentOtlp,
     /// Earliest time of the next push. Changes until then are coalesced.
     next_at: Duration,
 }

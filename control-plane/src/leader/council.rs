@@ -115,7 +115,8 @@ type Candidates = BTreeMap<WorkloadKey, (Suspicion, u64)>;
 /// Returns the workloads that have symptoms, or an open recommendation that is urgent or about an earlier release.
 fn needing_attention(sources: Sources<'_>) -> Candidates {
     let Sources { state, observation, now, .. } = sources;
-    let suspects = state.workloads.iter().filter_map(|(key, row)| Some((key.clone(), (suspicion(state, observation, key, now)?, row.release))));
+    let suspects =
+        state.workloads.iter().filter_map(|(key, row)| Some((key.clone(), (suspicion(state, observation, key, now)?, row.release))));
     let open = state.council.recommendations.iter().filter(|(_, row)| row.status == RecommendationStatus::Open);
     let to_review = open.filter_map(|((subject, _), row)| {
         let workload = state.workload(subject.workload()?)?;

@@ -4,12 +4,16 @@
 //! list it in [`loops`].
 
 mod acme;
+mod alerts;
+mod autoscale;
 pub mod backups;
 pub mod builds;
 pub mod ca_rotation;
+mod council;
 pub mod driver;
 mod exports;
 pub mod membership;
+pub mod notifications;
 mod prefetch;
 pub mod reconcile;
 pub mod webhooks;
@@ -27,6 +31,7 @@ use crate::identity::Identity;
 use crate::recovery::schedule::Schedule;
 use crate::store::Store;
 use crate::store::consensus::CoreMachine;
+use crate::telemetry::Telemetry;
 
 /// The services that leader tasks use.
 #[derive(Clone)]
@@ -38,6 +43,7 @@ pub struct LeaderDeps {
     pub backup_keys: backups::BackupKeys,
     pub webhooks: webhooks::WebhookSender,
     pub breakers: Arc<Breakers>,
+    pub telemetry: Telemetry,
     /// Scheduled exports, if this server is configured to write them.
     pub exports: Option<Schedule>,
 }
@@ -59,7 +65,11 @@ pub fn loops(deps: &LeaderDeps) -> Vec<LeaderLoop> {
         LeaderLoop::new(deps, |d| backups::BackupRunTask::new(d.agents.clone(), d.backup_keys.clone())),
         LeaderLoop::new(deps, |d| backups::wal::WalTask::new(d.agents.clone(), d.backup_keys.clone())),
         LeaderLoop::new(deps, |d| webhooks::WebhookTask::new(d.webhooks.clone(), d.breakers.clone())),
+        LeaderLoop::new(deps, |d| notifications::NotificationTask::new(d.webhooks.clone())),
+        LeaderLoop::new(deps, |d| council::CouncilTask::new(d.agents.clone(), d.telemetry.clone())),
         LeaderLoop::new(deps, |d| acme::AcmeTask::new(d.identity.clone())),
+        LeaderLoop::new(deps, |d| autoscale::AutoscaleTask::new(d.telemetry.clone())),
+        LeaderLoop::new(deps, |d| alerts::AlertTask::new(d.telemetry.clone())),
         LeaderLoop::new(deps, |_| ca_rotation::CaRotationTask::default()),
         LeaderLoop::new(deps, |d| membership::MembershipTask::new(d.raft.clone())),
     ];

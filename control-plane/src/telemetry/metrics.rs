@@ -205,7 +205,10 @@ impl Metrics {
             workloads: register(&registry, IntGauge::new("optimus_workloads", "Workloads.")),
             replicas: register(&registry, gauges("optimus_copies", "Replicas, by phase.", "phase")),
             deployments_running: register(&registry, IntGauge::new("optimus_deployments_running", "Deployments in progress.")),
-            alerts_firing: register(&registry, gauges("optimus_alerts_firing", "Firing alerts, including silenced ones, by severity.", "severity")),
+            alerts_firing: register(
+                &registry,
+                gauges("optimus_alerts_firing", "Firing alerts, including silenced ones, by severity.", "severity"),
+            ),
             backups: BackupMetrics::new(&registry),
             process: register(
                 &registry,

@@ -349,6 +349,7 @@ impl Host {
             routing: self.proxy.clone(),
             metrics: Arc::new(Unsupported),
             logs: self.clone(),
+            otlp: Arc::new(Unsupported),
             attach: Arc::new(Unsupported),
             prefetch: Arc::new(Unsupported),
             volumes: Arc::new(Unsupported),

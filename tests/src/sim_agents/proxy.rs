@@ -119,7 +119,11 @@ impl RoutingHandler for SimProxy {
                 {
                     let mut inner = self.lock();
                     if !inner.is_stalled && std::mem::take(&mut inner.has_report) {
-                        return ProxyReport { generation: inner.table.generation, traffic: std::mem::take(&mut inner.traffic) };
+                        return ProxyReport {
+                            generation: inner.table.generation,
+                            traffic: std::mem::take(&mut inner.traffic),
+                            in_use: vec![],
+                        };
                     }
                 }
                 self.wake.notified().await;

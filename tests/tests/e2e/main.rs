@@ -17,6 +17,7 @@ mod hostile;
 mod images;
 mod ingress;
 mod logs;
+mod monitoring;
 mod placement;
 mod prometheus;
 mod releases;

@@ -8,6 +8,7 @@ use std::fs;
 use std::path::Path;
 use std::sync::Arc;
 
+use optimus_common::api::notifications::{ReceiverKind, ReceiverRoute, ReceiverSettings};
 use optimus_common::api::webhooks::WebhookFormat;
 use optimus_common::artifact::{ArtifactHead, ArtifactRequest, Digest};
 use optimus_common::attach::AttachRequest;
@@ -31,6 +32,7 @@ use optimus_core::state::{
     ReleaseOriginRecord, RepositoryUsageRecord, Rewrap, RotationPhase, RunPhase, Sample, ScheduledTime, SecretKey, SecretScope,
     SecretVersion, SkipReason, State, Trigger, Volume, VolumeKey, Webhook, WebhookChange, WrappedDataKey,
 };
+use optimus_core::state::{DeliveryResult, ReceiverChange, ReceiverProgress};
 use optimus_tests::harness::repo_root;
 use uuid::Uuid;
 
@@ -193,7 +195,28 @@ fn commands() -> Vec<(&'static str, Command)> {
         ),
         ("ack_endpoints", Command::AckEndpoints { router: "edge-1".into(), generation: 300 }),
         ("access", Command::Access(user)),
+        ("receiver", Command::Receiver(receiver())),
+        (
+            "receiver_progress",
+            Command::Receiver(ReceiverChange::Progress {
+                name: Name::new("ops").unwrap(),
+                revision: 7,
+                progress: ReceiverProgress { cursor: 9, is_synced: true },
+                result: Some(DeliveryResult::Dropped("too large".into())),
+            }),
+        ),
+        (
+            "webhook_dropped",
+            Command::Webhook(WebhookChange::Dropped {
+                name: Name::new("chat").unwrap(),
+                revision: 7,
+                cursor: (9, 1),
+                reason: "too large".into(),
+            }),
+        ),
         ("webhook", Command::Webhook(webhook())),
+        ("otlp", Command::Otlp(otlp())),
+        ("otlp_remove", Command::Otlp(optimus_core::state::OtlpChange::Remove)),
         (
             "webhook_told",
             Command::Webhook(WebhookChange::Told {
@@ -237,11 +260,40 @@ fn commands() -> Vec<(&'static str, Command)> {
         ("set_volume", Command::SetVolume { volume: Volume { key: volume_key(), node } }),
         ("remove_volume", Command::RemoveVolume { key: volume_key() }),
         ("move_volume", begin_volume_move(node)),
+        (
+            "council",
+            Command::Council(optimus_core::state::CouncilChange::Apply {
+                key: (optimus_common::api::council::CouncilSubject::Workload(key()), 3),
+                revision: 41,
+                by: optimus_core::state::Applicant::User { override_reason: Some("incident".into()) },
+                deployment: DeploymentId(uuid(7)),
+            }),
+        ),
+        ("set_alert_rule", set_alert_rule()),
+        ("silence_alerts", silence_alerts()),
+        ("alerts_evaluated", alerts_evaluated(node)),
         ("drain_with_volumes", Command::ChangeNode { node, change: NodeChange::DrainWithVolumes { deadline: None, keep_daemons: true } }),
         ("set_secret", Command::SetSecret { key: secret_key(), sealed: vec![3; 60], vault: vault() }),
         ("remove_secret", Command::RemoveSecret { key: secret_key() }),
         ("if", Command::If { row: ObjectRef::Workload(key()), stamp: Some(41), then: Box::new(Command::StopWorkload { key: key() }) }),
         ("flush_events", Command::FlushEvents { allocs: vec![AllocId(uuid(7))] }),
+        (
+            "autoscale",
+            Command::Autoscale(optimus_core::state::AutoscaleChange {
+                key: key(),
+                revision: 41,
+                replicas: 2,
+                step: optimus_core::state::AutoscaleStep::Scale {
+                    to: 4,
+                    cause: optimus_common::api::v1::ScaleCause::Load,
+                    load: Some(optimus_common::api::v1::ScaleLoad {
+                        metric: optimus_common::gauge::Gauge::CpuPercent,
+                        value: optimus_common::gauge::Finite::new(97.5),
+                        target: optimus_common::gauge::Finite::new(50.0),
+                    }),
+                },
+            }),
+        ),
         ("ack_events", Command::AckEvents { subscriber: "admin/ci-42".into(), seq: 300 }),
         ("enter_copy", Command::EnterCopy { alloc, by: "admin".into(), what: "ran `sh`".into() }),
         (
@@ -492,12 +544,79 @@ fn begin_volume_move(from: NodeId) -> Command {
     Command::MoveVolume { key: volume_key(), id, step: optimus_core::state::VolumeMoveStep::Begin(Box::new(row)) }
 }
 
+fn set_alert_rule() -> Command {
+    let spec = serde_json::json!({"metric": "latency_p95", "above": 500, "for": "5m", "severity": "critical", "next_step": "call"});
+    let (scope, spec) = (optimus_common::api::alerts::AlertScope::of_workload(&key()), serde_json::from_value(spec).unwrap());
+    Command::Alerts(optimus_core::state::AlertChange::SetRule { scope, name: Name::new("slow").unwrap(), spec })
+}
+
+fn silence_alerts() -> Command {
+    let silence = serde_json::json!({
+        "id": "0a1b", "rule": "node-down", "scope": {"nodes": true}, "node": "host-1", "comment": "new disk", "created_by": "user ana",
+        "created_at": Timestamp(1), "ends_at": Timestamp(9),
+    });
+    Command::Alerts(optimus_core::state::AlertChange::Silence(serde_json::from_value(silence).unwrap()))
+}
+
+fn alerts_evaluated(node: NodeId) -> Command {
+    use optimus_core::state::{AlertChange, AlertKey, AlertStep, AlertSubject};
+    let alert = serde_json::json!({
+        "id": "2c3d", "rule": "slow", "severity": "warning", "state": "firing", "subject": "shop/prod/web", "project": "shop",
+        "environment": "prod", "workload": "web", "node": "host-1", "group": "node/host-1", "summary": "slow", "next_step": "call",
+        "console_path": "/alerts?id=2c3d", "started_at": Timestamp(1), "fired_at": Timestamp(5),
+    });
+    let alert_key = |subject| AlertKey { subject, rule: Name::new("slow").unwrap() };
+    let steps = vec![
+        AlertStep::Set(alert_key(AlertSubject::Workload(key())), serde_json::from_value(alert).unwrap()),
+        AlertStep::End(alert_key(AlertSubject::Node(node))),
+        AlertStep::End(alert_key(AlertSubject::Cluster)),
+    ];
+    Command::Alerts(AlertChange::Evaluated { after: 3, steps })
+}
+
 fn volume_key() -> VolumeKey {
     VolumeKey { project: key().project, environment: key().environment, name: Name::new("data").unwrap() }
 }
 
 fn server() -> ServerFacts {
     ServerFacts { name: "host-1".into(), address: "10.0.0.1:7444".into(), api: "10.0.0.1:7443".into(), version: "0.1.0".into(), level: 2 }
+}
+
+fn receiver() -> ReceiverChange {
+    let settings = ReceiverSettings {
+        kind: ReceiverKind::Email,
+        route: ReceiverRoute { projects: vec![Name::new("shop").unwrap()], ..ReceiverRoute::default() },
+        group_wait: Some(Span::secs(10)),
+        from: Some("optimus@example.com".into()),
+        to: vec!["ops@example.com".into()],
+        interval: Some(Span::secs(60)),
+        console_url: Some("https://optimus.example.com".into()),
+    };
+    ReceiverChange::Set {
+        name: Name::new("ops").unwrap(),
+        sealed: Arc::new(SecretVersion { number: 1, sealed: vec![1, 2], created_at: Timestamp(5) }),
+        host: "mail.example.com".into(),
+        settings: Box::new(settings),
+        vault: WrappedDataKey { id: vec![3], key_sealed: vec![4], root_key: vec![] },
+    }
+}
+
+fn otlp() -> optimus_core::state::OtlpChange {
+    let export = optimus_common::api::otlp::OtlpExport {
+        url: "https://otlp.example.com".into(),
+        header_names: vec!["api-key".into()],
+        logs: true,
+        metrics: false,
+        delta: true,
+        only: vec!["shop/prod".parse().unwrap()],
+        changed_at: Timestamp(5),
+    };
+    let headers = Some(Arc::new(SecretVersion { number: 1, sealed: vec![1, 2], created_at: Timestamp(5) }));
+    optimus_core::state::OtlpChange::Set {
+        export,
+        headers,
+        vault: Some(WrappedDataKey { id: vec![3], key_sealed: vec![4], root_key: vec![] }),
+    }
 }
 
 fn webhook() -> WebhookChange {
@@ -511,6 +630,7 @@ fn webhook() -> WebhookChange {
         told: (0, 0),
         last_told_at: None,
         failing: None,
+        dropped: None,
     };
     WebhookChange::Set {
         name: Name::new("chat").unwrap(),
@@ -567,6 +687,7 @@ fn name_of(command: &Command) -> &'static str {
         Command::Resize { .. } => "resize",
         Command::Rewrap(_) => "rewrap",
         Command::CountTraffic { .. } => "count_traffic",
+        Command::Autoscale(_) => "autoscale",
         Command::AckEndpoints { .. } => "ack_endpoints",
         Command::DeployIf { .. } => "deploy_if",
         Command::StartRun(_) => "start_run",
@@ -586,10 +707,14 @@ fn name_of(command: &Command) -> &'static str {
         Command::SetVolume { .. } => "set_volume",
         Command::RemoveVolume { .. } => "remove_volume",
         Command::MoveVolume { .. } => "move_volume",
+        Command::Council(_) => "council",
         Command::SetSecret { .. } => "set_secret",
         Command::RemoveSecret { .. } => "remove_secret",
         Command::AckEvents { .. } => "ack_events",
         Command::FlushEvents { .. } => "flush_events",
+        Command::Alerts(optimus_core::state::AlertChange::SetRule { .. }) => "set_alert_rule",
+        Command::Alerts(optimus_core::state::AlertChange::Silence(_)) => "silence_alerts",
+        Command::Alerts(_) => "alerts_evaluated",
         Command::EnterCopy { .. } => "enter_copy",
         Command::Artifact(ArtifactChange::Held { .. }) => "artifact_held",
         Command::Artifact(ArtifactChange::Lost { .. }) => "artifact_lost",
@@ -619,7 +744,11 @@ fn name_of(command: &Command) -> &'static str {
             BuildStep::Cancel { .. } => "build_cancel",
         },
         Command::Webhook(WebhookChange::Told { .. }) => "webhook_told",
+        Command::Webhook(WebhookChange::Dropped { .. }) => "webhook_dropped",
+        Command::Receiver(ReceiverChange::Progress { .. }) => "receiver_progress",
+        Command::Receiver(_) => "receiver",
         Command::Webhook(_) => "webhook",
+        Command::Otlp(_) => "otlp",
     }
 }
 
@@ -672,6 +801,9 @@ fn messages() -> Vec<(&'static str, Message)> {
         ),
         ("volume_erased", VolumeDeleteResponse { error: Some("another run has it".into()) }.into()),
         ("services", ServiceList { services: Blob::encode(&7) }.into()),
+        ("otlp_settings", OtlpSettingsFrame { index: 300, settings: Some(Blob::encode(&7)) }.into()),
+        ("otlp_status_request", OtlpStatusRequest {}.into()),
+        ("otlp_status_response", OtlpStatusResponse { progress: Blob::encode(&7) }.into()),
         ("lease_ask", LeaseRequest { at: 70_000 }.into()),
         ("lease_grant", LeaseGrant { at: 70_000 }.into()),
         ("log_search", {

@@ -250,7 +250,7 @@ fn read_line(file: &mut BufReader<SegmentSource>, partial: &mut Vec<u8>) -> io::
 
 /// Parses a line in the runner's format. A malformed line (a torn write, a foreign file) is returned verbatim with time
 /// zero, and an empty one is dropped.
-fn parse(line: &[u8]) -> Option<LogLine> {
+pub(crate) fn parse(line: &[u8]) -> Option<LogLine> {
     if line.is_empty() {
         return None;
     }

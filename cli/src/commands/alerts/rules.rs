@@ -159,8 +159,10 @@ async fn set(session: &Session, args: &SetArgs) -> Result<(), Failure> {
 /// Replaces the settings of a rule that the flags give.
 fn with_flags(current: AlertRuleSpec, args: &SetArgs) -> AlertRuleSpec {
     // A threshold means nothing for another metric.
-    let keeps_threshold =
-        args.above.is_none() && args.below.is_none() && args.condition.is_none() && (args.metric.is_none() || args.metric == current.metric);
+    let keeps_threshold = args.above.is_none()
+        && args.below.is_none()
+        && args.condition.is_none()
+        && (args.metric.is_none() || args.metric == current.metric);
     AlertRuleSpec {
         metric: args.metric.or(current.metric).filter(|_| args.condition.is_none()),
         above: if keeps_threshold { current.above } else { args.above },

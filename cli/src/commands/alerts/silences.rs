@@ -48,7 +48,9 @@ pub async fn create(session: &Session, args: &SilenceArgs) -> Result<(), Failure
         None => (args.rule.clone(), args.scope.resolve(session).await?, args.node.clone()),
     };
     if rule.is_none() && scope.is_none() && node.is_none() && !args.all {
-        return Err(Failure::usage("nothing to silence").hint("give an alert's ID, or one of --rule, --node, --project, --workload and --all"));
+        return Err(
+            Failure::usage("nothing to silence").hint("give an alert's ID, or one of --rule, --node, --project, --workload and --all")
+        );
     }
     let request = SilenceRequest { rule, scope, node, duration: args.duration, comment: args.comment.clone().unwrap_or_default() };
     let silence = session.client.post::<Silence>("/v1/silences", &request, "cannot silence the alerts").await?.value;

@@ -158,7 +158,9 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
         Some(Run) => run_round(session).await,
         Some(Size { workload, .. }) => outlook::size(session, workload).await,
         Some(Forecast { workload, .. }) => outlook::forecast(session, workload.as_deref()).await,
-        Some(Policy { modes, watch, .. }) => policy(session, HealingPolicyRequest { modes: modes.iter().copied().collect(), watch: *watch }).await,
+        Some(Policy { modes, watch, .. }) => {
+            policy(session, HealingPolicyRequest { modes: modes.iter().copied().collect(), watch: *watch }).await
+        }
         Some(Status) => status(session).await,
         Some(Pause) => set_paused(session, "pause", "paused all automatic actions\n  hint: optimus council resume").await,
         Some(Resume) => set_paused(session, "resume", "resumed automatic actions").await,
@@ -178,7 +180,9 @@ async fn run_round(session: &Session) -> Result<(), Failure> {
 async fn policy(session: &Session, change: HealingPolicyRequest) -> Result<(), Failure> {
     let scope = session.scope.or(&session.defaults);
     let Some((project, environment)) = scope.project.zip(scope.environment) else {
-        return Err(Failure::usage("cannot determine the environment").hint("pass --project and --env, or run this in the project's directory"));
+        return Err(
+            Failure::usage("cannot determine the environment").hint("pass --project and --env, or run this in the project's directory")
+        );
     };
     let path = format!("/v1/projects/{project}/envs/{environment}/healing");
     let policy = if change == HealingPolicyRequest::default() {

@@ -61,7 +61,10 @@ pub async fn show(session: &Session, id: u64) -> Result<(), Failure> {
     terminal.paragraph(&escape_control(&format!("{}: {summary}", item.subject)))?;
     let applied = item.applied.as_ref();
     let fields: [(&str, Vec<String>); 13] = [
-        ("status", vec![item.snoozed_until.map_or_else(|| item.status.to_string(), |until| format!("snoozed until {}", local_time(until)))]),
+        (
+            "status",
+            vec![item.snoozed_until.map_or_else(|| item.status.to_string(), |until| format!("snoozed until {}", local_time(until)))],
+        ),
         ("reason", Vec::from_iter(item.dismiss_reason.clone())),
         ("verdict", vec![format!("{verdict}; proposed by {mind} at {}", local_time(item.deliberated_at))]),
         ("evidence", evidence.iter().map(|text| with_local_times(text)).collect()),
@@ -91,7 +94,8 @@ pub async fn show(session: &Session, id: u64) -> Result<(), Failure> {
 
 fn print_votes(terminal: Terminal, deliberation: &Deliberation) -> std::io::Result<()> {
     let votes = deliberation.votes.iter();
-    let rows = votes.map(|vote| vec![vote.mind.to_string(), vote.stance.to_string(), format_weight(vote.weight), escape_control(&vote.reason)]);
+    let rows =
+        votes.map(|vote| vec![vote.mind.to_string(), vote.stance.to_string(), format_weight(vote.weight), escape_control(&vote.reason)]);
     terminal.table(&["MIND", "VOTE", "WEIGHT", "REASON"], rows.collect())
 }
 
@@ -102,7 +106,8 @@ pub async fn apply(session: &Session, id: u64, override_reason: Option<String>, 
     }
     let path = format!("/v1/recommendations/{id}:{}", if override_reason.is_some() { "override" } else { "apply" });
     let request = RecommendationRequest { revision: Some(seen.revision), reason: override_reason };
-    let response = session.client.post::<ApplyRecommendationResponse>(&path, &request, &format!("cannot apply recommendation {id}")).await?;
+    let response =
+        session.client.post::<ApplyRecommendationResponse>(&path, &request, &format!("cannot apply recommendation {id}")).await?;
     if terminal.json {
         terminal.json_document(&response.value)?;
     }

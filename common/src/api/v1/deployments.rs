@@ -249,6 +249,9 @@ pub struct PlannedWorkload {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub revision: Option<u64>,
     pub strategy: String,
+    /// The range of an autoscaled service, such as `2..10`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replica_range: Option<String>,
     pub changes: Vec<SpecChange>,
     /// The number of replicas that would be placed. `stopped` and `in_place` count those that would be stopped or
     /// updated in place.

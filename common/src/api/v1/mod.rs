@@ -6,6 +6,7 @@
 mod allocations;
 mod artifacts;
 mod attach;
+mod autoscaling;
 mod backups;
 mod builds;
 mod cluster;
@@ -32,6 +33,7 @@ mod workloads;
 pub use allocations::*;
 pub use artifacts::*;
 pub use attach::*;
+pub use autoscaling::*;
 pub use backups::*;
 pub use builds::*;
 pub use cluster::*;

@@ -16,7 +16,8 @@ pub fn report(all: &[&Labelled]) {
         windows += labels.len();
         // Alarms that are less than an hour apart count as one.
         let episodes = alarms.chunk_by(|a, b| b.abs_diff(*a) < HOUR);
-        false_alarms += episodes.filter(|episode| !episode.iter().any(|at| labels.iter().any(|(start, end)| (start..=end).contains(&at)))).count();
+        false_alarms +=
+            episodes.filter(|episode| !episode.iter().any(|at| labels.iter().any(|(start, end)| (start..=end).contains(&at)))).count();
         days += samples.last().map_or(0.0, |last| (last.at - samples[0].at) as f64 / DAY as f64);
     }
     println!("  anomalies             {hits} of {windows} found, {false_alarms} false alarms in {days:.0} days");

@@ -34,7 +34,8 @@ fn replay(jobs: &[&Job], policy: fn(&[Hour]) -> f64) -> (f64, u32, u32) {
     for job in jobs {
         let mut past: Vec<Hour> = Vec::new();
         for (values, at) in job.memory.chunks((HOUR / JOB_STEP) as usize).zip((0..).map(|n| n * HOUR)) {
-            let sample = Sample { at, mean: values.iter().sum::<f64>() / values.len() as f64, peak: values.iter().copied().fold(0.0, f64::max) };
+            let sample =
+                Sample { at, mean: values.iter().sum::<f64>() / values.len() as f64, peak: values.iter().copied().fold(0.0, f64::max) };
             let limit = (at >= DAY).then(|| policy(&past));
             let crossed = limit.filter(|limit| sample.peak > *limit);
             slack += limit.map_or(0.0, |limit| (1.0 - sample.mean / limit).max(0.0));

@@ -31,7 +31,7 @@ use crate::routes::{find, table};
 /// Name of the security scheme.
 const BEARER: &str = "bearer";
 /// Objects that have no revision, and therefore support neither preconditions nor merge patches.
-const UNVERSIONED_PATHS: [&str; 2] = ["/v1/ingress", "/v1/certificates/{name}"];
+const UNVERSIONED_PATHS: [&str; 3] = ["/v1/alert-rules/{rule}", "/v1/ingress", "/v1/certificates/{name}"];
 
 /// Builds the OpenAPI document for an API version.
 pub fn document(version: u8) -> OpenApi {
@@ -59,8 +59,20 @@ pub fn document(version: u8) -> OpenApi {
         ))
         .license(None)
         .build();
-    let tags = ["server", "workloads", "allocations", "deployments", "nodes", "placement", "environments", "ingress", "cluster", "events"]
-        .map(Tag::new);
+    let tags = [
+        "server",
+        "workloads",
+        "allocations",
+        "deployments",
+        "nodes",
+        "placement",
+        "environments",
+        "ingress",
+        "council",
+        "cluster",
+        "events",
+    ]
+    .map(Tag::new);
     OpenApiBuilder::new().info(info).paths(paths).components(Some(components)).tags(Some(tags)).build()
 }
 
@@ -195,7 +207,7 @@ const LONG_POLL_PARAMETERS: [(&str, &str); 2] = [
 ];
 
 /// Routes that produce a new result on every call, so an idempotency key has no effect.
-const NON_IDEMPOTENT_PATHS: [&str; 10] = [
+const NON_IDEMPOTENT_PATHS: [&str; 11] = [
     "/v1/join-tokens",
     join_secret::PATH,
     "/v1/login-codes",
@@ -204,6 +216,7 @@ const NON_IDEMPOTENT_PATHS: [&str; 10] = [
     "/v1/identity-providers/{provider}:begin",
     "/v1/stream-tickets",
     "/v1/webhooks/{webhook}:test",
+    "/v1/notification-receivers/{receiver}:test",
     "/v1/cluster/snapshot",
     "/v1/plan",
 ];

@@ -129,7 +129,9 @@ pub(crate) async fn get_cluster_outlook(ctx: Ctx) -> Result<Response, ApiError> 
     let _turn = if node.is_none() { Some(LARGE_READ.lock().await) } else { None };
     let forecasts = read_sources(state.clone(), &ctx.shared.deps.telemetry, now, move |sources| match node {
         Some(node) => Vec::from_iter(outlook::disk(sources, node)),
-        None => outlook::node_loss(sources).into_iter().chain(sources.state.nodes.keys().filter_map(|id| outlook::disk(sources, *id))).collect(),
+        None => {
+            outlook::node_loss(sources).into_iter().chain(sources.state.nodes.keys().filter_map(|id| outlook::disk(sources, *id))).collect()
+        }
     })
     .await;
     ctx.json(state.index, &Outlook { forecasts, ..Outlook::default() })

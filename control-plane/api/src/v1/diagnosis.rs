@@ -13,9 +13,9 @@ use optimus_core::state::State;
 
 use super::{ReadQuery, reads, workloads};
 use crate::auth::Permission;
+use crate::listing::paging::run_blocking;
 use crate::problem::ApiError;
 use crate::request::context::Ctx;
-use crate::listing::paging::run_blocking;
 
 /// Maximum number of workloads diagnosed in one request.
 const DIAGNOSED_MAX: usize = 20;

@@ -166,7 +166,10 @@ fn workload_diff(state: &State, from: &EnvironmentKey, to: &EnvironmentKey, name
         secrets: release.secrets.clone(),
     };
     // The replica count may have been scaled since the release.
-    let spec = |(row, release): (&Arc<Workload>, &Arc<Release>)| WorkloadSpec { copies: Some(row.copies), ..(*release.spec).clone() };
+    let spec = |(row, release): (&Arc<Workload>, &Arc<Release>)| WorkloadSpec {
+        copies: row.autoscaling.is_none().then_some(row.copies),
+        ..(*release.spec).clone()
+    };
     let (from, to) = (current_release(state, from, name), current_release(state, to, name));
     let (changes, same_source) = match (from, to) {
         (Some(a), Some(b)) => (differences(&spec(a), &spec(b)), a.1.source.is_some() && a.1.source == b.1.source),

@@ -25,7 +25,8 @@ fn to_api(name: &Name, row: &Row) -> Receiver {
 }
 
 fn find(state: &State, name: &Name) -> Result<Arc<Row>, ApiError> {
-    let missing = || ApiError::not_found(format!("notification receiver {name} not found")).hint("`optimus notifications` lists the receivers");
+    let missing =
+        || ApiError::not_found(format!("notification receiver {name} not found")).hint("`optimus notifications` lists the receivers");
     state.receivers.get(name).cloned().ok_or_else(missing)
 }
 
@@ -69,7 +70,8 @@ pub(crate) async fn set_receiver(mut ctx: Ctx) -> Result<Response, ApiError> {
         .map_err(|error| ApiError::bad_request(error.to_string()))?;
     let (sealed, vault) = ctx.shared.deps.secrets.seal(&state, &Row::secret_key(&name), &text).map_err(ApiError::internal)?;
     let sealed = Arc::new(SecretVersion { number: 1, sealed, created_at: ctx.store().env.clock.now() });
-    let change = ReceiverChange::Set { name: name.clone(), sealed, host: webhooks::host(&url), settings: Box::new(request.settings), vault };
+    let change =
+        ReceiverChange::Set { name: name.clone(), sealed, host: webhooks::host(&url), settings: Box::new(request.settings), vault };
     let committed = commit_change(&ctx, &bytes, change).await?;
     committed.respond_with_object(&ctx, &to_api(&name, &*find(&committed.state, &name)?))
 }

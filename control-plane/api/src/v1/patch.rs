@@ -122,10 +122,15 @@ fn current_settings(ctx: &Ctx, state: &State, row: &ObjectRef) -> Result<Value, 
         }
         ObjectRef::Role(name) => Some(to_json_value(&RoleRequest { permissions: access::find_role(state, name)?.permissions })),
         ObjectRef::IdentityProvider(name) => state.access.providers.get(name).map(|row| to_json_value(&provider_request(row))),
+        ObjectRef::Receiver(name) => state.receivers.get(name).map(|row| {
+            let request = optimus_control_plane::leader::notifications::send::to_request(&ctx.shared.deps.webhooks, state, name, row);
+            to_json_value(&request.map_err(ApiError::conflict)?)
+        }),
         ObjectRef::Webhook(name) => match state.webhooks.get(name) {
             Some(hook) => Some(to_json_value(&ctx.shared.deps.webhooks.to_request(state, name, hook).map_err(ApiError::conflict)?)),
             None => None,
         },
+        ObjectRef::Otlp => state.otlp.as_ref().map(|row| to_json_value(&super::otlp::to_request(row))),
         ObjectRef::Rebalancing => Some(to_json_value(&view::rebalance_settings(state))),
         ObjectRef::IdentityIssuer => Some(to_json_value(&IdentityIssuerRequest { issuer: state.access.issuer.clone() })),
         // These consist of a single value that is never disclosed.

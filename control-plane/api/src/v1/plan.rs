@@ -160,6 +160,10 @@ fn to_api(state: &State, planned: &WorkloadDryRun, specs: &BTreeMap<Name, Worklo
         release: *release,
         revision: existing.map(|w| w.revision),
         strategy: strategy.into(),
+        replica_range: specs
+            .get(&key.workload)
+            .and_then(|spec| spec.autoscale.as_ref())
+            .map(|policy| format!("{}..{}", policy.min, policy.max)),
         changes,
         placed: count(|change| matches!(change, PlannedChangeKind::Place)),
         stopped: count(|change| matches!(change, PlannedChangeKind::Stop(_))),

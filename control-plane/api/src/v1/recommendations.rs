@@ -47,7 +47,8 @@ pub(super) fn is_visible(ctx: &Ctx, subject: &CouncilSubject) -> bool {
 fn find(ctx: &Ctx, state: &State) -> Result<(RecommendationKey, Arc<RecommendationRow>), ApiError> {
     let id: u64 = ctx.param("recommendation")?.parse().map_err(|_| ApiError::bad_request("recommendation: expected a number"))?;
     let found = state.council.recommendations.iter().find(|(key, _)| key.1 == id && is_visible(ctx, &key.0));
-    let missing = || ApiError::not_found(format!("recommendation {id} not found")).hint("`optimus council ls --all` lists the recommendations");
+    let missing =
+        || ApiError::not_found(format!("recommendation {id} not found")).hint("`optimus council ls --all` lists the recommendations");
     found.map(|(key, row)| (key.clone(), row.clone())).ok_or_else(missing)
 }
 
@@ -72,16 +73,20 @@ pub(crate) async fn list_recommendations(ctx: Ctx) -> Result<Response, ApiError>
     let node = node.as_ref().map(|node| find_node(&state, node).map(|row| CouncilSubject::Node(row.id))).transpose()?;
     let is_selected = |subject: &CouncilSubject| {
         let names = subject.workload().map_or([None; 3], |key| [Some(&key.project), Some(&key.environment), Some(&key.workload)]);
-        let has_names = [project, environment, workload].into_iter().zip(names).all(|(wanted, name)| wanted.is_none() || wanted.as_ref() == name);
+        let has_names =
+            [project, environment, workload].into_iter().zip(names).all(|(wanted, name)| wanted.is_none() || wanted.as_ref() == name);
         has_names && node.as_ref().is_none_or(|node| node == subject) && is_visible(&ctx, subject)
     };
     let is_listed = |row: &RecommendationRow| *all == Some(true) || (row.is_live() && row.status != Dismissed && !row.is_snoozed(now));
     let rows = state.council.recommendations.iter().filter(|(key, row)| after.is_none_or(|after| key.1 < after) && is_listed(row));
     let mut rows: Vec<_> = rows.filter(|(key, _)| is_selected(&key.0)).collect();
     rows.sort_by_key(|(key, _)| Reverse(key.1));
-    ctx.page(&request.list(state.index, rows.into_iter(), |(key, _)| key.1.to_string(), |(key, row)| {
-        Some(view::recommendation(&state, key, row, now))
-    })?)
+    ctx.page(&request.list(
+        state.index,
+        rows.into_iter(),
+        |(key, _)| key.1.to_string(),
+        |(key, row)| Some(view::recommendation(&state, key, row, now)),
+    )?)
 }
 
 /// Get a recommendation with its evidence, votes and outcome.
@@ -158,7 +163,11 @@ async fn read_request(ctx: &mut Ctx) -> Result<(Vec<u8>, RecommendationRequest),
     let body = ctx.take_body();
     let bytes = json::body_bytes(&ctx.parts.headers, body, true).await?;
     let request: RecommendationRequest = if bytes.is_empty() { RecommendationRequest::default() } else { json::parse(&bytes)? };
-    if request.reason.as_ref().is_some_and(|reason| reason.trim().is_empty() || reason.len() > REASON_MAX || reason.contains(char::is_control)) {
+    if request
+        .reason
+        .as_ref()
+        .is_some_and(|reason| reason.trim().is_empty() || reason.len() > REASON_MAX || reason.contains(char::is_control))
+    {
         return Err(ApiError::bad_request(format!("`reason` must be a single line of 1 to {REASON_MAX} bytes")));
     }
     Ok((bytes, request))

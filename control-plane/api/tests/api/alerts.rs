@@ -35,9 +35,12 @@ async fn bad_rules_and_silences_are_refused_with_a_reason() {
         let response = server.put(&format!("/v1/alert-rules/bad{query}"), &body).await;
         assert!(response.status == status && response.json().to_string().contains(expected), "{query} {body}: {}", response.json());
     }
-    for (body, status) in
-        [(json!({"for": "0s"}), 400), (json!({"for": "1000h"}), 400), (json!({"for": "1h", "comment": "a\nb"}), 400), (json!({"for": "1h", "node": "gone"}), 404)]
-    {
+    for (body, status) in [
+        (json!({"for": "0s"}), 400),
+        (json!({"for": "1000h"}), 400),
+        (json!({"for": "1h", "comment": "a\nb"}), 400),
+        (json!({"for": "1h", "node": "gone"}), 404),
+    ] {
         assert_eq!(server.post("/v1/silences", &body).await.status, status, "{body}");
     }
     let default = TestResponse::read(server.request("DELETE", "/v1/alert-rules/crash-loop").send().await.unwrap()).await;
@@ -53,7 +56,8 @@ async fn alerts_rules_and_silences_stay_within_their_project() {
     let (ana, eve) = (developer(&server, "ana", "shop").await, developer(&server, "eve", "blog").await);
 
     let rule = json!({"metric": "ready_replicas", "below": 1, "severity": "critical", "next_step": "read the runbook"});
-    let put = async |key: &str, query: &str| send_as(&server, key, "PUT", &format!("/v1/alert-rules/few{query}"), rule.clone()).await.status;
+    let put =
+        async |key: &str, query: &str| send_as(&server, key, "PUT", &format!("/v1/alert-rules/few{query}"), rule.clone()).await.status;
     assert_eq!(put(&eve, "?project=shop").await, 404);
     assert_eq!(put(&ana, "").await, 403);
     assert_eq!(put(&ana, "?nodes=true").await, 403);

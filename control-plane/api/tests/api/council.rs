@@ -108,7 +108,10 @@ async fn recommendations_follow_the_callers_permissions() {
         assert_eq!(server.request_as(&outsider, method, &format!("{path}{suffix}")).await.status, 404, "{suffix}");
         assert_eq!(server.request_as(&viewer, method, &format!("{path}{suffix}")).await.status, if method == "GET" { 200 } else { 403 });
     }
-    assert_eq!(server.request_as(&developer, "POST", &format!("{path}:apply")).await.json()["recommendation"]["applied"]["by"], "user dana");
+    assert_eq!(
+        server.request_as(&developer, "POST", &format!("{path}:apply")).await.json()["recommendation"]["applied"]["by"],
+        "user dana"
+    );
 }
 
 #[tokio::test]
@@ -127,7 +130,9 @@ async fn veto_needs_a_recorded_override_by_an_approver() {
     assert_eq!(TestResponse::read(as_developer.send().await.unwrap()).await.status, 403);
     assert_eq!(server.post(&path, &json!({})).await.status, 400);
     assert_eq!(server.post(&path, &body).await.json()["recommendation"]["applied"]["override_reason"], body["reason"]);
-    assert!(server.store.state().audit.rows.values().any(|row| row.entry.actor.verb == "override_recommendation" && row.entry.change.is_some()));
+    assert!(
+        server.store.state().audit.rows.values().any(|row| row.entry.actor.verb == "override_recommendation" && row.entry.change.is_some())
+    );
 }
 
 #[tokio::test]
@@ -137,9 +142,11 @@ async fn advice_hides_the_secret_and_can_be_set_aside() {
     let replay = server.get(&format!("{FIRST}/replay")).await.json().to_string();
     assert!(replay.contains("DB_PASSWORD") && !replay.contains("correct horse"), "{replay}");
     assert_eq!(server.post(&format!("{FIRST}:apply"), &json!({})).await.status, 409);
-    for (verb, body, status) in
-        [("snooze", json!({"duration": "1h"}), "snoozed"), ("dismiss", json!({}), "dismissed"), ("snooze", json!({"duration": "0s"}), "open")]
-    {
+    for (verb, body, status) in [
+        ("snooze", json!({"duration": "1h"}), "snoozed"),
+        ("dismiss", json!({}), "dismissed"),
+        ("snooze", json!({"duration": "0s"}), "open"),
+    ] {
         assert_eq!(server.post(&format!("{FIRST}:{verb}"), &body).await.json()["status"], status);
         assert_eq!(run(&server).await, 0);
         assert_eq!(topics(&server, server.token.expose(), "").await.len(), usize::from(status == "open"));

@@ -21,7 +21,8 @@ async fn history_covers_thirty_days_with_gaps_as_nulls() {
         server.telemetry.record(Observation { at: now - Span::secs(days_ago * 86_400), nodes, workloads, ..Observation::default() });
     }
     for path in [WEB, NODE_HISTORY] {
-        let history: GaugeHistory = serde_json::from_value(server.get(&format!("{path}?from=30d&metrics=memory,cpu")).await.json()).unwrap();
+        let history: GaugeHistory =
+            serde_json::from_value(server.get(&format!("{path}?from=30d&metrics=memory,cpu")).await.json()).unwrap();
         let [memory, cpu] = &history.series[..] else { panic!("expected two series") };
         assert_eq!((history.step, cpu.mean.len(), history.to.since(history.from)), (Span::secs(3600), 721, Span::secs(721 * 3600)));
         assert_eq!((memory.metric, memory.mean.iter().flatten().count()), (Gauge::Memory, 0));

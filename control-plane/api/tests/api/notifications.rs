@@ -101,8 +101,10 @@ async fn failing_receiver_delays_no_other_and_a_new_leader_retries_it() {
     *failing.response_status.lock().unwrap() = 404;
     let first_leader = start_task(&server);
     fire(&server, "web");
-    wait_until(&server, "the failure", async || status(&server, "failing").await["failure_reason"] == "the endpoint returned 404 Not Found")
-        .await;
+    wait_until(&server, "the failure", async || {
+        status(&server, "failing").await["failure_reason"] == "the endpoint returned 404 Not Found"
+    })
+    .await;
     wait_until(&server, "the healthy receiver", async || status(&server, "healthy").await.get("last_delivered_at").is_some()).await;
     first_leader.abort();
     assert!(first_leader.await.unwrap_err().is_cancelled());

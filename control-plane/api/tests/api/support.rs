@@ -23,11 +23,11 @@ use optimus_common::secret::SecretValue;
 use optimus_common::spec::WorkloadSpec;
 use optimus_common::usage::HistoryRequest;
 use optimus_common::{AllocId, Bytes, ClusterId, Millicores, Name, NodeId, Span, Timestamp, TokenId, WorkloadKey};
+use optimus_control_plane::agent_calls::ScrapeCall;
 use optimus_control_plane::agent_calls::{
     AgentCallError, AgentCalls, AttachCall, BackupCall, BuildCall, FetchCall, HistoryCall, LogCall, NoAgents, RequestCountersCall,
     UsagesCall,
 };
-use optimus_control_plane::agent_calls::ScrapeCall;
 use optimus_control_plane::artifacts::{ArtifactFiles, Artifacts};
 use optimus_control_plane::breakers::Breakers;
 use optimus_control_plane::cluster::admin::{self, AdminError, ClusterAdmin, ClusterReport, MemberReport};
@@ -39,7 +39,9 @@ use optimus_control_plane::leader::webhooks::WebhookSender;
 use optimus_control_plane::store::{Consensus, ConsensusStatus, ProposeError, Store};
 use optimus_control_plane::telemetry::metrics::Metrics;
 use optimus_control_plane::telemetry::requests::RequestHistory;
-use optimus_control_plane::telemetry::{Telemetry, cluster_usage::ClusterUsageHistory, usage::NodeUsage, workload_usage::WorkloadUsageHistory};
+use optimus_control_plane::telemetry::{
+    Telemetry, cluster_usage::ClusterUsageHistory, usage::NodeUsage, workload_usage::WorkloadUsageHistory,
+};
 use optimus_core::state::access::SigningKey;
 use optimus_core::state::command::{Placement, Plan};
 use optimus_core::state::{ApplyResult, Command, LEVEL, Proposal, Rewrap, SecretKey, SecretVersion, ServerFacts, State, WrappedDataKey};
@@ -198,6 +200,9 @@ pub fn chunk(lines: &[(u64, &str)]) -> LogChunk {
 }
 
 impl AgentCalls for FakeAgents {
+    fn otlp_progress(&self, _node: NodeId) -> optimus_control_plane::agent_calls::OtlpCall<'_> {
+        Box::pin(async { Err(AgentCallError::NotConnected) })
+    }
     fn backup(&self, _node: NodeId, _request: BackupRequest) -> BackupCall<'_> {
         let (sender, receiver) = mpsc::channel(16);
         sender.try_send(BackupEvent::Piece(b"the beginning".to_vec())).unwrap();

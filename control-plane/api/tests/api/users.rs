@@ -141,7 +141,8 @@ async fn lists_show_only_visible_rows() {
         if route.path.contains('{') || route.path == "/v1/stream" {
             continue;
         }
-        let as_eve = server.request_as(&eve, "GET", route.path).await;
+        let path = if route.path == "/federate" { "/federate?match[]=%7Bnode!%3D%22%22%7D" } else { route.path };
+        let as_eve = server.request_as(&eve, "GET", path).await;
         let text = String::from_utf8_lossy(&as_eve.bytes).to_lowercase();
         assert!(as_eve.status == 200 && !text.contains("secretive") && !text.contains("shop"), "{}: {text}", route.path);
         let as_ana = server.request_as(&ana, "GET", route.path).await;

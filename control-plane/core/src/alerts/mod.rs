@@ -144,7 +144,9 @@ impl Pass<'_> {
             (Reading::Clear, Some(Firing | NoData)) if lasted >= spec.duration.min(RESOLVE_AFTER_MAX) => {
                 return self.steps.push(AlertStep::End(key));
             }
-            (Reading::Missing { finding, .. }, None | Some(Firing | NoData)) if lasted >= NO_DATA_AFTER && !self.waits_for_node(&finding) => {
+            (Reading::Missing { finding, .. }, None | Some(Firing | NoData))
+                if lasted >= NO_DATA_AFTER && !self.waits_for_node(&finding) =>
+            {
                 (NoData, Some(finding))
             }
             (Reading::Borderline, Some(state)) => (state, None),

@@ -22,7 +22,10 @@ pub(super) enum Reading<'a> {
     Borderline,
     Clear,
     /// The metric is not reported. If `is_explained`, the subject is down, which another rule reports.
-    Missing { finding: Finding<'a>, is_explained: bool },
+    Missing {
+        finding: Finding<'a>,
+        is_explained: bool,
+    },
     /// This server has no observation yet, so nothing may change.
     Unknown,
     /// The rule does not apply to the subject now. Its alert resolves immediately.

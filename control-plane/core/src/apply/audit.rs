@@ -63,12 +63,17 @@ enum AuditTarget {
     Volume(VolumeKey),
     Rebalance,
     Webhook(Name),
+    Receiver(Name),
     JoinToken(TokenId),
     Server(u64),
     /// An environment's backup key, or the recovery key for all environments.
     BackupKey(Option<SecretScope>),
+    Otlp,
     IngressSettings,
     Certificate(Name),
+    HealingPolicy(EnvironmentKey),
+    AlertRule(optimus_common::api::alerts::AlertScope, Name),
+    Silence(String),
 }
 
 /// Maximum number of workloads listed in an entry.
@@ -114,8 +119,21 @@ fn audit_target(command: &Command) -> Option<AuditTarget> {
         Command::SetVolume { volume } => AuditTarget::Volume(volume.key.clone()),
         Command::RemoveVolume { key } => AuditTarget::Volume(key.clone()),
         Command::SetRebalance { .. } => AuditTarget::Rebalance,
+        Command::Council(CouncilChange::Apply { key, .. } | CouncilChange::Conclude { key, .. }) => {
+            AuditTarget::Workloads(vec![key.0.workload()?.clone()])
+        }
+        Command::Council(CouncilChange::SetPolicy { environment, .. }) => AuditTarget::HealingPolicy(environment.clone()),
+        Command::Alerts(AlertChange::SetRule { scope, name, .. } | AlertChange::RemoveRule { scope, name }) => {
+            AuditTarget::AlertRule(scope.clone(), name.clone())
+        }
+        Command::Alerts(AlertChange::Silence(silence)) => AuditTarget::Silence(silence.id.clone()),
+        Command::Alerts(AlertChange::Unsilence { id }) => AuditTarget::Silence(id.clone()),
+        Command::Receiver(crate::state::ReceiverChange::Set { name, .. } | crate::state::ReceiverChange::Remove { name }) => {
+            AuditTarget::Receiver(name.clone())
+        }
         Command::Webhook(WebhookChange::Set { name, .. } | WebhookChange::Remove { name }) => AuditTarget::Webhook(name.clone()),
         Command::CreateToken { id, .. } | Command::RevokeToken { id } => AuditTarget::JoinToken(*id),
+        Command::Otlp(_) => AuditTarget::Otlp,
         Command::RemoveServer { id } => AuditTarget::Server(*id),
         Command::SetBackupKey { environment, .. } => AuditTarget::BackupKey(environment.clone()),
         Command::Ingress(IngressChange::SetSettings(_)) => AuditTarget::IngressSettings,
@@ -180,6 +198,7 @@ impl AuditTarget {
                 AuditSnapshot::Session { user: row.user.clone(), address: row.address.clone() }
             }
             AuditTarget::Provider(name) => provider_snapshot(access.providers.get(name)?),
+            AuditTarget::HealingPolicy(key) => AuditSnapshot::HealingPolicy(state.council.policy(key)),
             AuditTarget::Issuer => AuditSnapshot::Issuer(access.issuer.clone()?),
             AuditTarget::Environment(key) => AuditSnapshot::Environment(Box::new(truncated_rules(&state.environments.get(key)?.rules))),
             AuditTarget::Pool(name) => AuditSnapshot::Pool(state.pools.get(name)?.layout),
@@ -191,7 +210,19 @@ impl AuditTarget {
                 let row = state.rebalance.unwrap_or_default();
                 AuditSnapshot::Rebalance { automatic: row.automatic, moves: row.moves, every: row.every }
             }
+            AuditTarget::Receiver(name) => {
+                let row = state.receivers.get(name)?;
+                AuditSnapshot::Receiver {
+                    host: row.host.clone(),
+                    settings: Box::new(row.settings.clone()),
+                    url_set_at: row.sealed.created_at,
+                }
+            }
             AuditTarget::Webhook(name) => webhook_snapshot(state.webhooks.get(name)?),
+            AuditTarget::AlertRule(scope, name) => {
+                AuditSnapshot::AlertRule(Box::new((scope.clone(), (**state.alerts.rules.get(scope)?.get(name)?).clone())))
+            }
+            AuditTarget::Silence(id) => AuditSnapshot::Silence(Box::new((**state.alerts.silences.get(id)?).clone())),
             AuditTarget::JoinToken(id) => {
                 let row = state.tokens.get(id)?;
                 AuditSnapshot::JoinToken { role: row.role, uses_left: row.uses_left, expires_at: row.expires_at }
@@ -202,6 +233,11 @@ impl AuditTarget {
             }
             AuditTarget::BackupKey(None) => AuditSnapshot::BackupKey(state.recovery_key.as_ref()?.created_at),
             AuditTarget::BackupKey(Some(at)) => AuditSnapshot::BackupKey(state.backup_keys.get(at)?.created_at),
+            AuditTarget::Otlp => {
+                let row = state.otlp.as_ref()?;
+                let headers_set_at = row.headers.as_ref().map(|headers| headers.created_at);
+                AuditSnapshot::Otlp { export: Box::new(row.export.clone()), headers_set_at }
+            }
             AuditTarget::IngressSettings => {
                 let mut settings = state.ingress.settings.clone();
                 settings.acme.ca_pem = settings.acme.ca_pem.as_deref().map(pem_digest);
@@ -251,7 +287,7 @@ fn pem_digest(pem: &str) -> String {
 }
 
 fn webhook_snapshot(row: &Webhook) -> AuditSnapshot {
-    let Webhook { sealed, host, form, filter, revision: _, changed_at: _, told: _, last_told_at: _, failing: _ } = row.clone();
+    let Webhook { sealed, host, form, filter, revision: _, changed_at: _, told: _, last_told_at: _, failing: _, dropped: _ } = row.clone();
     AuditSnapshot::Webhook { host, form, filter, address_set_at: sealed.created_at }
 }
 

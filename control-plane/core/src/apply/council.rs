@@ -26,7 +26,12 @@ impl Applier<'_> {
             CouncilChange::SetPaused(paused) if paused == self.state.council.paused_since.is_some() => self.unchanged(),
             CouncilChange::SetPaused(paused) => {
                 self.council().paused_since = paused.then_some(self.at);
-                self.event(EventKind::Council, "cluster", if paused { "automatic actions paused" } else { "automatic actions resumed" }, None);
+                self.event(
+                    EventKind::Council,
+                    "cluster",
+                    if paused { "automatic actions paused" } else { "automatic actions resumed" },
+                    None,
+                );
                 self.done()
             }
         }
@@ -106,7 +111,13 @@ impl Applier<'_> {
         }
     }
 
-    fn set_aside(&mut self, key: &RecommendationKey, status: RecommendationStatus, until: Option<Timestamp>, reason: Option<String>) -> ApplyResult {
+    fn set_aside(
+        &mut self,
+        key: &RecommendationKey,
+        status: RecommendationStatus,
+        until: Option<Timestamp>,
+        reason: Option<String>,
+    ) -> ApplyResult {
         if !self.state.council.recommendations.get(key).is_some_and(|row| row.is_pending()) {
             return refused(CouncilError::NotOpen);
         }

@@ -31,6 +31,7 @@ impl Applier<'_> {
         let in_environment = |project: &Name, environment: &Name| *project == key.project && *environment == key.environment;
         let used = self.state.workloads_in(&key.project, &key.environment).next().is_some()
             || self.state.secrets_in(key).next().is_some()
+            || self.state.council.policies.contains_key(key)
             || self.state.backups.keys().any(|owner| in_environment(&owner.project, &owner.environment))
             || self.state.volumes.keys().any(|owner| in_environment(&owner.project, &owner.environment));
         if has_default_rules && !used {
@@ -75,6 +76,7 @@ impl Applier<'_> {
             return ApplyResult::Refused(CommandError::EnvironmentInUse { key, by: Box::new(by) });
         }
         self.state.environments.remove(&key);
+        self.forget_healing_policy(&key);
         let (project, environment) = (Some(key.project.clone()), Some(key.environment.clone()));
         self.remove_alert_rules(&optimus_common::api::alerts::AlertScope { nodes: false, project, environment, workload: None });
         self.event(EventKind::EnvironmentChanged, &key.to_string(), EventDetail::EnvironmentRemoved, None);

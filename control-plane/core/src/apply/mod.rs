@@ -10,12 +10,15 @@ use optimus_common::protocol::{AllocStatus, NodeFingerprint, Phase};
 use optimus_common::{AllocId, NodeId, Reason, Span, Timestamp, WorkloadKey};
 
 mod access;
+mod alerts;
 mod artifacts;
 mod attach;
 mod audit;
+mod autoscaling;
 mod backups;
 mod builds;
 mod ca_rotation;
+mod council;
 mod deployment_actions;
 mod deployments;
 mod endpoints;
@@ -25,6 +28,8 @@ mod ingress;
 mod jobs;
 mod node_maintenance;
 mod nodes;
+mod notifications;
+mod otlp;
 mod plan;
 mod pools;
 mod quotas;
@@ -125,6 +130,7 @@ impl Applier<'_> {
             Command::TakeSecrets { key, deployment } => self.restart(key, deployment, false),
             Command::Scale { key, copies, deployment } => self.scale(key, copies, deployment),
             Command::Resize { key, limits, copies, deployment } => self.resize(key, limits, copies, deployment),
+            Command::Autoscale(change) => self.autoscale(change),
             Command::Rewrap(rewrap) => self.rewrap(rewrap),
             Command::StopWorkload { key } => self.stop_workload(key),
             Command::RemoveWorkload { key } => self.remove_workload(key),
@@ -188,8 +194,12 @@ impl Applier<'_> {
             Command::Audit(entries) => self.audit(entries),
             Command::Build { id, step } => self.build_step(id, step),
             Command::Webhook(change) => self.change_webhook(change),
+            Command::Receiver(change) => self.change_receiver(change),
             Command::NodeTwice { node, name, address } => self.record_duplicate_node(node, &name, &address),
+            Command::Otlp(change) => self.change_otlp(change),
             Command::Ingress(change) => self.change_ingress(change),
+            Command::Council(change) => self.change_council(change),
+            Command::Alerts(change) => self.change_alerts(change),
         }
     }
 

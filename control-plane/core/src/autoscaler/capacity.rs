@@ -32,7 +32,8 @@ impl<'s> Capacity<'s> {
         let slots = state.allocs_of(key).filter(|alloc| alloc.run && alloc.index < workload.copies).map(|alloc| alloc.index);
         let placed = slots.collect::<BTreeSet<u32>>().len() as u32;
         let view = self.view.get_or_insert_with(|| SchedulerView::new(state, now));
-        let request = |slot: u32| PlacementRequest { key, spec: &release.spec, alloc: AllocId(Uuid::from_u128(slot.into())), avoid_nodes: &[] };
+        let request =
+            |slot: u32| PlacementRequest { key, spec: &release.spec, alloc: AllocId(Uuid::from_u128(slot.into())), avoid_nodes: &[] };
         let fitting = (placed..allowed).find(|slot| view.place(request(*slot)).is_none()).unwrap_or(allowed);
         if fitting > workload.copies {
             return Ok(fitting);

@@ -74,7 +74,8 @@ impl Autoscaler {
         if state.is_in_recovery_hold() {
             return Vec::new();
         }
-        let can_wake = state.nodes.values().all(|node| node.facts.proxy.is_none() || node.facts.attributes.contains_key(PROTOCOL_ATTRIBUTE));
+        let can_wake =
+            state.nodes.values().all(|node| node.facts.proxy.is_none() || node.facts.attributes.contains_key(PROTOCOL_ATTRIBUTE));
         let (pass, mut capacity, mut changes) = (Pass { state, observation, now, can_wake }, Capacity::new(state, now), Vec::new());
         for workload in state.workloads.values().filter(|row| row.autoscaling.is_some() && !row.stopped && !state.is_rolling_out(row)) {
             let Some(policy) = state.autoscale_policy(workload) else { continue };

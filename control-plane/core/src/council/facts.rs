@@ -29,7 +29,8 @@ pub(super) fn of_workload(state: &State, key: &WorkloadKey, findings: Vec<Findin
     let (spec, rules) = (&release.spec, state.rules_of(key));
     let is_usable = |finding: &Finding| finding.confidence > Confidence::Low;
     let findings: Vec<Finding> = findings.into_iter().filter(is_usable).take(FINDINGS_MAX).map(truncated).collect();
-    let secret_variables = spec.env.iter().filter(|(name, value)| looks_secret(name, value)).map(|(name, _)| name.chars().take(TEXT_MAX).collect());
+    let secret_variables =
+        spec.env.iter().filter(|(name, value)| looks_secret(name, value)).map(|(name, _)| name.chars().take(TEXT_MAX).collect());
     Some(WorkloadFacts {
         kind: spec.kind,
         release: release.number,
@@ -89,7 +90,8 @@ pub(super) fn looks_secret(name: &str, value: &str) -> bool {
     let authority = value.split_once("://").and_then(|(_, rest)| rest.split('/').next());
     let password = authority.and_then(|authority| authority.rsplit_once('@')?.0.split_once(':'));
     let name = name.to_ascii_uppercase();
-    let is_named = SECRET_SUFFIXES.iter().any(|suffix| name.ends_with(suffix)) && value.len() >= SECRET_LENGTH_MIN && !value.starts_with('/');
+    let is_named =
+        SECRET_SUFFIXES.iter().any(|suffix| name.ends_with(suffix)) && value.len() >= SECRET_LENGTH_MIN && !value.starts_with('/');
     (is_named && is_literal(value)) || password.is_some_and(|(_, password)| is_literal(password)) || value.contains("PRIVATE KEY-----")
 }
 
@@ -103,7 +105,8 @@ pub(super) fn oom_kills(state: &State, key: &WorkloadKey) -> Vec<OomKill> {
             let subject = alloc.subject();
             let pending = state.event_series.get(&alloc.id).into_iter().flat_map(|series| series.pending());
             let recorded = state.events.values().rev().filter(|event| event.kind == EventKind::CopyOomKill && event.subject == subject);
-            let mut details = pending.map(|event| (event.at, &event.detail)).chain(recorded.filter_map(|event| Some((event.at, event.what.as_ref()?))));
+            let mut details =
+                pending.map(|event| (event.at, &event.detail)).chain(recorded.filter_map(|event| Some((event.at, event.what.as_ref()?))));
             kills.extend(details.find_map(|(at, detail)| child_kill(at, detail)));
         }
     }

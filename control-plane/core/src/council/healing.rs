@@ -72,7 +72,10 @@ fn check_safeguards(state: &State, row: &RecommendationRow, workload: &Workload,
     require(workload.held.is_none(), CouncilError::Deploying)?;
     let record = council.healing.get(key).cloned().unwrap_or_default();
     require(topic.action().is_some_and(|kind| !record.failed.contains(&kind)), CouncilError::FailedBefore)?;
-    require(council.rows_of(&row.snapshot.subject).all(|(_, other)| other.status != RecommendationStatus::Watching), CouncilError::Watching)?;
+    require(
+        council.rows_of(&row.snapshot.subject).all(|(_, other)| other.status != RecommendationStatus::Watching),
+        CouncilError::Watching,
+    )?;
     let within = |span: Span| council.recent.iter().filter(move |(at, _)| now.since(*at) < span);
     let hourly_max = if topic.is_urgent() { HOURLY_ACTIONS_MAX } else { HOURLY_ACTIONS_MAX / 2 };
     let own_count = within(RATE_WINDOW).filter(|(_, other)| other == key).count();

@@ -43,8 +43,8 @@ pub fn measure(sources: Sources<'_>, row: &RecommendationRow) -> Option<(Outcome
             OutcomeCheck::NoCrashes => {
                 let mut statuses = facts::replicas(state, key).filter_map(|alloc| alloc.status.as_deref());
                 let is_recent = |at: Timestamp| settled_at.is_some_and(|settled_at| at > settled_at);
-                let has_crashed =
-                    statuses.any(|status| status.last_exit.as_ref().is_some_and(|exit| is_recent(exit.at)) && new_crash(None, status).is_some());
+                let has_crashed = statuses
+                    .any(|status| status.last_exit.as_ref().is_some_and(|exit| is_recent(exit.at)) && new_crash(None, status).is_some());
                 has_crashed.then(|| "a replica crashed".to_owned())
             }
             OutcomeCheck::AtMost { .. } if watched < applied.watch.min(MEAN_SPAN_MIN) => None,

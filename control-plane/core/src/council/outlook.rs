@@ -46,13 +46,18 @@ pub fn of_workload(sources: Sources<'_>, key: &WorkloadKey) -> Outlook {
         forecasts.extend(disk_forecast(sources, &subject, ForecastKind::Volume, key.workload.as_str()));
     }
     let load = &load[..load.partition_point(|sample| sample.at <= (now - HOUR_PART_MIN).0)];
-    let unusual = latest(load, now).and_then(|_| anomaly::check(load)).filter(|found| (found.value - found.expected).abs() >= difference_min);
+    let unusual =
+        latest(load, now).and_then(|_| anomaly::check(load)).filter(|found| (found.value - found.expected).abs() >= difference_min);
     let replicas = facts::replicas(state, key).count().max(1) as i64;
     Outlook {
         cpu: Some(right_size(Resource::Cpu, cpu, u64::from(resources.cpu.0), replicas, now)),
         memory: Some(right_size(Resource::Memory, memory, resources.memory_limit.0, replicas, now)),
         forecasts,
-        unusual_load: unusual.map(|found| UnusualLoad { metric: load_gauge, value: Finite::new(found.value), expected: Finite::new(found.expected) }),
+        unusual_load: unusual.map(|found| UnusualLoad {
+            metric: load_gauge,
+            value: Finite::new(found.value),
+            expected: Finite::new(found.expected),
+        }),
     }
 }
 
@@ -95,7 +100,8 @@ fn pool_forecast(sources: Sources<'_>, pool: &str, nodes: &[&Node]) -> Option<Fo
         let pick = |cpu: u64, memory: u64| (if is_memory { memory } else { cpu }) as f64;
         let sizes: Vec<f64> = nodes.iter().map(|node| scheduler::capacity(node)).map(|(cpu, memory, _)| pick(cpu, memory)).collect();
         let rest = (sizes.iter().sum::<f64>() - sizes.iter().copied().fold(0.0, f64::max)).max(1.0);
-        let reserved: f64 = nodes.iter().filter_map(|node| sources.state.allocated_on(node.id)).map(|used| pick(used.cpu, used.memory)).sum();
+        let reserved: f64 =
+            nodes.iter().filter_map(|node| sources.state.allocated_on(node.id)).map(|used| pick(used.cpu, used.memory)).sum();
         (sizes, rest, 100.0 * reserved / rest)
     });
     let (sizes, rest, used) = loads.into_iter().max_by(|a, b| a.2.total_cmp(&b.2))?;

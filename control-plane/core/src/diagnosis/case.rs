@@ -96,7 +96,8 @@ impl<'s> Case<'s> {
             *failure = symptoms::failure(state, alloc, spec, kill_reason(state, alloc, now), now);
         }
         candidates.sort_by_key(|(.., failure)| failure.is_none());
-        let problem = if candidates.iter().any(|(.., failure)| failure.is_some()) { None } else { symptoms::workload_problem(state, workload, now) };
+        let problem =
+            if candidates.iter().any(|(.., failure)| failure.is_some()) { None } else { symptoms::workload_problem(state, workload, now) };
         if let Some((reason, release)) = problem.as_ref().filter(|(reason, _)| !reason.is_benign()) {
             let ended = state.allocs_of(&workload.key).filter(|alloc| !alloc.run && alloc.release == *release);
             let newest = ended.max_by_key(|alloc| (alloc.phase() == Phase::Failed, alloc.created_at));
@@ -106,7 +107,8 @@ impl<'s> Case<'s> {
         }
         let replicas = candidates.into_iter().filter_map(|(alloc, spec, failure)| {
             let neighbor = observation.and_then(|observation| busiest_neighbor(state, observation, alloc));
-            let is_visible = |other: &&WorkloadKey| (&other.project, &other.environment) == (&key.project, &key.environment) || may_name(other);
+            let is_visible =
+                |other: &&WorkloadKey| (&other.project, &other.environment) == (&key.project, &key.environment) || may_name(other);
             Some(Replica {
                 alloc,
                 node: state.nodes.get(&alloc.node)?,

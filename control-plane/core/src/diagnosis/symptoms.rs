@@ -54,7 +54,8 @@ pub fn suspicion(state: &State, observation: Option<&Observation>, key: &Workloa
             return Some(Suspicion::Failing);
         }
         let was_killed = |status: &Arc<AllocStatus>| {
-            status.child_oom_kills.is_some_and(|kills| kills > 0) || status.last_exit.as_ref().is_some_and(|exit| now.since(exit.at) < RECENT)
+            status.child_oom_kills.is_some_and(|kills| kills > 0)
+                || status.last_exit.as_ref().is_some_and(|exit| now.since(exit.at) < RECENT)
         };
         strained |= alloc.status.as_ref().is_some_and(was_killed) || gauges.is_some_and(|gauges| is_strained(gauges, spec));
     }
@@ -68,7 +69,10 @@ pub fn suspicion(state: &State, observation: Option<&Observation>, key: &Workloa
 pub(super) fn running<'s>(state: &'s State, key: &'s WorkloadKey) -> impl Iterator<Item = (&'s Alloc, &'s WorkloadSpec)> {
     let is_live = move |alloc: &Alloc| alloc.run && is_node_reachable(state, alloc);
     let counts = move |alloc: &Alloc| is_live(alloc) || (alloc.run && !state.allocs_in_slot(key, alloc.index).any(|other| is_live(other)));
-    state.allocs_of(key).filter(move |alloc| counts(alloc)).filter_map(move |alloc| Some((&**alloc, &*state.release(key, alloc.release)?.spec)))
+    state
+        .allocs_of(key)
+        .filter(move |alloc| counts(alloc))
+        .filter_map(move |alloc| Some((&**alloc, &*state.release(key, alloc.release)?.spec)))
 }
 
 pub(super) fn is_strained(gauges: &Gauges, spec: &WorkloadSpec) -> bool {
@@ -106,7 +110,8 @@ pub(super) fn failure(state: &State, alloc: &Alloc, spec: &WorkloadSpec, killed_
         return Some(Reason::NodeDown { node: node.facts.name.clone(), since: node.changed_at });
     }
     let (status, now) = (alloc.status.as_ref()?, node_time(state, alloc, now));
-    let is_starting = || spec.health.readiness.as_ref().zip(status.started_at).is_some_and(|(probe, at)| now.since(at) < time_to_verdict(probe));
+    let is_starting =
+        || spec.health.readiness.as_ref().zip(status.started_at).is_some_and(|(probe, at)| now.since(at) < time_to_verdict(probe));
     let may_finish = spec.kind == Kind::Job || alloc.is_release_step();
     let current = status.reason.as_ref().map(Reason::root_cause).filter(|reason| match reason {
         Reason::NotReady { .. } => !is_starting(),
@@ -137,7 +142,10 @@ pub(super) fn recent_deployment<'s>(state: &'s State, workload: &'s Workload, no
 }
 
 fn is_blocker(reason: &Reason) -> bool {
-    matches!(reason, Reason::NoNodes | Reason::NoNodeFits { .. } | Reason::OverQuota { .. } | Reason::Missing { .. } | Reason::WaitsFor { .. })
+    matches!(
+        reason,
+        Reason::NoNodes | Reason::NoNodeFits { .. } | Reason::OverQuota { .. } | Reason::Missing { .. } | Reason::WaitsFor { .. }
+    )
 }
 
 /// Returns a problem that no running replica shows, and the release that has it: a replica that cannot be placed, a
@@ -146,9 +154,10 @@ pub(super) fn workload_problem(state: &State, workload: &Workload, now: Timestam
     let view = view::workload(state, workload, now);
     let is_short = matches!(view.phase, WorkloadPhase::Degraded | WorkloadPhase::Deploying);
     let is_idle = running(state, &workload.key).next().is_none();
-    let current = view.reason.as_ref().map(|reason| reason.detail.root_cause()).filter(|reason| {
-        is_short && (is_blocker(reason) || (is_idle && !reason.is_benign() && !matches!(reason, Reason::Backups { .. })))
-    });
+    let current =
+        view.reason.as_ref().map(|reason| reason.detail.root_cause()).filter(|reason| {
+            is_short && (is_blocker(reason) || (is_idle && !reason.is_benign() && !matches!(reason, Reason::Backups { .. })))
+        });
     if let Some(reason) = current {
         return Some((reason.clone(), workload.release));
     }
@@ -171,7 +180,8 @@ pub(super) fn workload_problem(state: &State, workload: &Workload, now: Timestam
 pub(super) fn late_start(state: &State, workload: &Workload, now: Timestamp) -> Option<(Span, Span)> {
     let deployment = recent_deployment(state, workload, now).filter(|d| matches!(d.reason, Some(Reason::DeadlinePassed { .. })))?;
     let ended_at = deployment.ended_at.filter(|at| now.since(*at) < DEPLOYMENT_RECENT)?;
-    let replicas = running(state, &workload.key).filter(|(alloc, _)| alloc.release == deployment.release && alloc.phase() == Phase::Running);
+    let replicas =
+        running(state, &workload.key).filter(|(alloc, _)| alloc.release == deployment.release && alloc.phase() == Phase::Running);
     let start_times = replicas.filter_map(|(alloc, _)| {
         let status = alloc.status.as_ref()?;
         let ready_at = status.ready_since.filter(|at| *at >= ended_at)?;

@@ -83,7 +83,10 @@ impl Queue {
             groups = BTreeSet::from([oldest.alert.group.as_str()]);
         }
         let entries = backlog.iter().filter(|entry| groups.contains(entry.alert.group.as_str())).take(limit);
-        Next::Send(Notification { alerts: entries.map(|entry| (entry.last, entry.alert.clone())).collect(), missed: has_missed(state, receiver) })
+        Next::Send(Notification {
+            alerts: entries.map(|entry| (entry.last, entry.alert.clone())).collect(),
+            missed: has_missed(state, receiver),
+        })
     }
 
     /// Records that a notification was delivered or dropped.

@@ -68,10 +68,13 @@ pub(super) fn refusal(error: &CommandError) -> String {
         VolumeInUse { volume, by, moving } => {
             format!("volume {volume} is used by {by}; {}", if *moving { "it cannot move" } else { "it is not removed" })
         }
+        Council(value) => format!("the recommendation was not changed: {value:?}"),
         VolumeMoving(value) => format!("volume {value} is being moved"),
+        Autoscaled { key, min, max } => format!("{key} is autoscaled between {min} and {max} replicas"),
         NoBackups(value) => format!("there are no backups of {value}"),
         BackupUnderWay { key, run } => format!("a run of {key}'s backups is under way: number {run}"),
         Access(value) => access_change(value),
+        NoSuchReceiver(value) => format!("there is no notification receiver {value}"),
         NoSuchWebhook(value) => format!("there is no webhook {value}"),
         KeysUsedUp => "this is one Idempotency-Key too many for a day".into(),
         Ingress(value) => ingress(value),

@@ -5,6 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
+use optimus_common::api::notifications::ReceiverSettings;
 use optimus_common::api::webhooks::WebhookFormat;
 use optimus_common::environment::{EnvironmentRules, ResourceDefaults, ResourceMaximum};
 use optimus_common::join_token::Role;
@@ -85,6 +86,11 @@ pub enum AuditSnapshot {
         filter: String,
         address_set_at: Timestamp,
     },
+    Receiver {
+        host: String,
+        settings: Box<ReceiverSettings>,
+        url_set_at: Timestamp,
+    },
     JoinToken {
         role: Role,
         uses_left: u32,
@@ -96,14 +102,21 @@ pub enum AuditSnapshot {
     },
     /// A backup key, identified by its creation time.
     BackupKey(Timestamp),
+    HealingPolicy(optimus_common::api::council::HealingPolicy),
     /// The ingress settings, with a hash in place of the extra CA certificates.
     Ingress(Box<IngressSettings>),
+    Otlp {
+        export: Box<optimus_common::api::otlp::OtlpExport>,
+        headers_set_at: Option<Timestamp>,
+    },
     /// A supplied certificate, with its first few hosts.
     Certificate {
         fingerprint: String,
         hosts: Vec<String>,
         not_after: Timestamp,
     },
+    AlertRule(Box<(optimus_common::api::alerts::AlertScope, optimus_common::alert::AlertRuleSpec)>),
+    Silence(Box<optimus_common::api::alerts::Silence>),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -160,6 +173,10 @@ impl AuditSnapshot {
         match self {
             AuditSnapshot::Absent => wording.pick("not there", "does not exist").into(),
             AuditSnapshot::Workloads(rows) => joined(rows.iter().map(|(key, row)| Some(format_workload(key, row.as_ref(), wording)))),
+            AuditSnapshot::HealingPolicy(policy) => {
+                let modes = policy.modes.iter().map(|(action, mode)| Some(format!("{action} {mode}")));
+                joined(modes.chain([Some(format!("watch {}", policy.watch))]))
+            }
             AuditSnapshot::SecretVersion(version) => format!("version {version}"),
             AuditSnapshot::Quota(Quota { cpu, memory, disk, copies, devices }) => joined([
                 labelled("cpu", cpu),
@@ -201,6 +218,10 @@ impl AuditSnapshot {
                 let mode = if *automatic { wording.pick("by itself", "automatic") } else { wording.pick("when asked", "manual") };
                 format!("{mode}, {moves} {} {every}", wording.pick("copies each", "replicas every"))
             }
+            AuditSnapshot::AlertRule(rule) => {
+                format!("{}: {} ({})", rule.0, optimus_common::api::alerts::describe_rule(&rule.1), rule.1.severity)
+            }
+            AuditSnapshot::Silence(silence) => format!("{} until {}", silence.describe(), silence.ends_at),
             AuditSnapshot::Webhook { host, form, filter, address_set_at } => {
                 let form = match form {
                     WebhookFormat::Json => "JSON",
@@ -209,12 +230,26 @@ impl AuditSnapshot {
                 let filter = labelled("if", Some(filter).filter(|filter| !filter.is_empty()));
                 joined([Some(format!("{form} to {host}, {} {address_set_at}", wording.pick("address of", "URL set at"))), filter])
             }
+            AuditSnapshot::Receiver { host, settings, url_set_at } => joined([
+                Some(format!("{} at {host}, URL set at {url_set_at}, receives {}", settings.kind, settings.describe_traffic())),
+                labelled("group wait", settings.group_wait),
+                labelled("from", &settings.from),
+                labelled("to", &settings.to),
+                labelled("console", &settings.console_url),
+            ]),
             AuditSnapshot::JoinToken { role, uses_left, expires_at } => wording.pick(
                 format!("lets in {uses_left} more, role {role}, until {expires_at}"),
                 format!("role {role}, uses left {uses_left}, expires at {expires_at}"),
             ),
             AuditSnapshot::Server { name, leaving } => format!("{name}{}", if *leaving { ", leaving" } else { "" }),
             AuditSnapshot::BackupKey(created_at) => format!("{} at {created_at}", wording.pick("made", "created")),
+            AuditSnapshot::Otlp { export, headers_set_at } => joined([
+                Some(format!("{} to {}", export.signals(), export.url)),
+                labelled("only", &export.only),
+                export.delta.then(|| "delta temporality".to_owned()),
+                labelled("headers", &export.header_names),
+                labelled("headers set at", headers_set_at),
+            ]),
             AuditSnapshot::Ingress(settings) => format_ingress(settings),
             AuditSnapshot::Certificate { fingerprint, hosts, not_after } => {
                 joined([labelled("certificate", [fingerprint]), labelled("for", hosts), labelled("valid until", [not_after])])

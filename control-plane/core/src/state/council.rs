@@ -85,7 +85,10 @@ impl Council {
     }
 
     /// Returns a subject's recommendations, oldest first.
-    pub fn rows_of<'a>(&'a self, subject: &CouncilSubject) -> impl Iterator<Item = (&'a RecommendationKey, &'a Arc<RecommendationRow>)> + use<'a> {
+    pub fn rows_of<'a>(
+        &'a self,
+        subject: &CouncilSubject,
+    ) -> impl Iterator<Item = (&'a RecommendationKey, &'a Arc<RecommendationRow>)> + use<'a> {
         self.recommendations.range((subject.clone(), 0)..=(subject.clone(), u64::MAX))
     }
 
@@ -133,15 +136,37 @@ impl RecommendationRow {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum CouncilChange {
     /// Opens or revises the recommendations in `found`, and withdraws those in `withdrawn`.
-    Record { found: Vec<(Arc<CouncilSnapshot>, Deliberation)>, withdrawn: Vec<RecommendationKey> },
+    Record {
+        found: Vec<(Arc<CouncilSnapshot>, Deliberation)>,
+        withdrawn: Vec<RecommendationKey>,
+    },
     /// Applies a recommendation's action, if the recommendation still has `revision`.
-    Apply { key: RecommendationKey, revision: u64, by: Applicant, deployment: DeploymentId },
+    Apply {
+        key: RecommendationKey,
+        revision: u64,
+        by: Applicant,
+        deployment: DeploymentId,
+    },
     /// Reopens a recommendation, and hides it until the given time.
-    Snooze { key: RecommendationKey, until: Timestamp },
-    Dismiss { key: RecommendationKey, reason: Option<String> },
+    Snooze {
+        key: RecommendationKey,
+        until: Timestamp,
+    },
+    Dismiss {
+        key: RecommendationKey,
+        reason: Option<String>,
+    },
     /// Records the measured outcome of an action. If an automatic action has failed, `deployment` undoes it.
-    Conclude { key: RecommendationKey, outcome: Outcome, detail: String, deployment: DeploymentId },
-    SetPolicy { environment: EnvironmentKey, change: HealingPolicyRequest },
+    Conclude {
+        key: RecommendationKey,
+        outcome: Outcome,
+        detail: String,
+        deployment: DeploymentId,
+    },
+    SetPolicy {
+        environment: EnvironmentKey,
+        change: HealingPolicyRequest,
+    },
     /// Pauses or resumes all automatic actions.
     SetPaused(bool),
 }

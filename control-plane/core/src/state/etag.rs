@@ -25,9 +25,11 @@ pub enum ObjectRef {
     Role(Name),
     IdentityProvider(Name),
     Webhook(Name),
+    Receiver(Name),
     /// The rebalancing settings.
     Rebalancing,
     IdentityIssuer,
+    Otlp,
     RecoveryKey,
 }
 
@@ -44,8 +46,10 @@ impl fmt::Display for ObjectRef {
             ObjectRef::User(name) => write!(f, "user {name}"),
             ObjectRef::Role(name) => write!(f, "role {name}"),
             ObjectRef::IdentityProvider(name) => write!(f, "identity provider {name}"),
+            ObjectRef::Receiver(name) => write!(f, "notification receiver {name}"),
             ObjectRef::Webhook(name) => write!(f, "webhook {name}"),
             ObjectRef::Rebalancing => f.write_str("rebalancing configuration"),
+            ObjectRef::Otlp => f.write_str("OTLP export"),
             ObjectRef::IdentityIssuer => f.write_str("identity issuer"),
             ObjectRef::RecoveryKey => f.write_str("recovery key"),
         }
@@ -72,11 +76,13 @@ impl State {
                 None => self.access.roles.get(name).map(|row| hash(&**row)),
             },
             ObjectRef::IdentityProvider(name) => self.access.providers.get(name).map(|row| hash(&**row)),
+            ObjectRef::Receiver(name) => self.receivers.get(name).map(|row| row.revision),
             ObjectRef::Webhook(name) => self.webhooks.get(name).map(|row| row.revision),
             ObjectRef::Rebalancing => {
                 let RebalanceRow { automatic, moves, every, since: _, moved: _ } = self.rebalance.unwrap_or_default();
                 Some(hash(&(automatic, moves, every)))
             }
+            ObjectRef::Otlp => self.otlp.as_ref().map(|row| row.revision),
             ObjectRef::IdentityIssuer => Some(hash(&self.access.issuer)),
             ObjectRef::RecoveryKey => self.recovery_key.as_ref().map(|key| hash(&**key)),
         }

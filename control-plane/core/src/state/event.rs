@@ -83,6 +83,12 @@ pub enum EventKind {
     CertificateFailed,
     /// A process of a replica was OOM-killed, and the replica keeps running.
     CopyOomKill,
+    /// A recommendation was applied or has an outcome, or automatic actions were paused or resumed.
+    Council,
+    /// An autoscaled service needs more replicas than it can get.
+    AutoscaleLimited,
+    AlertFiring,
+    AlertResolved,
 }
 
 /// The details of one event. New variants must be added at the end.
@@ -300,6 +306,12 @@ pub enum EventDetail {
         last_at: Timestamp,
         last: Box<EventDetail>,
     },
+
+    Autoscaled(optimus_common::api::v1::ScaleDecision),
+    AutoscaleLimited {
+        replicas: u32,
+        hold: optimus_common::api::v1::ScaleHold,
+    },
 }
 
 impl<S: AsRef<str> + ?Sized> From<&S> for EventDetail {
@@ -386,6 +398,8 @@ impl fmt::Display for EventDetail {
             Rebalancing(moves) => return write!(f, "moving {moves} replicas to rebalance the nodes"),
 
             Scaled { from, to } => return write!(f, "scaled from {from} to {to} replicas"),
+            Autoscaled(decision) => return write!(f, "{decision}"),
+            AutoscaleLimited { replicas, hold } => return write!(f, "cannot scale above {replicas}: {hold}"),
             Stopped => "stopped on request",
             Removing => "being removed on request",
             Removed => "removed",

@@ -55,6 +55,11 @@ impl EventSeries {
         now >= self.last_at + SERIES_GAP
     }
 
+    /// Returns the repeats that are not recorded yet, oldest first.
+    pub fn pending(&self) -> &[RepeatedEvent] {
+        &self.pending
+    }
+
     pub fn has_pending(&self) -> bool {
         !self.pending.is_empty()
     }

@@ -3,17 +3,20 @@
 //! The tables are persistent maps, so a reader takes a snapshot with one cheap clone.
 
 pub mod access;
+mod alerts;
 mod allocs;
 mod artifacts;
 pub mod audit;
 mod audit_export;
 pub mod audit_snapshot;
+mod autoscaling;
 mod backups;
 mod builds;
 pub mod ca_rotation;
 pub(crate) mod claims;
 mod cluster;
 pub mod command;
+mod council;
 mod decode;
 mod deployments;
 mod drains;
@@ -26,6 +29,8 @@ mod indexes;
 mod ingress;
 mod jobs;
 mod nodes;
+mod notifications;
+mod otlp;
 mod pools;
 mod quotas;
 mod resources;
@@ -42,10 +47,12 @@ mod webhooks;
 mod workloads;
 
 pub use access::{Access, AccessChange, AccessChangeError, Binding, Subject};
+pub use alerts::*;
 pub use allocs::*;
 pub use artifacts::*;
 pub use audit::{Actor, Audit, AuditEntry, AuditResult, AuditRow};
 pub use audit_snapshot::{AuditSnapshot, Wording};
+pub use autoscaling::*;
 pub use backups::*;
 pub use builds::*;
 pub use ca_rotation::{CaRotationState, ClusterMember, OVERLAP_BOUNDS, OVERLAP_DEFAULT, Rewrap, Rotation, RotationPhase};
@@ -54,6 +61,7 @@ pub use command::{
     ApplyResult, Command, CommandError, DeployItem, DeploymentAction, DeploymentStep, JobRunRequest, LEVEL, NewLimits, NodeChange,
     Placement, Plan, Proposal, RunStep, ServerFacts,
 };
+pub use council::*;
 pub use deployments::*;
 pub use drains::*;
 pub use environments::*;
@@ -64,6 +72,8 @@ pub use idempotency::*;
 pub use ingress::*;
 pub use jobs::*;
 pub use nodes::*;
+pub use notifications::*;
+pub use otlp::*;
 pub use pools::*;
 pub use quotas::*;
 pub use resources::*;

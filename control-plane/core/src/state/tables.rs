@@ -101,6 +101,12 @@ pub struct State {
     /// Webhooks, by name.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub webhooks: OrdMap<Name, Arc<Webhook>>,
+    /// Notification receivers, by name.
+    #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
+    pub receivers: OrdMap<Name, Arc<super::Receiver>>,
+    /// The OTLP export, if it is on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub otlp: Option<Arc<super::OtlpRow>>,
     /// Users, roles and credentials.
     #[serde(default, skip_serializing_if = "Access::is_default")]
     pub access: Arc<Access>,
@@ -110,6 +116,12 @@ pub struct State {
     /// Ingress settings and certificates.
     #[serde(default, skip_serializing_if = "Ingress::is_default")]
     pub ingress: Arc<Ingress>,
+    /// Alerts, their rules and silences.
+    #[serde(default, skip_serializing_if = "super::Alerts::is_default")]
+    pub alerts: Arc<super::Alerts>,
+    /// Recommendations and self-healing policies.
+    #[serde(default, skip_serializing_if = "super::Council::is_default")]
+    pub council: Arc<super::Council>,
     /// Derived from the tables, and rebuilt when a snapshot is loaded.
     #[serde(skip)]
     pub(crate) indexes: super::indexes::Indexes,

@@ -184,7 +184,8 @@ fn certificate_in_use_fires_two_weeks_before_it_expires() {
     let supply = |world: &mut World, name: &str, host: &str| {
         let (not_before, not_after) = (world.now, world.now + Span::secs(90 * DAY));
         let (hosts, issuer) = (vec![host.to_owned()], "Test CA".to_owned());
-        let certificate = StoredCertificate { chain: vec![vec![1]], key_sealed: vec![2], hosts, issuer, not_before, not_after, directory: None };
+        let certificate =
+            StoredCertificate { chain: vec![vec![1]], key_sealed: vec![2], hosts, issuer, not_before, not_after, directory: None };
         let vault = WrappedDataKey { id: vec![1], key_sealed: vec![2], root_key: vec![] };
         world.apply(Command::Ingress(IngressChange::SetCertificate { name: Name::new(name).unwrap(), certificate, vault }));
     };

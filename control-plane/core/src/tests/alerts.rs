@@ -24,7 +24,14 @@ pub(super) struct Monitor {
 impl Monitor {
     pub fn new() -> Self {
         let gauges = Gauges::default().with(Gauge::Memory, 1e6);
-        Monitor { evaluator: AlertEvaluator::default(), node: gauges, workload: gauges, has_observation: true, silent_servers: 0, cursor: 0 }
+        Monitor {
+            evaluator: AlertEvaluator::default(),
+            node: gauges,
+            workload: gauges,
+            has_observation: true,
+            silent_servers: 0,
+            cursor: 0,
+        }
     }
 
     /// Evaluates the rules for `seconds`. Returns the new transitions.

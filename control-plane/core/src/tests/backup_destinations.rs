@@ -498,7 +498,9 @@ fn drain_moves_a_volume_away_from_its_backups() {
         let mut world = world(Some(&format!("node:host-{backup_host}")), &[]);
         world.apply(Command::ChangeNode { node: host(0), change: NodeChange::DrainWithVolumes { deadline: None, keep_daemons: false } });
         let decision = crate::volume_moves::decide(&world.state, world.now, &mut || id(9000));
-        let [Command::MoveVolume { step: VolumeMoveStep::Begin(row), .. }] = &decision.commands[..] else { panic!("{:?}", decision.commands) };
+        let [Command::MoveVolume { step: VolumeMoveStep::Begin(row), .. }] = &decision.commands[..] else {
+            panic!("{:?}", decision.commands)
+        };
         assert_eq!(row.to, host(target));
     }
 }

@@ -90,14 +90,21 @@ fn kill(fleet: &mut Fleet) {
     let oom = Some(Oom { limit: limit(fleet), peak: limit(fleet), kills: 1 });
     let last_exit = Some(Exit { code: None, signal: Some(9), oom, at: fleet.now, ran_for: Span::secs(5) });
     let Some(id) = fleet.state.allocs_of(&key("web")).find(|alloc| alloc.run).map(|alloc| alloc.id) else { return };
-    fleet.state.change_alloc(id, |alloc| alloc.status = alloc.status.as_deref().cloned().map(|old| Arc::new(AllocStatus { last_exit, ..old })));
+    fleet
+        .state
+        .change_alloc(id, |alloc| alloc.status = alloc.status.as_deref().cloned().map(|old| Arc::new(AllocStatus { last_exit, ..old })));
 }
 
 fn run_out_of_memory(fleet: &mut Fleet) {
     kill(fleet);
     let remedy = Some(Remedy::RaiseMemory { limit: Bytes(limit(fleet).0 * 2) });
     let (summary, fix) = ("killed".to_owned(), "raise it".to_owned());
-    round_on(fleet, web(), vec![Finding { cause: Cause::OutOfMemory, confidence: Confidence::High, summary, evidence: vec![], fix, remedy }], |_, _| None);
+    round_on(
+        fleet,
+        web(),
+        vec![Finding { cause: Cause::OutOfMemory, confidence: Confidence::High, summary, evidence: vec![], fix, remedy }],
+        |_, _| None,
+    );
 }
 
 fn newest(fleet: &Fleet) -> (RecommendationKey, Arc<RecommendationRow>) {

@@ -235,7 +235,9 @@ fn release_is_blamed_only_if_it_changed_something() {
     let command = WorkloadSpec { run: CommandLine::Argv(vec!["other".into()]), ..web() };
     let limit = WorkloadSpec { resources: Resources { cpu: Millicores(600), ..web().resources }, ..web() };
     let back = || Some(Remedy::RollBack { release: 1 });
-    for (spec, expected) in [(command, (Cause::BadRelease, back())), (variable, (Cause::BadConfiguration, back())), (limit, (Cause::Unknown, None))] {
+    for (spec, expected) in
+        [(command, (Cause::BadRelease, back())), (variable, (Cause::BadConfiguration, back())), (limit, (Cause::Unknown, None))]
+    {
         let mut world = healthy();
         world.deploy("web", spec);
         world.run(20);
@@ -290,7 +292,9 @@ fn lost_node_is_blamed_until_the_replica_is_replaced() {
 fn neighbor_is_blamed_for_a_starved_replica_and_named_only_if_visible() {
     let mut world = not_ready("timed out after 1s", &[80]);
     let (hog, deployment) = (WorkloadKey { project: Name::new("other").unwrap(), ..key("hog") }, DeploymentId(world.next_id()));
-    world.apply(Command::Deploy { items: vec![DeployItem { key: hog.clone(), spec: Arc::new(web()), source: None, file: None, deployment }] });
+    world.apply(Command::Deploy {
+        items: vec![DeployItem { key: hog.clone(), spec: Arc::new(web()), source: None, file: None, deployment }],
+    });
     (0..5).for_each(|_| _ = world.reconcile());
     let replicas = [(world.state.allocs_of(&hog).next().unwrap().id, Gauges::default().with(Gauge::Cpu, 3000.0))].into();
     let observation = Observation { replicas, ..Observation::default() };

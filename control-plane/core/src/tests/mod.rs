@@ -16,16 +16,20 @@ use optimus_common::reason::Exit;
 use optimus_common::spec::*;
 use optimus_common::{AllocId, Bytes, ClusterId, DeploymentId, Millicores, Name, NodeId, Reason, Span, Timestamp, TokenId, WorkloadKey};
 
+mod alert_defaults;
+mod alerts;
 mod artifacts;
 mod backup_destinations;
 mod backups;
 mod builds;
 mod ca_rotation;
 mod clocks;
+mod council;
 mod crash_loops;
 mod crons;
 mod daemons_and_jobs;
 mod deployments;
+mod diagnosis;
 mod domains;
 mod drains;
 mod event_repeats;
@@ -83,6 +87,8 @@ fn spec() -> WorkloadSpec {
         build: None,
         inside: Default::default(),
         backup: None,
+        monitoring: Default::default(),
+        autoscale: None,
         network: Default::default(),
     }
 }

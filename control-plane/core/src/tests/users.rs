@@ -129,6 +129,7 @@ fn audit_log_records_before_and_after() {
         told: (0, 0),
         last_told_at: None,
         failing: None,
+        dropped: None,
     };
     let provider = access::IdentityProviderRow {
         label: text("Staff"),
@@ -297,6 +298,7 @@ fn etag_changes_only_with_user_settings() {
         told: (0, 0),
         last_told_at: None,
         failing: None,
+        dropped: None,
     };
     let set = || Command::Webhook(WebhookChange::Set { name: chat.clone(), hook: hook.clone(), vault: None });
     for command in [vouched("ops"), role("view"), set()] {

@@ -7,7 +7,8 @@ use crate::council::healing;
 use crate::state::{CouncilError, EnvironmentKey, RecommendationKey, RecommendationRow, State};
 
 pub fn recommendation(state: &State, (subject, id): &RecommendationKey, row: &RecommendationRow, now: Timestamp) -> Recommendation {
-    let RecommendationRow { snapshot, deliberation, revision, status, created_at, changed_at, snoozed_until, dismiss_reason, applied } = row;
+    let RecommendationRow { snapshot, deliberation, revision, status, created_at, changed_at, snoozed_until, dismiss_reason, applied } =
+        row;
     let (name, node) = match subject {
         CouncilSubject::Workload(key) => (key.to_string(), None),
         CouncilSubject::Node(node) => (format!("node/{}", state.nodes.get(node).map_or("", |row| &row.facts.name)), Some(*node)),
@@ -16,12 +17,17 @@ pub fn recommendation(state: &State, (subject, id): &RecommendationKey, row: &Re
     let change = subject.workload().zip(deliberation.action);
     let lines = deliberation.action.map(|action| action.diff()).unwrap_or_default();
     let prediction = change.map(|(key, _)| {
-        let watch = applied.as_ref().map_or_else(|| state.council.policy(&EnvironmentKey::for_workload(key)).watch, |applied| applied.watch);
+        let watch =
+            applied.as_ref().map_or_else(|| state.council.policy(&EnvironmentKey::for_workload(key)).watch, |applied| applied.watch);
         format!("For {watch} after the change, {}.", Vec::from_iter(deliberation.checks.iter().map(ToString::to_string)).join(" and "))
     });
     let project_update = change.map(|(key, action)| match action {
-        CouncilAction::Resize { .. } => format!("In the project file of {}, {action}. Otherwise the next deploy undoes the change.", key.workload),
-        CouncilAction::RollBack { from, .. } => format!("Fix or revert the change in release {from}. Otherwise the next deploy brings it back."),
+        CouncilAction::Resize { .. } => {
+            format!("In the project file of {}, {action}. Otherwise the next deploy undoes the change.", key.workload)
+        }
+        CouncilAction::RollBack { from, .. } => {
+            format!("Fix or revert the change in release {from}. Otherwise the next deploy brings it back.")
+        }
     });
     let is_expected = |error: &CouncilError| matches!(error, CouncilError::NotOpen | CouncilError::NoAction | CouncilError::NotAutomatic);
     Recommendation {

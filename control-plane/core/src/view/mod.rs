@@ -3,8 +3,10 @@
 //! The conversions are pure. They destructure each row, so that a new field causes a compile error here.
 
 mod allocations;
+mod autoscaling;
 mod backups;
 mod builds;
+mod council;
 mod deployments;
 mod domains;
 mod drains;
@@ -28,6 +30,7 @@ mod workloads;
 pub use allocations::allocation;
 pub use backups::{backup_run, backups, recovery_point, repositories};
 pub use builds::build;
+pub use council::recommendation;
 pub use deployments::deployment;
 pub use domains::{certificate, certificates, domain, domains, ingress};
 pub use drains::{drain_preview, rebalance_moves, rebalance_settings};

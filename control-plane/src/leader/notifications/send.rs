@@ -100,7 +100,8 @@ impl Delivery {
             ReceiverKind::Alertmanager => alertmanager::body(notification.alerts(), self.cluster()?, console_url, self.now),
             ReceiverKind::Email => {
                 let server = mail::SmtpServer::parse(&self.target()?.url, self.sender.allows_loopback())?;
-                let message = mail::message(&self.receiver.settings, &id, text::title(notification), text::mail(notification, console_url))?;
+                let message =
+                    mail::message(&self.receiver.settings, &id, text::title(notification), text::mail(notification, console_url))?;
                 // The SMTP session is a large future.
                 return Box::pin(server.send(&message)).await;
             }

@@ -83,7 +83,12 @@ pub struct ApplicationMetrics<'a> {
 
 impl<'a> ApplicationMetrics<'a> {
     /// Queries the agents of the replicas that can match. Samples are filtered as they arrive.
-    pub async fn collect(state: &'a State, agents: &dyn AgentCalls, clock: &dyn Clock, query: &Query<'_>) -> Result<Self, ResponseTooLarge> {
+    pub async fn collect(
+        state: &'a State,
+        agents: &dyn AgentCalls,
+        clock: &dyn Clock,
+        query: &Query<'_>,
+    ) -> Result<Self, ResponseTooLarge> {
         let mut targets = targets(state);
         targets.retain(|target| (query.can_see)(&target.alloc.key));
         let mut wanted: BTreeMap<(NodeId, bool), Vec<AllocId>> = BTreeMap::new();

@@ -58,11 +58,23 @@ impl Observer {
                 workloads.push((workload.key.clone(), gauges));
             }
         }
-        Observation { at, nodes: nodes.collect(), replicas: replicas.into_iter().collect(), workloads: workloads.into_iter().collect(), servers }
+        Observation {
+            at,
+            nodes: nodes.collect(),
+            replicas: replicas.into_iter().collect(),
+            workloads: workloads.into_iter().collect(),
+            servers,
+        }
     }
 
     /// Returns a workload's gauges, and appends those of its measured replicas to `replicas`.
-    fn workload_gauges(&self, state: &State, workload: &Workload, requests: &RequestRates, replicas: &mut Vec<(AllocId, Gauges)>) -> Gauges {
+    fn workload_gauges(
+        &self,
+        state: &State,
+        workload: &Workload,
+        requests: &RequestRates,
+        replicas: &mut Vec<(AllocId, Gauges)>,
+    ) -> Gauges {
         let mut total = Gauges::default();
         let Some(spec) = state.release(&workload.key, workload.release).map(|release| &*release.spec) else { return total };
         let (mut ready, mut cpu_limit) = (0_u32, 0.0);

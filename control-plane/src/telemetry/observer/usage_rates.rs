@@ -9,7 +9,8 @@ use crate::telemetry::usage::{NodeUsage, UsageSample};
 
 /// The gauges that are rates of the counters in [`Rates::counters`], in the same order. Each has the value that one
 /// microsecond per millisecond stands for, and its maximum. Throttling is summed over CPUs, so it has to be capped.
-const RATES: [(Gauge, f64, f64); 3] = [(Gauge::Cpu, 1.0, f64::MAX), (Gauge::ThrottledPercent, 0.1, 100.0), (Gauge::CpuPressure, 0.1, 100.0)];
+const RATES: [(Gauge, f64, f64); 3] =
+    [(Gauge::Cpu, 1.0, f64::MAX), (Gauge::ThrottledPercent, 0.1, 100.0), (Gauge::CpuPressure, 0.1, 100.0)];
 
 /// The gauges of a node and its replicas at the node's latest report.
 pub(super) struct NodeRates {
@@ -35,10 +36,15 @@ impl NodeRates {
         };
         let previous = previous.as_ref();
         let elapsed = previous.map_or(Span(0), |previous| usage.at.since(previous.at));
-        let replicas = usage.allocs.iter().map(|(id, sample)| {
-            (*id, Rates::new(sample, previous.and_then(|previous| previous.replicas.get(id)), elapsed))
-        });
-        NodeRates { at: usage.at, host: Rates::new(&usage.host, previous.map(|previous| &previous.host), elapsed), replicas: replicas.collect() }
+        let replicas = usage
+            .allocs
+            .iter()
+            .map(|(id, sample)| (*id, Rates::new(sample, previous.and_then(|previous| previous.replicas.get(id)), elapsed)));
+        NodeRates {
+            at: usage.at,
+            host: Rates::new(&usage.host, previous.map(|previous| &previous.host), elapsed),
+            replicas: replicas.collect(),
+        }
     }
 
     pub fn host(&self) -> Gauges {
@@ -56,7 +62,9 @@ impl Rates {
         let mut gauges = Gauges::default();
         // Without earlier counters, the CPU usage between the agent's last two reports stands in.
         let cpu = sample.cpu.map(|cpu| u64::from(cpu.0));
-        for (gauge, value) in [(Gauge::Cpu, cpu), (Gauge::Memory, stats.memory_working()), (Gauge::Pids, stats.pids), (Gauge::Fds, stats.fds)] {
+        for (gauge, value) in
+            [(Gauge::Cpu, cpu), (Gauge::Memory, stats.memory_working()), (Gauge::Pids, stats.pids), (Gauge::Fds, stats.fds)]
+        {
             gauges.set(gauge, value.map_or(f64::NAN, |value| value as f64));
         }
         if let Some((used, free)) = stats.disk.zip(stats.disk_free) {

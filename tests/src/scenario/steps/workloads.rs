@@ -316,6 +316,8 @@ fn default_spec() -> WorkloadSpec {
         runs: None,
         build: None,
         backup: None,
+        monitoring: Default::default(),
+        autoscale: None,
         network: Default::default(),
     }
 }

@@ -47,6 +47,8 @@ pub fn spec() -> WorkloadSpec {
         build: None,
         inside: Default::default(),
         backup: None,
+        monitoring: Default::default(),
+        autoscale: None,
         network: Default::default(),
     }
 }

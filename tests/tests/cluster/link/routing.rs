@@ -75,6 +75,7 @@ fn route(state: &mut State, host: &str) {
         deployment: Some(optimus_common::DeploymentId(Default::default())),
         held: None,
         file: None,
+        autoscaling: None,
     };
     state.releases.insert((key(), number), Arc::new(release));
     state.workloads.insert(key(), Arc::new(workload));

@@ -355,6 +355,7 @@ impl FakeWorkloads {
             routing: Arc::new(Unsupported),
             metrics: Arc::new(Unsupported),
             logs: self.clone(),
+            otlp: Arc::new(Unsupported),
             attach: Arc::new(Unsupported),
             prefetch: Arc::new(Unsupported),
             volumes: Arc::new(Unsupported),

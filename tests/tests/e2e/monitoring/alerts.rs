@@ -37,7 +37,11 @@ fn real_faults_fire_and_resolve_the_default_rules() {
         [
             app("web", "v1", &format!("domain = \"{HOST}\"\n{web_fields}\n{}", on_node(0))),
             app("db", "v1", &format!("port = \"auto\"\n{}", on_node(1))),
-            service("crasher", "exit 1", "restart = { delay = \"1s\", delay_max = \"2s\", reset_after = \"10s\" }\nupdate.auto_rollback = false"),
+            service(
+                "crasher",
+                "exit 1",
+                "restart = { delay = \"1s\", delay_max = \"2s\", reset_after = \"10s\" }\nupdate.auto_rollback = false",
+            ),
             service("burner", ":", "cpu = 0.05"),
             service("hog", "head -c 200M /dev/zero | tail -n 1 >/dev/null; sleep 5", &format!("memory = \"{hog_memory}\"")),
         ]

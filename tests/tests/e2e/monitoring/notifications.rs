@@ -43,7 +43,8 @@ fn start_mail_server(sandbox: &mut Sandbox) -> (usize, [u16; 3]) {
 
 fn start_alertmanager(sandbox: &mut Sandbox) -> u16 {
     // JSON is valid YAML.
-    fs::write(sandbox.path("alertmanager.yml"), json!({"route": {"receiver": "none"}, "receivers": [{"name": "none"}]}).to_string()).unwrap();
+    fs::write(sandbox.path("alertmanager.yml"), json!({"route": {"receiver": "none"}, "receivers": [{"name": "none"}]}).to_string())
+        .unwrap();
     let port = free_tcp_port();
     let mut command = Command::new("prometheus-alertmanager");
     command.arg(format!("--config.file={}", sandbox.path("alertmanager.yml").display()));
@@ -94,7 +95,9 @@ fn dead_node_fires_and_resolves_in_alertmanager_and_by_mail() {
             let message = wait_for(&format!("the mail {subject} to {to}"), || {
                 let output = sandbox.process(mail).output();
                 let mut messages = output.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
-                messages.find(|message| message["to"][0] == format!("{to}@example.com") && message["subject"].as_str().unwrap().contains(subject))
+                messages.find(|message| {
+                    message["to"][0] == format!("{to}@example.com") && message["subject"].as_str().unwrap().contains(subject)
+                })
             });
             assert!(message["body"].as_str().unwrap().contains(&format!("https://127.0.0.1:{}/", sandbox.api_port)), "{message}");
         }

@@ -24,7 +24,8 @@ fn node_loss(snapshot: &CouncilSnapshot) -> Option<Proposal> {
     let is_over = |forecast: &&Forecast| forecast.kind == ForecastKind::NodeLoss && forecast.used_percent.get() > 100.0;
     let (forecast, verb, due) = match snapshot.outlook.forecasts.iter().find(is_over) {
         Some(forecast) => (forecast, "cannot", None),
-        None => due_within(snapshot, ForecastKind::NodeLoss, Topic::NodeLoss, NODE_LOSS_DAYS).map(|due| (due, "will be unable to", due.full_at))?,
+        None => due_within(snapshot, ForecastKind::NodeLoss, Topic::NodeLoss, NODE_LOSS_DAYS)
+            .map(|due| (due, "will be unable to", due.full_at))?,
     };
     let summary = format!("Pool {} {verb} absorb the loss of its largest node.", forecast.name);
     let evidence = vec![describe_growth("The reserved share of the other nodes' capacity", forecast)];

@@ -25,7 +25,9 @@ pub(super) fn vote(_: &CouncilSnapshot, facts: &WorkloadFacts, action: CouncilAc
     let has_volumes = !facts.volumes.is_empty();
     let is_unprotected = has_volumes && facts.backups != BackupCoverage::Current;
     match action {
-        CouncilAction::RollBack { .. } if is_unprotected => Some((Stance::Veto, "Older code would run on data that has no current backup.")),
+        CouncilAction::RollBack { .. } if is_unprotected => {
+            Some((Stance::Veto, "Older code would run on data that has no current backup."))
+        }
         CouncilAction::RollBack { .. } if facts.rollback.is_some_and(|target| target.follows_migration) => {
             Some((Stance::Against, "The release command may have migrated data, which a rollback does not revert."))
         }

@@ -35,7 +35,15 @@ struct Proposal {
 
 impl Proposal {
     fn advice(topic: Topic, summary: impl Into<String>, evidence: Vec<String>, next_step: impl Into<String>) -> Self {
-        Proposal { topic, summary: summary.into(), evidence, due: None, action: None, next_step: Some(next_step.into()), checks: Vec::new() }
+        Proposal {
+            topic,
+            summary: summary.into(),
+            evidence,
+            due: None,
+            action: None,
+            next_step: Some(next_step.into()),
+            checks: Vec::new(),
+        }
     }
 
     fn action(topic: Topic, summary: &str, evidence: Vec<String>, action: CouncilAction, checks: Vec<OutcomeCheck>) -> Self {
@@ -99,7 +107,8 @@ fn is_recent(snapshot: &CouncilSnapshot, at: Timestamp, days: u64) -> bool {
 /// Returns the first forecast of a kind to be full within `days`. An open recommendation stays for twice as long.
 fn due_within(snapshot: &CouncilSnapshot, kind: ForecastKind, topic: Topic, days: u64) -> Option<&Forecast> {
     let horizon = snapshot.at + Span(days * DAY.0 * if snapshot.open.contains(&topic) { 2 } else { 1 });
-    let due = snapshot.outlook.forecasts.iter().filter(|forecast| forecast.kind == kind && forecast.full_at.is_some_and(|at| at <= horizon));
+    let due =
+        snapshot.outlook.forecasts.iter().filter(|forecast| forecast.kind == kind && forecast.full_at.is_some_and(|at| at <= horizon));
     due.min_by_key(|forecast| forecast.full_at)
 }
 

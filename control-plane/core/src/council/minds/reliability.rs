@@ -32,7 +32,8 @@ fn raise_memory(snapshot: &CouncilSnapshot, facts: &WorkloadFacts) -> Option<Pro
         Proposal::action(Topic::RaiseMemory, summary, evidence, action, vec![OutcomeCheck::NoOutOfMemory])
     };
     // Only a diagnosis tells a low limit from a node without memory. A kill under a lower limit has been dealt with.
-    let needs_memory = |finding: &&Finding| finding.cause == Cause::MemoryLeak || matches!(finding.remedy, Some(Remedy::RaiseMemory { .. }));
+    let needs_memory =
+        |finding: &&Finding| finding.cause == Cause::MemoryLeak || matches!(finding.remedy, Some(Remedy::RaiseMemory { .. }));
     let finding = facts.findings.iter().find(needs_memory);
     let kill = facts.last_oom.filter(|kill| kill.limit >= from.memory_limit && is_recent(snapshot, kill.at, 1));
     if let Some(kill) = kill.filter(|_| finding.is_some() || snapshot.open.contains(&Topic::RaiseMemory)) {

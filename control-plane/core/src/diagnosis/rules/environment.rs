@@ -49,7 +49,8 @@ pub(super) fn fails_on_one_node(case: &Case<'_>, replica: &Replica<'_>) -> Optio
     };
     let works_elsewhere = |alloc: &Alloc| {
         let live = state.allocs_of(&alloc.key).filter(|other| other.run && is_node_reachable(state, other));
-        let others: Vec<&Alloc> = live.filter(|other| other.release == alloc.release && other.node != alloc.node).map(|other| &**other).collect();
+        let others: Vec<&Alloc> =
+            live.filter(|other| other.release == alloc.release && other.node != alloc.node).map(|other| &**other).collect();
         others.iter().any(|other| other.is_ready()) && !others.into_iter().any(fails)
     };
     if replica.failure.is_none() || !works_elsewhere(replica.alloc) {

@@ -54,11 +54,14 @@ pub(super) fn missing_dependency(case: &Case<'_>, replica: &Replica<'_>) -> Opti
         _ => false,
     };
     let (summary, fix) = match logged {
-        Some((LogError::MissingModule, _)) => {
-            ("a module or library that the program needs is not installed", "add it to the project's dependencies or image, and check `dir`")
-        }
+        Some((LogError::MissingModule, _)) => (
+            "a module or library that the program needs is not installed",
+            "add it to the project's dependencies or image, and check `dir`",
+        ),
         None if !cannot_run => return None,
-        _ => ("a command does not exist or is not executable", "correct `run` and `dir`, or install the command on the node or in the image"),
+        _ => {
+            ("a command does not exist or is not executable", "correct `run` and `dir`, or install the command on the node or in the image")
+        }
     };
     Some(Proof::new(Cause::MissingDependency, if cannot_run { High } else { Medium }, summary, fix).logged(logged))
 }
@@ -131,6 +134,7 @@ pub(super) fn slow_start(_: &Case<'_>, replica: &Replica<'_>) -> Option<Proof> {
         }
         _ => return None,
     };
-    let proof = if is_logging { proof.evidence(Logs, "the program keeps logging while it starts").quote(replica.lines().take(1)) } else { proof };
+    let proof =
+        if is_logging { proof.evidence(Logs, "the program keeps logging while it starts").quote(replica.lines().take(1)) } else { proof };
     Some(if is_computing { proof.evidence(Metrics, "the program keeps using CPU while it starts") } else { proof })
 }

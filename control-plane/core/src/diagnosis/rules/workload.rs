@@ -25,7 +25,10 @@ pub(super) fn blocked(case: &Case<'_>) -> Option<Proof> {
             // Nodes that the workload may never use say nothing about the others.
             let refusals = nodes.iter().chain(counts.iter().map(|count| &count.nearest)).map(|node| &node.refusal);
             let is_excluded = |refusal: &&InfeasibleReason| {
-                matches!(refusal, InfeasibleReason::Constraint { .. } | InfeasibleReason::Pool { .. } | InfeasibleReason::VolumeElsewhere { .. })
+                matches!(
+                    refusal,
+                    InfeasibleReason::Constraint { .. } | InfeasibleReason::Pool { .. } | InfeasibleReason::VolumeElsewhere { .. }
+                )
             };
             let eligible: Vec<&InfeasibleReason> = refusals.filter(|refusal| !is_excluded(refusal)).collect();
             if !eligible.is_empty() && eligible.iter().all(|refusal| **refusal == InfeasibleReason::DiskFull) {
@@ -46,7 +49,8 @@ pub(super) fn blocked(case: &Case<'_>) -> Option<Proof> {
         Reason::Missing { what } if what.starts_with("job ") => return Some(dependency_down(case, case.down_dependency(spec)?, High)),
         Reason::Missing { what } if what.contains("pull image") => {
             let fix = "check the image's name and tag, `container.auth_secret`, and that the nodes can reach the registry";
-            Proof::new(Cause::ImagePullFailed, High, format!("the nodes cannot pull the image of release {release}"), fix).quote([what.as_str()])
+            Proof::new(Cause::ImagePullFailed, High, format!("the nodes cannot pull the image of release {release}"), fix)
+                .quote([what.as_str()])
         }
         Reason::BuildFailed { why, last_lines } => {
             let lines = last_lines[last_lines.len().saturating_sub(BUILD_LINES_SHOWN)..].iter().chain([why]).map(String::as_str);

@@ -117,6 +117,12 @@ pub enum CommandError {
     Ingress(Box<IngressError>),
     #[error("volume {0} is being moved; wait for the move to end, or cancel it")]
     VolumeMoving(VolumeKey),
+    #[error("{0}")]
+    Council(crate::state::CouncilError),
+    #[error("there is no notification receiver {0}")]
+    NoSuchReceiver(Name),
+    #[error("{key} is autoscaled between {min} and {max} replicas; change `replicas` in its project file and deploy it")]
+    Autoscaled { key: WorkloadKey, min: u32, max: u32 },
 }
 
 /// The reason why an action is not possible on a workload's newest deployment.

@@ -366,6 +366,16 @@ pub enum Command {
     FlushEvents {
         allocs: Vec<optimus_common::AllocId>,
     },
+    /// Changes the replica count or the status of an autoscaled service.
+    Autoscale(super::AutoscaleChange),
+    /// Changes alerts, alert rules or silences.
+    Alerts(super::AlertChange),
+    /// Changes a notification receiver.
+    Receiver(super::ReceiverChange),
+    /// Changes recommendations or self-healing settings.
+    Council(super::CouncilChange),
+    /// Changes the OTLP export.
+    Otlp(super::OtlpChange),
 }
 
 /// The highest [`Cluster::version`](super::Cluster::version) that this build supports.
@@ -389,10 +399,14 @@ impl Command {
                 | Command::AckEndpoints { .. }
                 | Command::AckEvents { .. }
                 | Command::FlushEvents { .. }
+                | Command::Alerts(super::AlertChange::Evaluated { .. })
                 | Command::CountTraffic { .. }
+                | Command::Autoscale(_)
                 | Command::Audit(_)
+                | Command::Council(super::CouncilChange::Record { .. })
                 | Command::Acted { .. }
-                | Command::Webhook(WebhookChange::Told { .. })
+                | Command::Webhook(WebhookChange::Told { .. } | WebhookChange::Dropped { .. })
+                | Command::Receiver(super::ReceiverChange::Progress { .. })
         )
     }
 
@@ -401,15 +415,22 @@ impl Command {
     pub fn level(&self) -> u32 {
         match self {
             Command::Deploy { items } | Command::DeployIf { items, .. } if items.iter().any(|item| item.file.is_some()) => 6,
-            // An older server would drop these container settings.
+            // An older server would drop these settings.
             Command::Deploy { items } | Command::DeployIf { items, .. } | Command::Promote { items, .. }
-                if items.iter().any(|item| item.spec.uses_container_extensions()) =>
+                if items.iter().any(|DeployItem { spec, .. }| {
+                    spec.uses_container_extensions() || spec.autoscale.is_some() || !spec.monitoring.is_default()
+                }) =>
             {
                 6
             }
             Command::Backup { step: super::BackupStep::WalStatus { .. }, .. } => super::WAL_STATUS_SINCE_VERSION,
             Command::MoveVolume { .. } | Command::ChangeNode { change: NodeChange::DrainWithVolumes { .. }, .. } => 6,
             Command::FlushEvents { .. } => super::EVENT_REPEATS_SINCE_VERSION,
+            Command::Alerts(_) => super::ALERTS_SINCE_VERSION,
+            Command::Autoscale(_) => 6,
+            Command::Receiver(_) | Command::Webhook(WebhookChange::Dropped { .. }) => super::NOTIFICATIONS_SINCE_VERSION,
+            Command::Otlp(_) => 6,
+            Command::Council(_) => super::COUNCIL_SINCE_VERSION,
             Command::Ingress(_) => 5,
             // An older server would drop the network settings.
             Command::Deploy { items } | Command::DeployIf { items, .. } | Command::Promote { items, .. }

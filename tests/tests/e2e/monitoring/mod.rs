@@ -1,0 +1,10 @@
+//! Monitoring, alerts, autoscaling and the Council, with real servers and the real programs that they talk to.
+
+mod alerts;
+mod autoscaling;
+mod council;
+mod diagnosis;
+mod history;
+mod notifications;
+mod otlp;
+mod prometheus;
