@@ -24,6 +24,7 @@ pub mod lease;
 pub mod log_cursor;
 pub mod log_pattern;
 pub mod metric;
+pub mod otlp;
 pub mod protocol;
 pub mod reason;
 pub mod routing;

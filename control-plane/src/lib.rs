@@ -10,6 +10,7 @@ pub mod cluster;
 pub mod council;
 pub mod diagnosis;
 pub mod egress_policy;
+pub mod federation;
 pub mod filter;
 pub mod gateway;
 pub mod identity;

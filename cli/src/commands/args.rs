@@ -143,7 +143,7 @@ pub enum Command {
     /// Diagnose a replica or workload, or describe a field or error
     #[command(after_help = explain::EXAMPLES)]
     Explain(explain::Args),
-    /// Find the cause of a workload's problem, with evidence and a fix
+    /// Find the cause of a problem, with evidence and a fix
     #[command(after_help = diagnose::EXAMPLES)]
     Diagnose(diagnose::Args),
     /// List, label, cordon and drain nodes; create join tokens
@@ -222,19 +222,19 @@ pub enum Command {
     /// View, verify and export the audit log
     #[command(after_help = audit::EXAMPLES)]
     Audit(audit::Args),
-    /// List, acknowledge and silence alerts, and manage alert rules
+    /// List, acknowledge and silence alerts, and manage their rules
     #[command(after_help = super::alerts::EXAMPLES)]
     Alerts(super::alerts::Args),
     /// Manage webhooks that send events to other services
     #[command(after_help = webhooks::EXAMPLES)]
     Webhooks(webhooks::Args),
-    /// Export logs and metrics to an OpenTelemetry (OTLP) receiver
+    /// Export logs and metrics to an OpenTelemetry receiver
     #[command(after_help = super::otlp::EXAMPLES)]
     Otlp(super::otlp::Args),
-    /// Manage where alerts are sent: chats, e-mail, webhooks and Alertmanager
+    /// Send alerts to chats, e-mail, webhooks and Alertmanager
     #[command(after_help = super::notifications::EXAMPLES)]
     Notifications(super::notifications::Args),
-    /// Review recommendations and forecasts, and configure self-healing
+    /// Review recommendations and forecasts, and set self-healing
     #[command(after_help = super::council::EXAMPLES)]
     Council(super::council::Args),
     /// Make an authenticated API request

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::Blob;
-use crate::api::otlp::OtlpExport;
+use crate::otlp::OtlpExport;
 use crate::secret::SecretValue;
 
 /// First version with [`OtlpSettingsFrame`] and [`OtlpStatusRequest`].
@@ -36,6 +36,6 @@ pub struct OtlpStatusRequest {}
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OtlpStatusResponse {
-    /// An encoded [`OtlpProgress`](crate::api::otlp::OtlpProgress).
+    /// An encoded `OtlpProgress`.
     pub progress: Blob,
 }

@@ -484,7 +484,7 @@ fn every_template_line_is_valid_when_uncommented() {
             .lines()
             .filter(|l| !l.strip_prefix(key).is_some_and(|rest| rest.starts_with(" =")))
             .filter(|l| key != "ports" || !l.starts_with("port ="))
-            .map(|l| format!("{l}\n"))
+            .map(|l| if key == "autoscale" && l == "replicas = 1" { "replicas = \"1..2\"\n".to_owned() } else { format!("{l}\n") })
             .collect();
         let needs = match key {
             "container" => "image = \"app:1\"\n",

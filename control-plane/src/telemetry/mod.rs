@@ -1,7 +1,6 @@
 //! Resource usage of nodes and replicas, ingress request counts, their history, and the Prometheus metrics of this server.
 
 pub mod cluster_usage;
-pub mod federation;
 mod handle;
 mod history;
 pub mod metrics;

@@ -6,7 +6,7 @@ use http::HeaderValue;
 use http::header::CONTENT_TYPE;
 use optimus_common::WorkloadKey;
 use optimus_common::api::prometheus::TargetGroup;
-use optimus_control_plane::telemetry::federation::{self, ApplicationMetrics, Query, Selector};
+use optimus_control_plane::federation::{self, ApplicationMetrics, Query, Selector};
 use serde::Deserialize;
 use utoipa::IntoParams;
 

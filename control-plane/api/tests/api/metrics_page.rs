@@ -2,9 +2,9 @@
 
 use std::fs;
 
+use optimus_control_plane::federation;
 use optimus_control_plane::metric_registry::MetricDescription;
 use optimus_control_plane::recovery::schedule::RecoveryMetrics;
-use optimus_control_plane::telemetry::federation;
 
 use crate::support::start;
 

@@ -162,6 +162,7 @@ fn firing_alert_is_delivered_although_its_transition_expired() {
     let mut fixture = Fixture::with(ReceiverKind::Slack);
     fixture.log(0, alert("node/a", "node/a"));
     fixture.deliver(30);
+    assert_eq!(fixture.next(30), Next::Idle);
     fixture.log(31, alert("node/b", "nodes"));
     fixture.log(32, alert("node/c", "nodes"));
     for expired in [1, 2] {
@@ -202,7 +203,8 @@ fn chat_messages_stay_within_their_limits_and_keep_the_link() {
         let sent = Notification { missed: true, ..notification(vec![long; 1000]) };
         for (message, max) in [(text::slack(&sent, CONSOLE), text::SLACK_MAX), (text::discord(&sent, CONSOLE), text::DISCORD_MAX)] {
             assert!(message.len() <= max, "{} bytes", message.len());
-            assert!(message.contains("\n- and 9") && message.ends_with("\nhttps://console.example/alerts/node/a"), "{message}");
+            let omitted = format!("\n- and {} more\n", 1000 - message.matches("\n- [critical]").count());
+            assert!(message.contains(&omitted) && message.ends_with("\nhttps://console.example/alerts/node/a"), "{message}");
         }
     }
 }
