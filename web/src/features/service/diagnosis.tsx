@@ -5,12 +5,14 @@ import { Card } from "../../ui/card";
 import { Message } from "../../ui/code";
 import { Table } from "../../ui/data-table";
 import { Disclosure } from "../../ui/form";
+import { Lines } from "../../ui/prose";
 import { Loaded } from "../../ui/query";
 import { Time } from "../../ui/time";
 import { replicaPath } from "../replicas/actions";
 import { workloadHealth } from "../workloads/health";
 import { SubjectLink } from "../workloads/links";
 import { splitEvidence } from "./evidence";
+import { FindingsCard } from "./findings";
 import { FailedChecks, hasProblem, mainReason, ProblemBanner, useExplanation } from "./problem";
 
 export function DiagnosisTab({ workload }: { workload: Workload }) {
@@ -23,6 +25,8 @@ export function DiagnosisTab({ workload }: { workload: Workload }) {
         return (
           <>
             {problem ? <ProblemBanner workload={snapshot} hasTable={!!placement} /> : <Summary explanation={explanation} tone={workloadHealth(snapshot).tone} />}
+            {/* For an unschedulable replica, the findings would repeat the failed checks. */}
+            {workloadHealth(workload).state !== "unschedulable" && <FindingsCard workload={workload} />}
             {placement && <FailedChecks placement={placement} />}
             <Evidence explanation={explanation} shown={problem ? mainReason(snapshot) : undefined} />
           </>
@@ -53,23 +57,11 @@ function Summary({ explanation: { summary, hint }, tone }: { explanation: Explan
   );
 }
 
-function Lines({ lines }: { lines: string[] }) {
-  return (
-    <ul className="list-disc space-y-1.5 pl-4 text-sm marker:text-edge">
-      {lines.map((line) => (
-        <li key={line} className="break-words">
-          <Message>{line}</Message>
-        </li>
-      ))}
-    </ul>
-  );
-}
-
 function Evidence({ explanation: { evidence, events, placement }, shown }: { explanation: Explanation; shown?: Reason }) {
   const { facts, ratings } = splitEvidence(evidence, shown, !!placement);
   return (
     <>
-      <Card title="Evidence">
+      <Card title="Status details">
         <Lines lines={facts} />
         {ratings.length > 0 && (
           <Disclosure summary="Capacity for another replica" className="mt-3">

@@ -29,7 +29,7 @@ export function FitPreview({ workload, limits }: { workload: Workload; limits: L
   }, [latest]);
   const { replicas, ...resources } = JSON.parse(settled) as Limits;
   const denied = useDenied(["deploy", workload]);
-  const proposed = { ...spec, copies: spec.kind === "service" ? replicas : spec.copies, resources: { ...spec.resources, ...resources } };
+  const proposed = { ...spec, copies: spec.kind === "service" && !spec.autoscale ? replicas : spec.copies, resources: { ...spec.resources, ...resources } };
   const plan = useQuery({
     queryKey: ["/v1/plan", address(workload), settled],
     queryFn: ({ signal }) => post<Plan>("/v1/plan", { project, environment, workloads: { [workload.workload]: proposed } }, signal),

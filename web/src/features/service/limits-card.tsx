@@ -78,6 +78,8 @@ function Slider({ label, scale, value, onChange }: { label: string; scale: Scale
   );
 }
 
+const hasFixedCount = ({ spec, autoscaling }: Workload) => spec.kind === "service" && !autoscaling;
+
 function applyAction(workload: Workload, current: Limits, next: Limits): Action {
   const name = address(workload);
   const changed = (field: keyof Limits) => (next[field] === current[field] ? undefined : next[field]);
@@ -89,7 +91,7 @@ function applyAction(workload: Workload, current: Limits, next: Limits): Action 
     request: () => ({
       path: `${workloadPath(workload)}:scale`,
       body: { copies: changed("replicas"), cpu: changed("cpu"), memory_request: changed("memory_request"), memory_limit: changed("memory_limit") },
-      cli: `optimus scale ${name}${workload.spec.kind === "service" ? ` ${next.replicas}` : ""} --cpu ${next.cpu} --memory ${shortBytes(next.memory_request)}..${shortBytes(next.memory_limit)}`,
+      cli: `optimus scale ${name}${hasFixedCount(workload) ? ` ${next.replicas}` : ""} --cpu ${next.cpu} --memory ${shortBytes(next.memory_request)}..${shortBytes(next.memory_limit)}`,
     }),
     success: `Updating the resources of ${name}.`,
   };
@@ -106,9 +108,9 @@ export function LimitsCard({ workload }: { workload: Workload }) {
   const unchanged = JSON.stringify(limits) === JSON.stringify(current);
   const disabledReason = (workload.phase === "stopped" && "Start the workload first") || (kind === "job" && "A job's limits are set in its project file") || (unchanged && "Nothing has changed");
   return (
-    <Card title="Resources" description="Limits apply to each replica.">
+    <Card title="Resources" description={`Limits apply to each replica.${workload.autoscaling ? " The autoscaler sets the replica count." : ""}`}>
       <div className="space-y-3">
-        {kind === "service" && <Slider label="Replicas" scale={{ ...REPLICAS, max: Math.max(REPLICAS.max, current.replicas * 2) }} value={limits.replicas} onChange={(replicas) => update({ replicas })} />}
+        {hasFixedCount(workload) && <Slider label="Replicas" scale={{ ...REPLICAS, max: Math.max(REPLICAS.max, current.replicas * 2) }} value={limits.replicas} onChange={(replicas) => update({ replicas })} />}
         <Slider label="CPU limit (cores)" scale={{ ...CPU, max: Math.max(CPU.max, current.cpu) }} value={limits.cpu} onChange={(cpu) => update({ cpu })} />
         <Slider label="Memory reserved" scale={MEMORY} value={limits.memory_request} onChange={(size) => update({ memory_request: size, memory_limit: Math.max(limits.memory_limit, size) })} />
         <Slider label="Memory limit" scale={MEMORY} value={limits.memory_limit} onChange={(size) => update({ memory_limit: size })} />

@@ -7,6 +7,7 @@ import { isOver } from "../../lib/phases";
 import { buttonClass } from "../../ui/button";
 import { Card, Stat, StatGrid } from "../../ui/card";
 import { Time } from "../../ui/time";
+import { Suggestions } from "../council/open-recommendations";
 import { RolloutCard } from "../deployments/rollout-card";
 import { ActivityFeed } from "../events/activity-feed";
 import { WorkloadTotals } from "../metrics/workload-totals";
@@ -17,13 +18,15 @@ import { WorkloadTraffic } from "../traffic/workload-traffic";
 import { workloadHealth } from "../workloads/health";
 import { type WorkloadTab, workloadLink } from "../workloads/links";
 import { isRouted } from "../workloads/network";
+import { AutoscalingCard } from "./autoscaling-card";
+import { LikelyCause } from "./findings";
 import { FailedChecks, hasProblem, ProblemBanner, useExplanation } from "./problem";
 
 const MAX_CHECKS = 4;
 const MAX_EVENTS = 6;
 
 export function OverviewTab({ workload }: { workload: Workload }) {
-  const { project, environment, deployment } = workload;
+  const { project, environment, deployment, autoscaling } = workload;
   const unschedulable = workloadHealth(workload).state === "unschedulable";
   const explanation = useExplanation(unschedulable ? workloadPath(workload) : undefined);
   const placement = explanation.data?.placement;
@@ -36,9 +39,12 @@ export function OverviewTab({ workload }: { workload: Workload }) {
     <>
       {hasProblem(workload) && <ProblemBanner workload={workload} hasTable={!!placement || explanation.isLoading} action={tabLink("diagnosis", "View diagnosis")} />}
       <Stats workload={workload} />
+      {hasProblem(workload) && !unschedulable && <LikelyCause workload={workload} />}
       {placement && <FailedChecks placement={placement} limit={MAX_CHECKS} />}
       {/* A blocked deployment would repeat the scheduler's refusals. */}
       {deployment && !isOver(deployment.phase) && !unschedulable && <RolloutCard deployment={deployment} />}
+      <Suggestions scope={workload} />
+      {autoscaling && workload.phase !== "stopped" && <AutoscalingCard workload={workload} status={autoscaling} />}
       {isRouted(workload) && (
         <Card title="Traffic" description="Through the ingress, last 30 minutes">
           <WorkloadTraffic workload={workload} range="30m" compact />
@@ -63,7 +69,7 @@ function Stats({ workload }: { workload: Workload }) {
   const releases = rollout?.from_release == null ? [workload.release] : [rollout.from_release, rollout.release];
   return (
     <StatGrid>
-      <Stat label="Ready replicas" value={`${ready}/${desired}`} tone={ready < desired && workloadHealth(workload).tone === "bad" ? "bad" : undefined} detail={`${running} running`} />
+      <Stat label="Ready replicas" value={`${ready}/${desired}`} tone={ready < desired && workloadHealth(workload).tone === "bad" ? "bad" : undefined} detail={workload.autoscaling?.idle ? "Scaled to zero" : `${running} running`} />
       <Stat
         label="Release"
         value={

@@ -5,7 +5,7 @@ import type { Action } from "../../ui/action";
 import { ConfirmName, Field, Input } from "../../ui/form";
 import { isProduction } from "./links";
 
-type Target = Key & Pick<Workload, "phase" | "copies_wanted"> & { spec: Pick<Workload["spec"], "kind"> };
+type Target = Key & Pick<Workload, "phase" | "copies_wanted" | "autoscaling"> & { spec: Pick<Workload["spec"], "kind"> };
 
 export const lifecycleRequest = (workload: Key, command: "restart" | "stop") => ({ path: `${workloadPath(workload)}:${command}`, cli: `optimus ${command} ${address(workload)}` });
 
@@ -13,10 +13,13 @@ export function editAction({ project, environment, workload }: Key): Action {
   return { label: "Edit configuration", icon: "edit", needs: ["deploy", { project, environment }], link: { to: "/deploy", search: { project, environment, workload } } };
 }
 
-export function scaleAction(workload: Target): Action {
+/** Sets the replica count. The API refuses a fixed count for an autoscaled service, so its action opens the project file. */
+export function scaleAction(workload: Target, label = "Scale"): Action {
+  if (workload.autoscaling) return { ...editAction(workload), label: "Edit replica range", icon: "scale" };
   const name = address(workload);
   return {
-    label: "Scale",
+    label,
+    submitLabel: "Scale",
     icon: "scale",
     title: `Scale ${name}`,
     hidden: workload.spec.kind !== "service" || workload.phase === "stopped",

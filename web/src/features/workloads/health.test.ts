@@ -20,6 +20,8 @@ test.each<[string, Partial<HealthInput>, string]>([
   ["failed deployment with healthy replicas", { deployment: { phase: "failed", reason: noFit } }, "deploy_failed"],
   ["missing replicas after a rollback", { phase: "degraded", copies_ready: 1, deployment: { phase: "rolled_back" } }, "degraded"],
   ["stopped after a rollback", { phase: "stopped", deployment: { phase: "rolled_back" } }, "stopped"],
+  ["service scaled to zero", { copies_ready: 0, copies_wanted: 0, autoscaling: { idle: true } }, "idle"],
+  ["autoscaled service in use", { autoscaling: { idle: false } }, "ready"],
   ["job between runs", { spec: job, copies_ready: 0, copies_wanted: 0 }, "idle"],
   ["job with an active run", { spec: job }, "running"],
   ["job whose last run failed", { spec: job, phase: "degraded", copies_ready: 0, copies_wanted: 0 }, "degraded"],

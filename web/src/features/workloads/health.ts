@@ -37,11 +37,12 @@ function isCrashLoop(detail?: Reason["detail"]): boolean {
 export interface HealthInput extends Pick<Workload, "phase" | "copies_ready" | "copies_wanted"> {
   spec: Pick<Workload["spec"], "kind">;
   reason?: HealthReason | null;
+  autoscaling?: { idle: boolean } | null;
   deployment?: (Pick<Deployment, "phase"> & { paused?: boolean; reason?: HealthReason | null }) | null;
 }
 
 /** The `fields` that a list must request for `workloadHealth`. */
-export const HEALTH_FIELDS = "project,environment,workload,phase,copies_ready,copies_wanted,spec.kind,reason.code,reason.message,reason.detail,deployment.id,deployment.phase,deployment.paused,deployment.reason.code,deployment.reason.message,deployment.reason.detail";
+export const HEALTH_FIELDS = "project,environment,workload,phase,copies_ready,copies_wanted,spec.kind,autoscaling.idle,reason.code,reason.message,reason.detail,deployment.id,deployment.phase,deployment.paused,deployment.reason.code,deployment.reason.message,deployment.reason.detail";
 
 const hasProblem = (field: string) => any(...UNSCHEDULABLE_CODES.map((code) => is(`${field}.code`, code)), `${field}.detail.crash_loop:*`, `${field}.detail.last_line.reason.crash_loop:*`);
 
@@ -71,7 +72,7 @@ export interface Health {
   message?: string;
 }
 
-function classify({ phase, spec, reason, deployment, copies_wanted }: HealthInput): [HealthState, (HealthReason | null)?] {
+function classify({ phase, spec, reason, deployment, copies_wanted, autoscaling }: HealthInput): [HealthState, (HealthReason | null)?] {
   if (phase === "stopped") return ["stopped"];
   const active = deployment && !isOver(deployment.phase) ? deployment : undefined;
   // A failing canary leaves the stable replicas intact, so only its deployment has the reason.
@@ -85,7 +86,7 @@ function classify({ phase, spec, reason, deployment, copies_wanted }: HealthInpu
   if (failure) return [failure, deployment.reason];
   if (phase === "deploying") return [active?.paused ? "paused" : "deploying", active?.reason ?? reason];
   if (spec.kind === "job") return [copies_wanted > 0 ? "running" : "idle", reason];
-  return ["ready", reason];
+  return [autoscaling?.idle ? "idle" : "ready", reason];
 }
 
 export function workloadHealth(workload: HealthInput): Health {

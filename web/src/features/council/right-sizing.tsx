@@ -1,0 +1,104 @@
+/** The right sizes of one workload, and of all workloads in a scope. */
+import { address, optimus, workloadPath } from "../../api/client";
+import type { Key, Outlook, ResourceSizing, Workload } from "../../api/types";
+import { useScope } from "../../app/scope";
+import { all } from "../../lib/filter";
+import { milliseconds, percent, shortBytes, span } from "../../lib/format";
+import { type Action, ActionButton } from "../../ui/action";
+import { Card, DescriptionList } from "../../ui/card";
+import type { Column } from "../../ui/columns";
+import { EmptyState } from "../../ui/empty-state";
+import { useGet } from "../../ui/query";
+import { List } from "../../ui/virtual-list";
+import { NameCell, ScopeLabel, WorkloadLink } from "../workloads/links";
+import { historyProgress, OUTLOOK_REFRESH_MS, RESOURCES, type Resource, savingText } from "./outlook";
+
+export const useOutlook = (workload: Key) => useGet<Outlook>(`${workloadPath(workload)}/outlook`, {}, OUTLOOK_REFRESH_MS);
+
+function resizeAction(workload: Workload, resource: Resource, current: number, limit: number): Action {
+  const { format } = RESOURCES[resource];
+  const isCpu = resource === "cpu";
+  const [name, noun] = [address(workload), isCpu ? "CPU" : "memory"];
+  return {
+    label: `Set ${noun} limit`,
+    title: `Set the ${noun} limit of ${name}`,
+    hidden: limit === current || workload.spec.kind === "job" || workload.phase === "stopped",
+    needs: ["scale", workload],
+    dialog: (
+      <p>
+        This will change each replica's limit from {format(current)} to {format(limit)}, without a vote of the Council. Set the same limit in the project file, or the next deploy will restore the old one.
+      </p>
+    ),
+    request: () => ({ path: `${workloadPath(workload)}:scale`, body: isCpu ? { cpu: limit / 1000 } : { memory_limit: limit }, cli: optimus("scale", name, [`--${resource}`, isCpu ? limit / 1000 : shortBytes(limit)]) }),
+    success: `Updating the resources of ${name}.`,
+  };
+}
+
+export function SizingCard({ workload, resource, sizing }: { workload: Workload; resource: Resource; sizing: ResourceSizing }) {
+  const { label, format } = RESOURCES[resource];
+  const { current, history, recommended } = sizing;
+  return (
+    <Card title={`${label} right-sizing`} actions={recommended && <ActionButton action={resizeAction(workload, resource, current, recommended.limit)} size="sm" />} flush={!recommended}>
+      {recommended ? (
+        <DescriptionList
+          items={[
+            ["Recommended limit", <strong key="limit">{format(recommended.limit)}</strong>],
+            ["Current limit", format(current)],
+            ["Peak usage", `${format(recommended.peak)} in ${span(milliseconds(history))} of history`],
+            ["All replicas", savingText(resource, recommended.saving)],
+            ["Risk", `Usage would reach the limit in ${percent(recommended.risk)} of hours`],
+          ]}
+        />
+      ) : (
+        <EmptyState title="Too little data">
+          Optimus has collected {historyProgress(sizing)} of history. The current limit is {format(current)}.
+        </EmptyState>
+      )}
+    </Card>
+  );
+}
+
+/** The cells of a row share one request, and only visible rows send it. */
+function SizingCell({ workload, resource }: { workload: Key; resource: Resource }) {
+  const { data, isError } = useOutlook(workload);
+  const sizing = data?.[resource];
+  if (!sizing) return <span className="text-soft">{isError ? "Unavailable" : "–"}</span>;
+  const { format } = RESOURCES[resource];
+  const { current, recommended } = sizing;
+  return (
+    <>
+      {format(current)}
+      {recommended && recommended.limit !== current && <strong> → {format(recommended.limit)}</strong>}
+      <span className="block truncate text-xs text-soft">{recommended ? `${savingText(resource, recommended.saving)} · ${percent(recommended.risk)} risk` : `Too little data: ${historyProgress(sizing)}`}</span>
+    </>
+  );
+}
+
+const COLUMNS: Column<Workload>[] = [
+  {
+    header: "Workload",
+    cell: (row) => (
+      <NameCell scope={row}>
+        <WorkloadLink workload={row} tab="recommendations" />
+      </NameCell>
+    ),
+  },
+  { header: "Environment", showFrom: "md", cell: (row) => <ScopeLabel scope={row} /> },
+  { header: "CPU limit", showFrom: "md", cell: (row) => <SizingCell workload={row} resource="cpu" /> },
+  { header: "Memory limit", cell: (row) => <SizingCell workload={row} resource="memory" /> },
+];
+
+export function RightSizing() {
+  return (
+    <Card title="Right-sizing" description="The current and recommended limits of each replica. The risk is the share of hours in which usage would reach the limit." flush>
+      <List<Workload>
+        label="Right-sizing"
+        path="/v1/workloads"
+        query={{ ...useScope(), fields: "project,environment,workload", filter: all('phase != "stopped"', 'spec.kind != "job"') }}
+        rowKey={address}
+        columns={COLUMNS}
+        empty={<EmptyState icon="resources" title="No running services" />}
+      />
+    </Card>
+  );
+}

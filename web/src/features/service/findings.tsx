@@ -1,0 +1,107 @@
+/** The diagnosed causes of a workload's problem, with their evidence and fixes. */
+import { useQuery } from "@tanstack/react-query";
+import { address, get, workloadPath } from "../../api/client";
+import type { Diagnosis, Finding, Workload } from "../../api/types";
+import { statusLabel } from "../../lib/phases";
+import { Tag } from "../../ui/badge";
+import { Button } from "../../ui/button";
+import { Card } from "../../ui/card";
+import { Code, CodeBlock } from "../../ui/code";
+import { EmptyState } from "../../ui/empty-state";
+import { Lines, Sections } from "../../ui/prose";
+import { Loaded } from "../../ui/query";
+import { Time } from "../../ui/time";
+import { workloadHealth } from "../workloads/health";
+import { hasProblem } from "./problem";
+
+const REFRESH_MS = 20_000;
+
+const TITLES: Partial<Record<Finding["cause"], string>> = {
+  cpu_throttling: "CPU throttling",
+  bad_configuration: "Bad configuration or secret",
+  missing_dependency: "Missing dependency or command",
+  pids_exhausted: "Process limit reached",
+  file_descriptors_exhausted: "Out of file descriptors",
+  unknown: "Unknown cause",
+};
+
+/** A diagnosis reads logs and metrics from the agents, so it runs automatically only for an unhealthy workload. */
+function useDiagnosis(workload: Workload) {
+  const path = `${workloadPath(workload)}:diagnose`;
+  const enabled = hasProblem(workload) && !["paused", "stopped"].includes(workloadHealth(workload).state);
+  return useQuery({ queryKey: [path, workload.release], queryFn: ({ signal }) => get<Diagnosis>(path, {}, signal), enabled, staleTime: REFRESH_MS, refetchInterval: REFRESH_MS });
+}
+
+function FindingDetails({ finding: { cause, confidence, summary, evidence, fix } }: { finding: Finding }) {
+  return (
+    <div className="p-4">
+      <h3 className="mb-3 font-semibold">
+        <span className="mr-1">{TITLES[cause] ?? statusLabel(cause)}</span> <Tag>{statusLabel(confidence)} confidence</Tag>
+      </h3>
+      <Sections
+        items={[
+          ["Cause", summary],
+          ["Evidence", evidence.length > 0 && <Lines key="evidence" lines={evidence.map(({ text }) => text)} />],
+          ["Fix", fix],
+        ]}
+      />
+    </div>
+  );
+}
+
+/** Shows the most likely cause, or nothing if none is known. */
+export function LikelyCause({ workload }: { workload: Workload }) {
+  const finding = useDiagnosis(workload).data?.findings[0];
+  return (
+    finding && (
+      <Card title="Likely cause" flush>
+        <FindingDetails finding={finding} />
+      </Card>
+    )
+  );
+}
+
+export function FindingsCard({ workload }: { workload: Workload }) {
+  const query = useDiagnosis(workload);
+  const run = (
+    <Button size="sm" icon="search" loading={query.isFetching} onClick={() => void query.refetch()}>
+      Run diagnosis
+    </Button>
+  );
+  const footer = query.data && (
+    <>
+      <span>
+        Diagnosed <Time at={query.dataUpdatedAt} />
+      </span>
+      <Code>{`optimus diagnose ${address(workload)}`}</Code>
+    </>
+  );
+  return (
+    <Card title="Causes" actions={run} footer={footer} flush>
+      {query.isPending && !query.isFetching ? (
+        <EmptyState title="Not diagnosed yet">Run a diagnosis to look for problems that the status does not show, such as a memory leak or CPU throttling.</EmptyState>
+      ) : (
+        <Loaded of={query}>
+          {({ findings, log_lines: logLines = [], gaps = [] }) => (
+            <div className="divide-y divide-line">
+              {findings.length === 0 && <EmptyState title="No problems found" />}
+              {findings.map((finding) => (
+                <FindingDetails key={`${finding.cause} ${finding.summary}`} finding={finding} />
+              ))}
+              {logLines.length + gaps.length > 0 && (
+                <div className="p-4">
+                  <Sections
+                    items={[
+                      ["Log lines", logLines.length > 0 && <CodeBlock key="logs" label="log lines">{logLines.join("\n")}</CodeBlock>],
+                      ["Missing evidence", gaps.length > 0 && <Lines key="gaps" lines={gaps} />],
+                    ]}
+                  />
+                </div>
+              )}
+            </div>
+          )}
+        </Loaded>
+      )}
+    </Card>
+  );
+}
