@@ -185,6 +185,7 @@ export const PAGES = [
   ["services", "/services"],
   ["service", web],
   ...["replicas", "logs", "metrics", "deployments", "config", "backups", "events", "access", "diagnosis"].map((tab) => [`service-${tab}`, `${web}?tab=${tab}`]),
+  ["service-recommendations", `${web}?tab=recommendations`],
   ["service-access-log", `${web}?tab=logs&source=access`],
   ["service-replica", `${web}?tab=replicas&replica=web-0`],
   ...["metrics", "logs", "terminal", "diagnosis"].map((view) => [`service-replica-${view}`, `${web}?tab=replicas&replica=web-0&view=${view}`]),
@@ -205,7 +206,12 @@ export const PAGES = [
   ["resources", "/resources"],
   ["resources-nodes", "/resources?of=nodes&by=memory"],
   ...["quotas", "pools", "volumes"].map((tab) => [tab, `/resources?tab=${tab}`]),
+  ...["sizing", "forecasts"].map((tab) => [tab, `/resources?tab=${tab}`]),
+  ["council", "/council"],
+  ...["history", "healing"].map((tab) => [`council-${tab}`, `/council?tab=${tab}`]),
   ["secrets", "/secrets"],
+  ["alerts", "/alerts"],
+  ...["rules", "silences", "receivers"].map((tab) => [`alerts-${tab}`, `/alerts?tab=${tab}`]),
   ["events", "/events"],
   ["access", "/access"],
   ...["roles", "keys", "sessions", "providers"].map((tab) => [`access-${tab}`, `/access?tab=${tab}`]),
@@ -220,10 +226,12 @@ export const PAGES = [
 /** Those of a thing whose name is not known before; where the API is played, any name will do. */
 export const PLAYED = [
   ["deployment", "/deployments/00000000-0000-4000-8000-000000000001"],
+  ["alert", "/alerts?id=3f9c01d2a7b4"],
   ["build", "/builds/00000000-0000-4000-8000-000000000001"],
   ["node", "/nodes/fra-1"],
   ["job", "/jobs/shop/prod/invoices"],
   ["promotion", "/environments?project=shop&from=staging&to=prod"],
+  ["recommendation", "/council?id=1"],
   ["login", "/login"],
   ["admit", `/admit#${"0".repeat(32)}`],
 ];

@@ -50,6 +50,9 @@ const WORDS: Record<string, string[]> = {
   subject: ["shop/prod/web-0", "shop/prod/web", "node/fra-1"],
   message: ["exited with status 3 after 2s", "all copies are ready", "joined the cluster"],
   summary: ["2 of 3 copies of web are ready"],
+  rule: ["high-5xx-rate", "crash-loop", "node-down"],
+  group: ["shop/prod/web", "node/fra-1"],
+  next_step: ["optimus diagnose shop/prod/web"],
   stream: ["stdout", "stderr"],
   text: ["GET /healthz 200", "error: no route to the database"],
   strategy: ["canary", "rolling", "blue-green"],
@@ -86,7 +89,7 @@ const CALLED: Record<string, string[]> = {
 const NAMES = ["workload", "name", "copy", "node_name", "host"];
 const PLACE = ["project", "environment", "workload"];
 /** Moments that are still to come. */
-const AHEAD = /^(next|next_at|next_attempt|not_after|until|deadline(_at)?|.*expires_at)$/;
+const AHEAD = /^(next|next_at|next_attempt|not_after|ends_at|.*until|deadline(_at)?|.*expires_at)$/;
 const UNITS: Record<string, string> = { cpu: "millicores", memory_working: "bytes", net_receive: "bytes_per_second" };
 /** The unit and a typical value of the gauges whose names match. */
 const GAUGE_UNITS: [RegExp, string, number][] = [[/percent|pressure/, "percent", 20], [/cpu/, "millicores", 100], [/memory/, "bytes", 2 ** 25], [/rate/, "per_second", 40], [/latency/, "milliseconds", 30]];

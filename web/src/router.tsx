@@ -1,5 +1,5 @@
 /** The routes and their URL parameters. Pages are loaded lazily, except for the overview and the login page. */
-import { createRootRoute, createRoute, createRouter, lazyRouteComponent, Outlet, redirect } from "@tanstack/react-router";
+import { createRootRoute, createRoute, createRouter, lazyRouteComponent, Outlet, parseSearchWith, redirect } from "@tanstack/react-router";
 import { NotFoundPage, PageError } from "./app/error-pages";
 import { upgradeSearch } from "./app/legacy-urls";
 import type { Scope } from "./app/scope";
@@ -79,6 +79,7 @@ const pages = [
     validateSearch: list,
     component: lazyRouteComponent(() => import("./features/secrets/secrets-page"), "SecretsPage"),
   }),
+  createRoute({ getParentRoute, path: "/alerts", validateSearch: only("tab", "id", "find", "state", "range"), component: lazyRouteComponent(() => import("./features/alerts/alerts-page"), "AlertsPage") }),
   createRoute({ getParentRoute, path: "/events", validateSearch: only("find", "type"), component: lazyRouteComponent(() => import("./features/events/events-page"), "EventsPage") }),
   createRoute({
     getParentRoute,
@@ -86,6 +87,7 @@ const pages = [
     validateSearch: only("project", "from", "to"),
     component: lazyRouteComponent(() => import("./features/environments/environments-page"), "EnvironmentsPage"),
   }),
+  createRoute({ getParentRoute, path: "/council", validateSearch: only("tab", "status", "id"), component: lazyRouteComponent(() => import("./features/council/council-page"), "CouncilPage") }),
   createRoute({ getParentRoute, path: "/backups", validateSearch: list, component: lazyRouteComponent(() => import("./features/backups/backups-page"), "BackupsPage") }),
   createRoute({
     getParentRoute,
@@ -98,7 +100,10 @@ const pages = [
   createRoute({ getParentRoute, path: "$", component: NotFoundPage }),
 ] as const;
 
-export const router = createRouter({ routeTree: root.addChildren([login, admit, shell.addChildren(pages)]), scrollRestoration: true, defaultPreload: "intent", defaultErrorComponent: PageError });
+/** Keeps a hexadecimal ID such as `1234567890e1` as text, although it is also a JSON number. */
+const parseSearch = parseSearchWith((value) => (/^\d+e\d+$/.test(value) ? value : JSON.parse(value)));
+
+export const router = createRouter({ routeTree: root.addChildren([login, admit, shell.addChildren(pages)]), parseSearch, scrollRestoration: true, defaultPreload: "intent", defaultErrorComponent: PageError });
 
 declare module "@tanstack/react-router" {
   interface Register {

@@ -2,8 +2,10 @@
 import assert from "node:assert/strict";
 import { fileURLToPath } from "node:url";
 import { open, start } from "../harness.mjs";
+import { alertRuleSilenceAndReceiver } from "./alerts.mjs";
 import { restoreAndDeleteBackup, scheduleBackups } from "./backups.mjs";
 import { addNodeShowsJoinCommand, grantedRoleIsCheckedAndAudited, nodeMapAndQuotaShowReplicas, webhookReceivesTestEvent } from "./cluster.mjs";
+import { overrideVeto } from "./council.mjs";
 import { canaryPromotion, environmentRules } from "./deployments.mjs";
 import { projectFileEditor } from "./editor.mjs";
 import { domainAndTraffic, loginThroughIngress } from "./ingress.mjs";
@@ -20,6 +22,7 @@ const FLOWS = [
   canaryReplica,
   lastExit,
   limitSliders,
+  overrideVeto,
   readLogs,
   domainAndTraffic,
   loginThroughIngress,
@@ -31,6 +34,7 @@ const FLOWS = [
   addNodeShowsJoinCommand,
   grantedRoleIsCheckedAndAudited,
   webhookReceivesTestEvent,
+  alertRuleSilenceAndReceiver,
 ];
 
 /** The browser logs an error for the conflict that `scheduleBackups` provokes. */

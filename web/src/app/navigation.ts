@@ -13,7 +13,9 @@ interface Section {
 
 const LIST = [
   { to: "/", label: "Overview", icon: "overview", key: "o", group: "" },
+  { to: "/alerts", label: "Alerts", icon: "bell", key: "l", group: "" },
   { to: "/events", label: "Events", icon: "activity", key: "e", group: "" },
+  { to: "/council", label: "Council", icon: "council", key: "c", group: "" },
   { to: "/services", label: "Services", icon: "services", key: "s", group: "Workloads" },
   { to: "/jobs", label: "Jobs", icon: "jobs", key: "j", group: "Workloads" },
   { to: "/deployments", label: "Deployments", icon: "deployments", key: "d", group: "Workloads" },
@@ -40,9 +42,16 @@ export function sectionOf(pathname: string) {
 /** Other destinations that the command palette offers. */
 export const SUBPAGES = [
   { label: "Deploy a folder or project file", to: "/deploy", tab: undefined },
+  { label: "Alert rules", to: "/alerts", tab: "rules" },
+  { label: "Silences", to: "/alerts", tab: "silences" },
+  { label: "Notification receivers", to: "/alerts", tab: "receivers" },
   { label: "Builds", to: "/deployments", tab: "builds" },
   { label: "TLS certificates", to: "/domains", tab: "certificates" },
   { label: "Ingress settings", to: "/domains", tab: "ingress" },
+  { label: "Past recommendations", to: "/council", tab: "history" },
+  { label: "Self-healing", to: "/council", tab: "healing" },
+  { label: "Right-sizing", to: "/resources", tab: "sizing" },
+  { label: "Forecasts", to: "/resources", tab: "forecasts" },
   { label: "Quotas", to: "/resources", tab: "quotas" },
   { label: "Node pools", to: "/resources", tab: "pools" },
   { label: "Volumes", to: "/resources", tab: "volumes" },

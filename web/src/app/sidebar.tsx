@@ -1,5 +1,6 @@
 import { Link, useLocation, useNavigate } from "@tanstack/react-router";
 import { useMe } from "../api/me";
+import { FiringAlerts } from "../features/alerts/firing-alerts";
 import { Button } from "../ui/button";
 import { Icon, Mark } from "../ui/icons";
 import { Menu, MenuItem, MenuSeparator } from "../ui/menu";
@@ -33,6 +34,7 @@ export function Sidebar({ onShowShortcuts, onLogOut, onClose }: SidebarProps) {
                   <Link to={to} activeOptions={{ exact: to === "/", includeSearch: false }} onClick={onClose} className={`flex min-h-8 items-center gap-2.5 rounded-md px-2.5 max-lg:min-h-9 ${to === current ? "bg-accent-soft font-medium text-accent" : "hover:bg-subtle"}`}>
                     <Icon name={icon} className={`size-4 ${to === current ? "" : "text-soft"}`} />
                     {label}
+                    {to === "/alerts" && <FiringAlerts />}
                   </Link>
                 </li>
               ))}

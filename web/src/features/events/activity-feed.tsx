@@ -20,7 +20,7 @@ const WINDOW = 400;
 const PAGE_ROWS = 25;
 
 const ICONS: Record<Category, IconName> = { deployment: "deployments", change: "scale", runs: "jobs", replicas: "services", backup: "backups", node: "nodes", other: "info" };
-const CHANGE_ICONS: Record<string, IconName> = { workload_stopped: "stop", workload_removed: "trash" };
+const KIND_ICONS: Record<string, IconName> = { workload_stopped: "stop", workload_removed: "trash", alert_firing: "bell", alert_resolved: "bell", autoscale_limited: "scale", council: "council" };
 const COLOURS: Record<Tone, string> = { good: "bg-good-soft text-good", busy: "bg-busy-soft text-busy", warn: "bg-warn-soft text-warn", bad: "bg-bad-soft text-bad", idle: "bg-idle-soft text-soft" };
 
 function GroupEvents({ group }: { group: EventGroup }) {
@@ -45,7 +45,7 @@ function GroupEvents({ group }: { group: EventGroup }) {
 function GroupRow({ group, showOwner }: { group: EventGroup; showOwner: boolean }) {
   const [expanded, setExpanded] = useState(false);
   const { text, tone, detail } = summarize(group);
-  const icon = group.events.map(({ kind }) => CHANGE_ICONS[kind]).findLast(Boolean) ?? ICONS[group.category];
+  const icon = group.events.map(({ kind }) => KIND_ICONS[kind]).findLast(Boolean) ?? ICONS[group.category];
   const toggle = group.events.length > 1 && (
     <button type="button" aria-expanded={expanded} onClick={() => setExpanded(!expanded)} className="-my-0.5 flex min-h-6 shrink-0 items-center gap-0.5 rounded text-xs text-soft hover:text-text">
       {group.events.length} events

@@ -19,11 +19,13 @@ import { capitalize, eventId, eventText, eventTone, type FeedEvent, NEWEST_FIRST
 /** Each type selects the event kinds with these prefixes. */
 const TYPES = [
   { value: "all", label: "All", prefixes: [] },
-  { value: "deployments", label: "Deployments", prefixes: ["deployment_", "workload_", "environment_", "build"] },
+  { value: "deployments", label: "Deployments", prefixes: ["deployment_", "workload_", "environment_", "build", "autoscale_"] },
   { value: "replicas", label: "Replicas", prefixes: ["copy_"] },
   { value: "jobs", label: "Jobs", prefixes: ["run_"] },
   { value: "backups", label: "Backups", prefixes: ["backup"] },
   { value: "nodes", label: "Nodes", prefixes: ["node_", "server_", "clock_"] },
+  { value: "alerts", label: "Alerts", prefixes: ["alert_"] },
+  { value: "council", label: "Council", prefixes: ["council"] },
 ] as const;
 
 const kindLabel = (kind: string) => capitalize(kind.replace(/^copy_/, "replica_").replace(/^ca_/, "CA_").replaceAll("_", " "));

@@ -26,6 +26,10 @@ export function scopeFilter({ project, environment }: Scope) {
 /** Rules for `kind message`, of which the first match applies. One kind covers both outcomes of a deployment, run or backup. */
 const TONE_RULES: [RegExp, Tone][] = [
   [/^deployment_ended .*roll(ing|ed) back/, "warn"],
+  [/^alert_firing [^:]*\(critical\)|^council [^:]* failed:/, "bad"],
+  [/^(alert_firing|autoscale_limited) |^council (automatic actions paused|[^:]* undone:)/, "warn"],
+  [/^alert_resolved |^council [^:]* succeeded:/, "good"],
+  [/^council [^:]* applied by /, "busy"],
   [/^copy_exited exited with status 0\b/, "idle"],
   [/^(copy_exited|copy_failed|node_down|token_refused|certificate_failed) /, "bad"],
   [/^(deployment_ended|run_ended|backup|build) [^:]*(failed|could not be|may be lost|database changes since)/, "bad"],

@@ -92,3 +92,17 @@ test("an environment's filter excludes environments with a longer name", () => {
   expect(scopeFilter({})).toBeUndefined();
   expect(scopeFilter({ project: "shop", environment: "prod" })).toBe('(subject = "shop/prod" OR subject = "shop/prod/*")');
 });
+
+test("alerts, autoscaling limits and recommendations have the tone of their outcome", () => {
+  const events = toEvents([
+    [0, "alert_firing", "web", "alert slow is firing (critical): latency_p95 is 900 ms, above 500 ms"],
+    [1, "alert_firing", "web", "alert backup-overdue is firing (warning): the last attempt failed: (critical)"],
+    [2, "alert_resolved", "web", "alert slow is resolved (critical): latency_p95 is 900 ms, above 500 ms"],
+    [3, "autoscale_limited", "web", "cannot scale above 10: the maximum is reached"],
+    [4, "council", "web", "recommendation 7 applied by ana: roll back to release 3"],
+    [5, "council", "web", "recommendation 7 succeeded: no replica failed: all are ready"],
+    [6, "council", "web", "recommendation 7 undone: a replica crashed"],
+    [7, "council", "web", "recommendation 7 failed: a replica crashed"],
+  ]);
+  expect(events.map(eventTone)).toEqual(["bad", "warn", "good", "warn", "busy", "good", "warn", "bad"]);
+});

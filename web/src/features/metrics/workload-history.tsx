@@ -17,8 +17,8 @@ export function WorkloadUsageHistory({ workload, range }: { workload: Workload; 
   const charts: HistoryChartSpec[] = [
     { title: "CPU of all replicas", metric: "cpu" },
     { title: "Memory of all replicas", metric: "memory" },
-    { title: "CPU of the busiest replica", metric: "replica_cpu", thresholds: thresholds.cpu },
-    { title: "Memory of the largest replica", metric: "replica_memory", thresholds: thresholds.memory_working },
+    { title: "Top replica CPU", metric: "replica_cpu", thresholds: thresholds.cpu },
+    { title: "Top replica memory", metric: "replica_memory", thresholds: thresholds.memory_working },
     { title: "CPU throttling", metric: "throttled_percent" },
     { title: "Ready replicas", metric: "ready_replicas" },
     { title: "Fullest volume", metric: "disk_percent", optional: true },

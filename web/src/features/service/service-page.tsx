@@ -13,6 +13,7 @@ import { type Crumb, PageHeader } from "../../ui/page-header";
 import { isMissing, Loaded, useGet } from "../../ui/query";
 import { Skeleton } from "../../ui/skeleton";
 import { selectedOption, Tabs } from "../../ui/tabs";
+import { FiringAlerts } from "../alerts/firing-alerts";
 import { rollbackAction } from "../deployments/rollback-action";
 import { ActivityFeed } from "../events/activity-feed";
 import { runNowAction } from "../jobs/actions";
@@ -36,6 +37,7 @@ const TABS = [
   { value: "backups", label: "Backups" },
   { value: "events", label: "Events" },
   { value: "access", label: "Access" },
+  { value: "recommendations", label: "Recommendations" },
   { value: "diagnosis", label: "Diagnosis" },
 ] as const;
 
@@ -49,6 +51,7 @@ const PANELS: Record<WorkloadTab, ComponentType<{ workload: Workload }>> = {
   backups: lazy(async () => ({ default: (await import("../backups/workload-backups")).WorkloadBackups })),
   events: EventsTab,
   access: lazy(async () => ({ default: (await import("../access/workload-access")).WorkloadAccess })),
+  recommendations: lazy(async () => ({ default: (await import("../council/workload-recommendations")).WorkloadRecommendations })),
   diagnosis: lazy(async () => ({ default: (await import("./diagnosis")).DiagnosisTab })),
 };
 const OrphanedBackups = lazy(async () => ({ default: (await import("../backups/workload-backups")).OrphanedBackups }));
@@ -83,6 +86,7 @@ function Service({ workloadKey: key }: { workloadKey: Key }) {
         status={
           <>
             {workload && <HealthBadge workload={workload} linked />}
+            <FiringAlerts workload={key} />
             <EnvironmentTag name={key.environment} />
             {workload && workload.spec.kind !== "service" && <Tag>{workload.spec.kind}</Tag>}
           </>

@@ -6,6 +6,7 @@ import { joinAction } from "../nodes/join-tokens";
 import { ApiRequests } from "./api-requests";
 import { ClusterSettings } from "./cluster";
 import { KeySettings } from "./keys";
+import { OtlpCard } from "./otlp-card";
 import { Rebalancing } from "./rebalancing";
 import { Webhooks, webhookAction } from "./webhooks";
 
@@ -25,6 +26,7 @@ export function SettingsPage() {
       <PageHeader title="Settings" primary={tab === "cluster" ? joinAction("server") : tab === "webhooks" && webhookAction()} cli={tab === "webhooks" ? "optimus webhooks" : "optimus cluster"} />
       <Tabs label="Settings" options={TABS} value={tab} onChange={(next) => setSearch({ tab: next })}>
         {tab === "cluster" && <ClusterSettings />}
+        {tab === "cluster" && <OtlpCard />}
         {tab === "keys" && <KeySettings />}
         {tab === "webhooks" && <Webhooks />}
         {tab === "rebalancing" && <Rebalancing />}

@@ -13,6 +13,6 @@ export const UNITS = {
   ratio: { format: percent, minAxis: 0.04 },
   milliseconds: { format: (value) => `${rounded(value)} ms`, minAxis: 4 },
   perSecond: { format: (value) => `${rounded(value)}/s`, minAxis: 0.4 },
-  count: { format: number, minAxis: 4 },
+  count: { format: rounded, minAxis: 4 },
   decimal: { format: number, minAxis: 0.4 },
 } satisfies Record<string, Unit>;

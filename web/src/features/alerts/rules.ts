@@ -1,0 +1,74 @@
+/** Scopes and precedence of alert rules, and their forms in text, the CLI and the project file. */
+import type { AlertCondition, AlertRule, AlertRuleSpec, AlertScope, Gauge, GaugeUnit } from "../../api/types";
+import { bytes, milliseconds, shortBytes } from "../../lib/format";
+
+/** `metric` is charted beside the condition's alerts. */
+export const CONDITIONS: Record<AlertCondition, { label: string; of: "workloads" | "nodes" | "both"; metric?: Gauge }> = {
+  node_down: { label: "Node is down", of: "nodes", metric: "cpu_percent" },
+  quorum_at_risk: { label: "Quorum is at risk", of: "nodes" },
+  unavailable: { label: "No replica is ready", of: "workloads", metric: "ready_replicas" },
+  crash_loop: { label: "A replica is crash-looping", of: "workloads", metric: "ready_replicas" },
+  out_of_memory: { label: "A process was OOM-killed", of: "workloads", metric: "memory_percent" },
+  backup_overdue: { label: "Backup is overdue", of: "workloads" },
+  restore_test_failed: { label: "Restore test failed", of: "workloads" },
+  certificate_expiring: { label: "Certificate is expiring", of: "both" },
+};
+
+const SUFFIXES: Record<Exclude<GaugeUnit, "bytes">, string> = { millicores: " millicores", percent: "%", count: "", per_second: "/s", milliseconds: " ms" };
+
+/** Returns `shop`, `shop/prod` or `shop/prod/web`, or an empty string if the scope has no project. */
+export const scopePath = ({ project, environment, workload }: AlertScope) => [project, environment, workload].filter(Boolean).join("/");
+
+export const scopeLabel = (scope: AlertScope) => (scope.nodes ? "all nodes" : scopePath(scope) || "all workloads");
+
+export function covers(outer: AlertScope, inner: AlertScope): boolean {
+  return !outer.nodes === !inner.nodes && (["project", "environment", "workload"] as const).every((field) => !outer[field] || outer[field] === inner[field]);
+}
+
+export function scopeFlags(scope: AlertScope): string[] {
+  if (scope.nodes) return ["--nodes"];
+  if (scope.workload) return ["--workload", scopePath(scope)];
+  return [...(scope.project ? ["--project", scope.project] : []), ...(scope.environment ? ["--env", scope.environment] : [])];
+}
+
+/** Returns the settings that a rule has in a scope. `rules` must be in the API's order. A disabled rule may have no settings of its own. */
+export function settingsIn(rules: AlertRule[], name: string, scope: AlertScope): AlertRuleSpec | undefined {
+  return rules.findLast((rule) => rule.name === name && covers(rule.scope, scope) && (rule.spec.metric || rule.spec.condition))?.spec;
+}
+
+export interface RuleRow extends AlertRule {
+  /** The default or project-file rule of the same scope that this rule replaces. */
+  replaces?: AlertRule;
+}
+
+export const ruleKey = ({ name, scope }: Pick<AlertRule, "name" | "scope">) => `${name} for ${scopeLabel(scope)}`;
+
+/** Returns the rule in effect for each name and scope. A rule without settings shows those that it hides. */
+export function ruleRows(rules: AlertRule[]): RuleRow[] {
+  const rows = new Map<string, RuleRow>();
+  for (const rule of rules) {
+    const spec = { ...(settingsIn(rules, rule.name, rule.scope) ?? rule.spec), disabled: rule.spec.disabled };
+    rows.set(ruleKey(rule), { ...rule, spec, replaces: rows.get(ruleKey(rule)) });
+  }
+  return [...rows.values()];
+}
+
+const duration = (spec: AlertRuleSpec) => (spec.for && milliseconds(spec.for) > 0 ? spec.for : undefined);
+
+/** Describes when a rule fires, such as `disk_percent above 90% for 5m`. */
+export function describeRule(spec: AlertRuleSpec, unit: GaugeUnit = "count"): string {
+  const value = spec.above ?? spec.below ?? 0;
+  const threshold = unit === "bytes" ? bytes(value) : `${value}${SUFFIXES[unit]}`;
+  const when = spec.metric ? `${spec.metric} ${spec.above == null ? "below" : "above"} ${threshold}` : spec.condition && CONDITIONS[spec.condition].label;
+  return [when, duration(spec)].filter(Boolean).join(" for ");
+}
+
+/** Returns the line that defines a rule in a workload's table of the project file. */
+export function projectFileLine(name: string, spec: AlertRuleSpec, unit?: GaugeUnit): string {
+  if (spec.disabled) return `alerts.${name} = false`;
+  const size = (value?: number | null) => (unit === "bytes" && value && value % 1024 === 0 ? shortBytes(value) : value);
+  const fields = { metric: spec.metric, above: size(spec.above), below: size(spec.below), condition: spec.condition, for: duration(spec), severity: spec.severity, next_step: spec.next_step };
+  // JSON strings and numbers are valid TOML.
+  const pairs = Object.entries(fields).flatMap(([key, value]) => (value == null ? [] : [`${key} = ${JSON.stringify(value)}`]));
+  return `alerts.${name} = { ${pairs.join(", ")} }`;
+}
