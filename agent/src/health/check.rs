@@ -81,7 +81,8 @@ pub async fn run_mapped_port_check(probe: &Probe, port: u16, pid: u32, container
             delay *= 2;
         }
     };
-    let unreached = |_| Err(format!("the connection did not reach port {container_port} in the container; the program must listen on 0.0.0.0"));
+    let unreached =
+        |_| Err(format!("the connection did not reach port {container_port} in the container; the program must listen on 0.0.0.0"));
     tokio::time::timeout(probe.timeout.as_duration(), attempt).await.unwrap_or_else(unreached)
 }
 
