@@ -87,6 +87,8 @@ pub enum PrincipalKind {
     /// Root on this server's host, connected through the Unix socket in the data directory.
     Root,
     User(UserName, AuthMethod),
+    /// A project's pipeline, which calls the API from inside the leader and has no credential.
+    Pipeline { permissions: Permissions, scopes: Vec<Scope> },
 }
 
 /// The credential that a user authenticated with.
@@ -117,6 +119,14 @@ impl Principal {
     /// Creates the principal for root on the named server's host.
     pub fn root(server: &str) -> Self {
         Principal { name: format!("root@{server}").into(), kind: PrincipalKind::Root, grants: Arc::default(), key: None }
+    }
+
+    /// Creates the principal for a project's pipeline. Whatever its role, it cannot approve or act outside the project.
+    pub(crate) fn pipeline(project: &Name, permissions: Permissions, mut scopes: Vec<Scope>) -> Self {
+        scopes.retain(|scope| scope.project() == Some(project));
+        let permissions = permissions.iter().filter(|permission| *permission != Permission::Approve).collect();
+        let kind = PrincipalKind::Pipeline { permissions, scopes };
+        Principal { name: format!("pipeline:{project}").into(), kind, grants: Arc::default(), key: None }
     }
 
     fn for_user(name: UserName, auth_method: AuthMethod, grants: Arc<Grants>, key: Option<Arc<ApiKey>>) -> Self {
@@ -163,6 +173,9 @@ impl Principal {
         match (&self.kind, permission) {
             (_, Permission::Public) | (PrincipalKind::AdminToken | PrincipalKind::Root, _) => true,
             (PrincipalKind::Anonymous, _) => false,
+            (PrincipalKind::Pipeline { permissions, scopes }, _) => {
+                permissions.contains(permission) && scopes.iter().any(|scope| scope.covers(at))
+            }
             (PrincipalKind::User(..), Permission::Own) => {
                 self.key.as_ref().is_none_or(|key| key.permissions.is_none() && key.places.is_empty())
             }
@@ -181,6 +194,7 @@ impl Principal {
                 // If two scopes overlap, one contains the other, so testing each scope is enough.
                 scopes.chain(&key.places).any(|key_scope| self.may(permission, key_scope))
             }
+            (PrincipalKind::Pipeline { scopes, .. }, _) => scopes.iter().any(|scope| self.may(permission, scope)),
             _ => self.may(permission, &Scope::Everything),
         }
     }
@@ -194,8 +208,9 @@ impl Principal {
 
     /// Returns whether the principal may know that a scope exists. If not, a denial must look like "not found".
     pub fn may_know_of(&self, at: &Scope) -> bool {
-        match self.kind {
+        match &self.kind {
             PrincipalKind::AdminToken | PrincipalKind::Root => true,
+            PrincipalKind::Pipeline { scopes, .. } => scopes.iter().any(|scope| scope.project() == at.project()),
             PrincipalKind::Anonymous => false,
             PrincipalKind::User(..) => {
                 let within =

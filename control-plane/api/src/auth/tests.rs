@@ -210,3 +210,22 @@ fn repeated_use_of_one_key_does_not_crowd_out_others() {
     (0..2 * USAGE_BATCH_MAX).for_each(|id| record_use(&mut used, id));
     assert_eq!(used.len(), USAGE_BATCH_MAX);
 }
+
+#[test]
+fn pipeline_cannot_approve_or_leave_its_scopes() {
+    let name = |text: &str| Name::new(text).unwrap();
+    let environment = |project: &str, environment: &str| Scope::Environment(name(project), name(environment));
+    let everything: Permissions = Permission::ALL.iter().copied().collect();
+    let scopes = vec![environment("shop", "pr-1"), environment("bank", "prod"), Scope::Everything];
+    let pipeline = Principal::pipeline(&name("shop"), everything, scopes);
+    assert_eq!(&**pipeline.name(), "pipeline:shop");
+    assert!(pipeline.may(Permission::Deploy, &environment("shop", "pr-1")) && pipeline.may_somewhere(Permission::Deploy));
+    assert!(!pipeline.may_somewhere(Permission::Approve) && !pipeline.is_host_admin());
+    for other in [environment("shop", "prod"), environment("bank", "prod"), Scope::Project(name("shop")), Scope::Everything] {
+        assert!(!pipeline.may(Permission::Deploy, &other), "{other}");
+    }
+    assert!(!pipeline.may_know_of(&environment("bank", "prod")));
+
+    let viewer = Principal::pipeline(&name("shop"), [Permission::View].into_iter().collect(), vec![Scope::Project(name("shop"))]);
+    assert!(viewer.can_see(&name("shop"), &name("prod")) && !viewer.may_somewhere(Permission::Deploy));
+}

@@ -130,7 +130,7 @@ pub(crate) fn actor(trace: &RequestTrace, principal: Option<&Principal>, route: 
     let (who, by) = match principal.map(|principal| (principal.kind(), principal.name())) {
         None | Some((PrincipalKind::Anonymous, _)) => ("nobody known".to_owned(), None),
         Some((PrincipalKind::AdminToken, _)) => ("admin token".to_owned(), None),
-        Some((PrincipalKind::Root, name)) => (name.to_string(), None),
+        Some((PrincipalKind::Root | PrincipalKind::Pipeline { .. }, name)) => (name.to_string(), None),
         Some((PrincipalKind::User(name, by), _)) => (format!("user {name}"), Some(by.to_string())),
     };
     let verb = route.operation.operation_id.clone().unwrap_or_default();

@@ -1,6 +1,6 @@
 //! The data that is collected about a request while it is handled.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use axum::response::Response;
@@ -31,7 +31,8 @@ pub(crate) struct RequestTrace {
     pub client: IpAddr,
     /// The scheme that the client used. It is HTTPS unless the request came through the ingress.
     pub scheme: Scheme,
-    /// Set for the host's root user, who needs no credential and bypasses every limit that other clients can exhaust.
+    /// Set for the host's root user and for in-process requests. They need no credential and bypass every limit that
+    /// other clients can exhaust. The principal's permissions still apply.
     pub root: Option<Principal>,
     /// W3C trace id, if the client sent one.
     pub trace_id: Option<String>,
@@ -46,6 +47,23 @@ pub(crate) struct RequestTrace {
 }
 
 impl RequestTrace {
+    /// Creates the trace for a request that this server sends to itself as `principal`.
+    pub fn in_process(principal: Principal, request_id: String, path: &str) -> Self {
+        RequestTrace {
+            request_id,
+            path: truncate_path(path).to_owned(),
+            client: Ipv4Addr::LOCALHOST.into(),
+            scheme: Scheme::Https,
+            root: Some(principal),
+            trace_id: None,
+            route: OnceLock::new(),
+            principal: OnceLock::new(),
+            rate_status: Mutex::new(None),
+            waited: OnceLock::new(),
+            in_flight: Mutex::new(None),
+        }
+    }
+
     /// Creates the trace for sub-request `n` of a batch.
     pub fn for_subrequest(batch: &RequestTrace, n: usize, path: &str) -> Self {
         RequestTrace {

@@ -42,6 +42,11 @@ use crate::auth::Principal;
 use crate::limits::Limits;
 use crate::middleware::allowed_hosts::AllowedHosts;
 use crate::middleware::concurrency_limit::{ConcurrencyLimiter, Permit};
+use crate::pipelines::client::LocalApi;
+use crate::pipelines::poller::PollTask;
+use crate::pipelines::previews::PreviewTask;
+use crate::pipelines::reporter::ReportTask;
+use crate::pipelines::runner::RunTask;
 use crate::request::state::{ApiDeps, ApiState};
 use crate::{openapi, routes};
 
@@ -150,6 +155,11 @@ async fn run(config: ApiConfig, deps: ApiDeps, shutdown: CancellationToken) -> i
     loops.spawn(supervise(AuditHeadTask::NAME, shared.clone(), shutdown.clone(), |shared, stop| {
         driver::run(shared.deps.store.clone(), AuditHeadTask::new(&shared.deps), stop)
     }));
+    let api = LocalApi::new(shared.clone(), router.clone());
+    loops.spawn(supervise_pipeline_task(RunTask::new, api.clone(), shutdown.clone()));
+    loops.spawn(supervise_pipeline_task(PreviewTask::new, api.clone(), shutdown.clone()));
+    loops.spawn(supervise_pipeline_task(PollTask::new, api.clone(), shutdown.clone()));
+    loops.spawn(supervise_pipeline_task(ReportTask::new, api, shutdown.clone()));
     for listener in listeners {
         let listener = Listener::Network(listener, acceptor.clone());
         loops.spawn(accept_loop(listener, limiter.clone(), shared.clone(), router.clone(), shutdown.clone()));
@@ -178,6 +188,12 @@ async fn supervise<F: Future<Output = ()>>(
 ) {
     let clock = shared.deps.store.env.clock.clone();
     restart_on_panic(name, &*clock, &shutdown, || run(shared.clone(), shutdown.clone())).await;
+}
+
+/// Runs one of the leader tasks of pipelines under supervision.
+async fn supervise_pipeline_task<T: LeaderTask>(new: fn(LocalApi) -> T, api: LocalApi, shutdown: CancellationToken) {
+    let shared = api.shared.clone();
+    supervise(T::NAME, shared, shutdown, move |shared, stop| Box::pin(driver::run(shared.deps.store.clone(), new(api.clone()), stop))).await;
 }
 
 /// Periodically reports this server's busiest clients and receives their usage on the other servers.

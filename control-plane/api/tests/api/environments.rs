@@ -205,3 +205,19 @@ async fn all_secrets_resolves_in_the_workloads_environment() {
     assert_eq!(prod["spec"]["secrets"], json!(["KEY", "URL", "MORE"]));
     server.stop().await;
 }
+
+#[tokio::test]
+async fn promotion_of_listed_releases_ignores_later_ones() {
+    let server = upgraded().await;
+    for run in ["./app one", "./app two"] {
+        assert_eq!(server.post("/v1/deploy", &staging_request(run)).await.status, 200);
+        mark_succeeded(&server, "staging").await;
+    }
+    let path = format!("{PROD}:promote");
+    server.post(&path, &json!({"from": "staging", "releases": {"web": 1}, "release": 2})).await.assert_problem(400, "OPT-1101");
+    server.post(&path, &json!({"from": "staging", "releases": {"web": 1, "api": 1}})).await.assert_problem(404, "OPT-1104");
+    server.get(&format!("{PROD}/workloads/web")).await.assert_problem(404, "OPT-1104");
+    let done = server.post(&path, &json!({"from": "staging", "releases": {"web": 1}})).await.json();
+    assert_eq!(done["deployments"][0]["promoted_from"], json!({"environment": "staging", "release": 1}));
+    server.stop().await;
+}

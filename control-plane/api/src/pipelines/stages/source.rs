@@ -1,0 +1,172 @@
+//! The `source` stage: fetches the commit, evaluates the triggers and stores the files for the later stages.
+
+use std::io::Read as _;
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::{Method, StatusCode};
+use optimus_common::Name;
+use optimus_common::api::pipelines::{CommitInfo, GitHostKind, GitRef, StageKind};
+use optimus_common::api::v1::{Artifact, ReadFileRequest, ReadFileResponse, UPLOAD_PART_MAX};
+use optimus_common::artifact::Digest;
+use optimus_common::spec::pipeline::PipelineSpec;
+use optimus_common::spec::read_pipeline;
+use optimus_control_plane::artifacts::ObtainError;
+use optimus_control_plane::git::{Checkout, Git, GitError, Remote};
+use optimus_core::pipelines::{plan_stages, skip_reason};
+use optimus_core::state::{PipelineRun, StageRecord, StageStep};
+use sha2::{Digest as _, Sha256};
+
+use super::context::{Stage, StageError, StageResult, job_environment};
+use crate::pipelines::previews;
+
+/// The checkpoint that holds the digest of the project file. A source bundle does not contain that file, so it is
+/// stored as an artifact of its own.
+const PROJECT_FILE: &str = "project file";
+/// Number of times that a fetch from an unavailable git host is repeated before the run fails.
+const FETCH_RETRIES_MAX: u32 = 3;
+/// Interval at which a fetch checks whether its run has ended.
+const INTERRUPT_POLL: Duration = Duration::from_millis(250);
+
+/// Returns whether an older run of the same ref is still fetching. Runs fetch in order, so that a later run never has an
+/// older head.
+pub(super) fn follows_another_fetch(stage: &Stage) -> bool {
+    let is_fetching = |run: &PipelineRun| run.current_stage().is_some_and(|(_, stage)| stage.spec.kind == StageKind::Source);
+    let run = &stage.run;
+    is_fetching(run)
+        && stage.state.pipeline_runs(&run.project).any(|other| other.number < run.number && other.git_ref == run.git_ref && is_fetching(other))
+}
+
+pub(super) async fn advance(stage: &Stage, git: &Git, failures: u32) -> StageResult {
+    tokio::select! {
+        result = Box::pin(fetch_and_store(stage, git, failures)) => result,
+        () = interrupted(stage) => Ok(()),
+    }
+}
+
+/// Resolves when the stage has ended or is overdue.
+async fn interrupted(stage: &Stage) {
+    let is_current = |now: Stage| now.run.aborting.is_none() && (now.run.attempt, now.position) == (stage.run.attempt, stage.position);
+    while !stage.is_overdue() && Stage::current(&stage.api, &stage.run.project, stage.run.number).is_some_and(is_current) {
+        stage.api.store().env.clock.sleep(INTERRUPT_POLL).await;
+    }
+}
+
+async fn fetch_and_store(stage: &Stage, git: &Git, failures: u32) -> StageResult {
+    let (run, settings) = (&stage.run, &stage.repository.settings);
+    let git_error = |error: GitError| {
+        let message = format!("failed to fetch {}: {error}", run.git_ref);
+        if error.is_transient() && failures < FETCH_RETRIES_MAX { StageError::Transient(message) } else { StageError::Failed(message) }
+    };
+    let remote = Remote::open(&*stage.api.shared.deps.secrets, &stage.state, &stage.repository).map_err(git_error)?;
+    let (revision, directory) = (revision(run, settings.host), settings.directory.as_deref().unwrap_or_default());
+    let checkout = Box::pin(git.fetch(&remote, &revision, directory)).await.map_err(git_error)?;
+    let fetched = checkout.commit.clone();
+    let commit = CommitInfo { sha: fetched.id, author: fetched.author, message: fetched.subject };
+    if run.commit.is_none() {
+        let notes = vec![format!("Fetched commit {} of {}", commit.short(), run.git_ref)];
+        stage.add(StageRecord { notes, commit: Some(commit.clone()), ..StageRecord::default() }).await?;
+    }
+
+    let text = checkout.project_file.clone().unwrap_or_default();
+    let spec = read_pipeline(&text).map_err(|errors| StageError::Failed(errors.to_string()))?;
+    let changed = Box::pin(changed_paths(stage, &spec, &checkout)).await;
+    if let Some(reason) = skip_reason(settings, run, &spec, changed.as_deref()) {
+        return stage.propose(StageStep::Skip { commit: Some(commit), reason }).await;
+    }
+    let stages = plan_stages(settings, run, &spec).map_err(StageError::Failed)?;
+
+    let bundle = Box::pin(checkout.pack()).await.map_err(git_error)?;
+    let source = bundle.digest;
+    upload(stage, source, read_all(bundle.file).await?).await?;
+    let mut record = StageRecord::default();
+    if !text.is_empty() {
+        let digest = Digest(Sha256::digest(text.as_bytes()).into());
+        upload(stage, digest, text.clone().into_bytes()).await?;
+        record.checkpoints.insert(PROJECT_FILE.to_owned(), digest.to_string());
+    }
+    let parsed = Box::pin(parse(stage, &job_environment(run), text, source)).await?;
+    record.notes.push(format!("Stored the source ({})", bundle.size.human()));
+    record.notes.extend(parsed.found.map(|found| format!("No project file; detected {found}")));
+    record.notes.extend(checkout.has_submodules.then(|| "Submodules are not fetched, so their directories are empty".to_owned()));
+    stage.add(record).await?;
+    stage.propose(StageStep::Fetched { commit, source, stages }).await
+}
+
+/// Returns what to fetch. A delivery's hash is only a hint, except for a fork, where it is the approved commit.
+fn revision(run: &PipelineRun, host: GitHostKind) -> String {
+    let pinned = if run.commit.is_some() || run.is_fork() { run.sha() } else { None };
+    match (pinned, &run.git_ref) {
+        (Some(sha), _) => sha.to_owned(),
+        (None, GitRef::Branch { name }) => format!("refs/heads/{name}"),
+        (None, GitRef::Tag { name }) => format!("refs/tags/{name}"),
+        (None, GitRef::PullRequest { number }) if host == GitHostKind::Gitlab => format!("refs/merge-requests/{number}/head"),
+        (None, GitRef::PullRequest { number }) => format!("refs/pull/{number}/head"),
+    }
+}
+
+/// Returns the files that changed since the ref's last successful run, if a trigger needs them and they are known.
+async fn changed_paths(stage: &Stage, spec: &PipelineSpec, checkout: &Checkout) -> Option<Vec<String>> {
+    let base = stage.state.last_successful_commit(&stage.run.project, &stage.run.git_ref).filter(|_| !spec.paths.is_empty())?;
+    checkout.changed_paths(&base.sha).await
+}
+
+/// Stores an artifact, and waits until a majority of the servers has it.
+async fn upload(stage: &Stage, digest: Digest, bytes: Vec<u8>) -> StageResult {
+    let (client, bytes) = (stage.client(), Bytes::from(bytes));
+    for offset in (0..bytes.len()).step_by(UPLOAD_PART_MAX) {
+        let path = format!("/v1/artifacts/{digest}?offset={offset}&size={}", bytes.len());
+        let part = bytes.slice(offset..bytes.len().min(offset + UPLOAD_PART_MAX));
+        match client.put_bytes::<Artifact>(&path, part).await {
+            Ok(artifact) if artifact.received.0 >= bytes.len() as u64 => break,
+            Ok(_) => {}
+            // Another run is uploading the same files.
+            Err(error) if error.status == StatusCode::CONFLICT => return Err(StageError::Transient(error.message)),
+            Err(error) => return Err(error.into()),
+        }
+    }
+    stage.api.shared.deps.artifacts.wait_until_stored(digest).await.map_err(|error| StageError::Transient(error.to_string()))
+}
+
+async fn read_all(mut file: std::fs::File) -> StageResult<Vec<u8>> {
+    let read = tokio::task::spawn_blocking(move || {
+        let mut bytes = Vec::new();
+        file.read_to_end(&mut bytes).map(|_| bytes)
+    });
+    let result = read.await.unwrap_or_else(|error| Err(std::io::Error::other(error)));
+    result.map_err(|error| StageError::Transient(format!("failed to read the stored source: {error}")))
+}
+
+/// Resolves the run's project for an environment, ready to deploy. For a pull request, it also creates the preview.
+pub(super) async fn read_project(stage: &Stage, environment: &Name) -> StageResult<ReadFileResponse> {
+    let run = &stage.run;
+    let expired = || StageError::Failed("the run's source is no longer stored; retry from the source stage".into());
+    let source = run.source.filter(|source| stage.state.artifacts.contains_key(source)).ok_or_else(expired)?;
+    let file: Option<Digest> = (0..stage.position).find_map(|position| run.checkpoint(position, PROJECT_FILE)?.parse().ok());
+    let mut text = String::new();
+    if let Some(digest) = file {
+        let (file, _) = Box::pin(stage.api.shared.deps.artifacts.obtain(digest)).await.map_err(|error| match error {
+            ObtainError::Unknown(_) => expired(),
+            error => StageError::Transient(error.to_string()),
+        })?;
+        text = String::from_utf8_lossy(&read_all(file).await?).into_owned();
+    }
+    if run.pull_request.is_some() {
+        Box::pin(previews::prepare(&stage.api, run)).await?;
+    }
+    Box::pin(parse(stage, environment, text, source)).await
+}
+
+async fn parse(stage: &Stage, environment: &Name, text: String, files: Digest) -> StageResult<ReadFileResponse> {
+    let project = &stage.run.project;
+    let result = if stage.run.pull_request.is_some() {
+        previews::read_project(&stage.api, &stage.run, text, files).await
+    } else {
+        let request = ReadFileRequest { source: text, project: project.clone(), environment: environment.clone(), files: Some(files) };
+        stage.client().call(Method::POST, "/v1/project-files:read", None, &request).await
+    };
+    result.map_err(|error| match error.is_not_found() {
+        true => StageError::Failed(format!("{error}; this pipeline can only deploy project {project}, so check `project` in optimus.toml")),
+        false => error.into(),
+    })
+}
