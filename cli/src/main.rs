@@ -96,6 +96,8 @@ async fn run_client_command(global: GlobalArgs, command: Command, terminal: Term
     match command {
         Command::Deploy(args) => commands::deploy::run(&args, &global, terminal).await,
         Command::Plan(args) => commands::plan::run(&args, &global, terminal).await,
+        Command::Repo(args) => commands::repo::run(&args, &global, terminal).await,
+        Command::Pipelines(args) => commands::pipelines::run(&args, &global, terminal).await,
         Command::Status(args) => commands::status::run(&args, &global, terminal).await,
         Command::Ps(args) => commands::ps::run(&args, &global, terminal).await,
         Command::Logs(args) => commands::logs::run(&args, &global, terminal).await,

@@ -65,6 +65,12 @@ pub enum Command {
     /// Preview the changes and placements of a deploy
     #[command(after_help = plan::EXAMPLES)]
     Plan(plan::Args),
+    /// Connect a git repository, so that pushes deploy it
+    #[command(after_help = super::repo::EXAMPLES)]
+    Repo(super::repo::Args),
+    /// List, follow, start and approve pipeline runs
+    #[command(after_help = super::pipelines::EXAMPLES)]
+    Pipelines(super::pipelines::Args),
     /// Show the status of the cluster and its workloads
     #[command(after_help = status::EXAMPLES)]
     Status(status::Args),

@@ -10,7 +10,7 @@ use crate::ui::error::{Failure, escape_control};
 use crate::ui::format::{ago, local_time, short_id};
 use crate::ui::output::{Paint, Terminal, format_age, now, pluralize};
 use crate::ui::progress::headline;
-use crate::ui::remote_text::reason_text;
+use crate::ui::remote_text::{commit_text, escaped_line, reason_text};
 
 pub const EXAMPLES: &str = "Examples:
   optimus deployments                 list the latest deployments
@@ -92,11 +92,12 @@ async fn list(session: &Session, workload: Option<&str>, all: bool) -> Result<()
         return Ok(());
     }
     let (now, paint) = (now(), terminal.stdout_paint());
+    let has_commits = page.items.iter().any(|d| d.commit.is_some());
     let rows = page
         .items
         .iter()
         .map(|d| {
-            vec![
+            let mut row = vec![
                 d.key.to_string(),
                 d.release.to_string(),
                 format_phase(d, paint),
@@ -106,11 +107,16 @@ async fn list(session: &Session, workload: Option<&str>, all: bool) -> Result<()
                 d.trigger.clone(),
                 format_age(now.since(d.created_at)),
                 short_id(d.id),
-                d.reason.as_ref().map(reason_text).unwrap_or_default(),
-            ]
+            ];
+            row.extend(has_commits.then(|| d.commit.as_ref().map_or_else(|| "-".to_owned(), |commit| escaped_line(commit.short()))));
+            row.push(d.reason.as_ref().map(reason_text).unwrap_or_default());
+            row
         })
         .collect();
-    terminal.table(&["WORKLOAD", "RELEASE", "STATUS", "STRATEGY", "READY", "TRIGGER", "AGE", "ID", "REASON"], rows)?;
+    let mut header = vec!["WORKLOAD", "RELEASE", "STATUS", "STRATEGY", "READY", "TRIGGER", "AGE", "ID"];
+    header.extend(has_commits.then_some("COMMIT"));
+    header.push("REASON");
+    terminal.table(&header, rows)?;
     Ok(())
 }
 
@@ -145,6 +151,9 @@ async fn show(session: &Session, id: &IdArg) -> Result<(), Failure> {
     terminal.line(&format!("strategy  {}", deployment.strategy))?;
     if let Some(author) = &deployment.asked_by {
         terminal.line(&format!("author    {}", escape_control(author)))?;
+    }
+    if let Some(commit) = &deployment.commit {
+        terminal.line(&format!("commit    {}", commit_text(commit)))?;
     }
     for (n, step) in deployment.steps.iter().enumerate() {
         terminal.line(&format!("step {}    {}% for {}: {}", n + 1, step.weight, step.bake, step.status))?;

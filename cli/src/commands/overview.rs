@@ -7,7 +7,7 @@ use clap::Command;
 /// Every visible command belongs to exactly one group.
 const GROUPS: &[(&str, &[&str])] = &[
     ("Get started", &["setup", "dev", "init", "import", "validate", "login", "console"]),
-    ("Deploy", &["deploy", "plan", "scale", "restart", "run", "stop", "rm"]),
+    ("Deploy", &["deploy", "plan", "repo", "pipelines", "scale", "restart", "run", "stop", "rm"]),
     ("Control a deployment", &["rollback", "promote", "approve", "pause", "resume", "abort", "retry"]),
     ("Inspect", &["status", "alerts", "council", "ps", "top", "events", "deployments", "releases", "builds", "jobs", "runs", "projects"]),
     ("Debug", &["logs", "diagnose", "explain", "exec", "action", "port-forward", "cp", "signal", "doctor", "support-bundle"]),

@@ -7,6 +7,7 @@ use crate::client::{Session, target};
 use crate::flags::{GlobalArgs, ScopeArgs};
 use crate::ui::error::{Exit, Failure, escape_control};
 use crate::ui::output::{Terminal, format_age, now};
+use crate::ui::remote_text::{commit_text, escaped_line};
 
 pub const EXAMPLES: &str = "Examples:
   optimus releases web            list the releases, newest first
@@ -33,6 +34,9 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
         terminal.json_document(&release)?;
         return Ok(());
     }
+    if let Some(commit) = &release.commit {
+        terminal.note(&format!("commit {}", commit_text(commit)));
+    }
     let Some(source) = &release.source else {
         return Err(Failure::new(Exit::NotFound, format!("release {number} was deployed without a project file"))
             .hint(format!("optimus releases {} {number} --json", args.workload)));
@@ -57,14 +61,22 @@ async fn list(session: &Session, path: &str) -> Result<(), Failure> {
     let (now, paint) = (now(), terminal.stdout_paint());
     let rows = page.items.iter().map(|release| {
         let resources = &release.spec.resources;
-        vec![
+        let mut row = vec![
             if release.current { paint.good(&format!("{} current", release.number)) } else { release.number.to_string() },
             release.copies.to_string(),
             resources.cpu.to_string(),
             resources.memory_limit.human(),
             format_age(now.since(release.created_at)),
-        ]
+        ];
+        if let Some(commit) = &release.commit {
+            row.extend([commit.short(), commit.author.as_str(), commit.message.as_str()].map(escaped_line));
+        }
+        row
     });
-    terminal.table(&["RELEASE", "REPLICAS", "CPU", "MEMORY", "AGE"], rows.collect())?;
+    let mut header = vec!["RELEASE", "REPLICAS", "CPU", "MEMORY", "AGE"];
+    if page.items.iter().any(|release| release.commit.is_some()) {
+        header.extend(["COMMIT", "AUTHOR", "MESSAGE"]);
+    }
+    terminal.table(&header, rows.collect())?;
     Ok(())
 }

@@ -1,8 +1,10 @@
 //! Makes text from builds, workloads and the server fit for display.
 
 use optimus_common::api::v1::ReasonView;
+use optimus_common::commit::CommitInfo;
 use optimus_common::{Reason, Timestamp};
 
+use super::error::escape_control;
 use super::format::local_time;
 use super::output::Paint;
 
@@ -43,6 +45,18 @@ pub fn clean_line(text: &str, paint: Paint) -> String {
 /// Returns a message on one line, without the colours of a log line that it quotes.
 pub fn plain_text(message: &str) -> String {
     clean_line(&message.replace('\r', " "), Paint(false))
+}
+
+/// Returns untrusted text, such as a branch name, on one line and with its control characters escaped.
+pub fn escaped_line(text: &str) -> String {
+    escape_control(text).replace(['\n', '\t'], " ")
+}
+
+/// Describes a commit on one line. A commit that has not been fetched has only its hash.
+pub fn commit_text(commit: &CommitInfo) -> String {
+    let CommitInfo { sha: _, author, message } = commit;
+    let details = if author.is_empty() && message.is_empty() { String::new() } else { format!(" by {author}: {message}") };
+    escaped_line(&format!("{}{details}", commit.short()))
 }
 
 /// Returns the message of a reason on one line, with local times and without the colours of a quoted log line.

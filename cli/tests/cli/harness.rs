@@ -230,6 +230,7 @@ pub fn deployment(n: u128, workload_key: &str, phase: DeploymentPhase, ready: u3
         asked_by: None,
         approved_by: None,
         promoted_from: None,
+        commit: None,
         traffic: None,
         way: vec![],
     }

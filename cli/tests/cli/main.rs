@@ -12,6 +12,7 @@ mod harness;
 mod manpages;
 mod offline;
 mod operations;
+mod pipelines;
 mod placement;
 mod presentation;
 mod prune;

@@ -304,6 +304,7 @@ mod tests {
             asked_by: None,
             approved_by: None,
             promoted_from: None,
+            commit: None,
             traffic: None,
             way: vec![],
             promoted: true,
