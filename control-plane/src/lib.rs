@@ -13,6 +13,7 @@ pub mod egress_policy;
 pub mod federation;
 pub mod filter;
 pub mod gateway;
+pub mod git;
 pub mod identity;
 pub mod leader;
 pub mod metric_registry;

@@ -1,0 +1,95 @@
+//! Sends requests to a host's REST API, with limits, without redirects and subject to the egress policy.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use http::header::{ACCEPT, AUTHORIZATION, LINK, RETRY_AFTER};
+use http::{HeaderValue, Method, StatusCode};
+use optimus_common::api::pipelines::GitHostKind;
+use optimus_core::notifications::text::one_line;
+use reqwest::{Client, redirect};
+use serde_json::Value;
+
+use crate::egress_policy::{FilteringResolver, check_url};
+use crate::git::{Git, GitError, Remote};
+use crate::leader::webhooks::send::root_cause;
+
+const TIMEOUT: Duration = Duration::from_secs(15);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+const RESPONSE_MAX: usize = 8 << 20;
+const MESSAGE_MAX: usize = 200;
+
+/// A successful response.
+pub(super) struct Reply {
+    /// Null if the body is not JSON.
+    pub json: Value,
+    pub has_next_page: bool,
+}
+
+impl Git {
+    fn client(&self) -> Result<&Client, GitError> {
+        if let Some(client) = self.client.get() {
+            return Ok(client);
+        }
+        let builder = Client::builder()
+            .dns_resolver(Arc::new(FilteringResolver { local: self.allow_loopback }))
+            .redirect(redirect::Policy::none())
+            .connect_timeout(CONNECT_TIMEOUT)
+            .timeout(TIMEOUT)
+            .user_agent(concat!("optimus/", env!("CARGO_PKG_VERSION")));
+        let built = builder.build().map_err(|error| GitError::Local(root_cause(&error)))?;
+        Ok(self.client.get_or_init(|| built))
+    }
+
+    /// Sends a request with the remote's token, if it has one.
+    pub(super) async fn call(&self, remote: &Remote, method: Method, url: &str, body: Option<&Value>) -> Result<Reply, GitError> {
+        let url = check_url(url, self.allow_loopback).map_err(|why| GitError::Invalid(format!("cannot use the host's API URL: {why}")))?;
+        let mut request = self.client()?.request(method, url).header(ACCEPT, "application/json");
+        let token = remote.checked_token()?;
+        if let Some(token) = token {
+            let scheme = if remote.host == GitHostKind::Gitea { "token" } else { "Bearer" };
+            let mut value = HeaderValue::try_from(format!("{scheme} {token}")).expect("a checked token is printable ASCII");
+            value.set_sensitive(true);
+            request = request.header(AUTHORIZATION, value);
+        }
+        if let Some(body) = body {
+            request = request.json(body);
+        }
+        let unavailable =
+            |error: reqwest::Error| GitError::Unavailable(format!("failed to reach the host's API: {}", root_cause(&error.without_url())));
+        let mut response = request.send().await.map_err(unavailable)?;
+        let mut bytes = Vec::new();
+        while let Some(chunk) = response.chunk().await.map_err(unavailable)? {
+            if bytes.len() + chunk.len() > RESPONSE_MAX {
+                return Err(GitError::Invalid(format!("the response of the host's API exceeds {RESPONSE_MAX} bytes")));
+            }
+            bytes.extend_from_slice(&chunk);
+        }
+        let (status, headers) = (response.status(), response.headers());
+        let json: Value = serde_json::from_slice(&bytes).unwrap_or_default();
+        if status.is_success() {
+            let has_next_page = headers.get_all(LINK).iter().any(|link| link.to_str().is_ok_and(|link| link.contains(r#"rel="next""#)));
+            return Ok(Reply { json, has_next_page });
+        }
+        // GitHub also reports its rate limits with 403.
+        let is_throttled = headers.contains_key(RETRY_AFTER) || headers.get("x-ratelimit-remaining").is_some_and(|left| left == "0");
+        let mut cause = format!("the host's API returned {status}");
+        if let Some(message) = json["message"].as_str().or(json["error"].as_str()) {
+            let message = token.map_or_else(|| message.to_owned(), |token| message.replace(token, "***"));
+            cause = format!("{cause} ({})", one_line(&message, MESSAGE_MAX));
+        }
+        Err(classify(status, is_throttled, cause))
+    }
+}
+
+fn classify(status: StatusCode, is_throttled: bool, cause: String) -> GitError {
+    match status.as_u16() {
+        403 if is_throttled => GitError::Unavailable(cause),
+        // GitLab returns 409 while another update of the commit's status is in progress.
+        408 | 409 | 429 | 500.. => GitError::Unavailable(cause),
+        401 | 403 => GitError::Denied(format!("{cause}; check the access token and its scopes")),
+        404 => GitError::NotFound(format!("{cause}; check the API URL and the access token's scopes")),
+        300..400 => GitError::Invalid(format!("{cause}; if the repository has moved, connect its current URL")),
+        _ => GitError::Invalid(cause),
+    }
+}

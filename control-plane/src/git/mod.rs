@@ -1,0 +1,129 @@
+//! Access to the git repositories that pipelines deploy from.
+//!
+//! Refs and commits are read with the `git` program, which never runs anything from the repository. [`hosts`] covers
+//! the webhooks and REST APIs of GitHub, Gitea and GitLab. All requests follow the egress policy and have time and size
+//! limits. Dropping a future kills its `git` process.
+
+mod checkout;
+mod deploy_key;
+pub mod hosts;
+mod refs;
+mod remote_url;
+#[cfg(test)]
+mod tests;
+mod workspace;
+
+use std::sync::{Arc, OnceLock};
+
+use optimus_common::api::pipelines::GitHostKind;
+use optimus_common::secret::SecretValue;
+use optimus_core::state::{Repository, RepositorySecret, State};
+use tokio::sync::Semaphore;
+
+use crate::identity::SecretBox;
+
+pub use checkout::{Checkout, FetchedCommit, SourceBundle};
+pub use deploy_key::{DeployKey, generate_webhook_secret};
+pub use optimus_common::commit::is_commit_hash as is_commit_id;
+pub use refs::{RemoteRefs, is_ref_name};
+pub use remote_url::RemoteUrl;
+
+/// Maximum number of concurrent fetches by one [`Git`] and its clones. The rest wait.
+const FETCHES_MAX: usize = 4;
+
+/// The client for repositories and their hosts. Clones share the HTTP connections and the limit on fetches.
+#[derive(Debug, Clone)]
+pub struct Git {
+    allow_loopback: bool,
+    fetches: Arc<Semaphore>,
+    /// Created on first use, because many clusters have no repository.
+    client: Arc<OnceLock<reqwest::Client>>,
+}
+
+impl Git {
+    /// `allow_loopback` is the same setting as for webhooks.
+    pub fn new(allow_loopback: bool) -> Self {
+        Git { allow_loopback, fetches: Arc::new(Semaphore::new(FETCHES_MAX)), client: Arc::default() }
+    }
+}
+
+/// A repository and the unsealed credentials for it.
+#[derive(Debug, Clone)]
+pub struct Remote {
+    pub url: RemoteUrl,
+    pub host: GitHostKind,
+    /// The base URL of the host's REST API. The default is [`RemoteUrl::default_api_url`].
+    pub api_url: Option<String>,
+    /// The access token for the REST API and for HTTP URLs. A plain git host also accepts `USER:PASSWORD`.
+    pub token: Option<SecretValue>,
+    /// The private half of a [`DeployKey`], for SSH URLs.
+    pub deploy_key: Option<SecretValue>,
+    /// The host's pinned SSH keys, in `known_hosts` format. SSH URLs require them; see [`Git::scan_known_hosts`].
+    pub known_hosts: Option<String>,
+}
+
+impl Remote {
+    /// Creates a remote without credentials.
+    pub fn new(url: RemoteUrl, host: GitHostKind) -> Self {
+        Remote { url, host, api_url: None, token: None, deploy_key: None, known_hosts: None }
+    }
+
+    /// Unseals the credentials of a stored connection.
+    pub fn open(secrets: &dyn SecretBox, state: &State, repository: &Repository) -> Result<Self, GitError> {
+        let open = |secret: RepositorySecret| {
+            let opened = repository.sealed(secret).map(|(key, version)| secrets.open(state, &key, version)).transpose();
+            opened.map_err(|error| GitError::Local(format!("failed to decrypt the repository's credentials: {error}")))
+        };
+        Ok(Remote {
+            url: RemoteUrl::parse(&repository.settings.url)?,
+            host: repository.settings.host,
+            api_url: repository.settings.api_url.clone(),
+            token: open(RepositorySecret::Token)?,
+            deploy_key: open(RepositorySecret::DeployKey)?,
+            known_hosts: repository.credentials.known_hosts.clone(),
+        })
+    }
+
+    /// Returns the token, after checking that it fits into an HTTP header and a line of git's credential protocol.
+    fn checked_token(&self) -> Result<Option<&str>, GitError> {
+        match self.token.as_ref().map(|token| token.reveal().trim()) {
+            Some(token) if token.is_empty() || !token.bytes().all(|byte| byte.is_ascii_graphic()) => {
+                Err(GitError::Invalid("the access token must be printable ASCII without spaces".into()))
+            }
+            token => Ok(token),
+        }
+    }
+}
+
+/// A failed request to a repository or its host. The message is one line for the user, and contains no credentials.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum GitError {
+    /// The host is down, slow or rate limiting. A retry may succeed.
+    #[error("{0}")]
+    Unavailable(String),
+    /// The host rejected the credentials, or its SSH host key has changed.
+    #[error("{0}")]
+    Denied(String),
+    /// The repository, ref, commit, directory or pull request does not exist.
+    #[error("{0}")]
+    NotFound(String),
+    /// The input or the repository's content cannot be used, for example because it is too large.
+    #[error("{0}")]
+    Invalid(String),
+    /// A problem on this server, such as a missing `git` program or a full disk.
+    #[error("{0}")]
+    Local(String),
+}
+
+impl GitError {
+    /// Whether the same request may succeed later without a change by the user.
+    pub fn is_transient(&self) -> bool {
+        matches!(self, GitError::Unavailable(_))
+    }
+}
+
+impl From<std::io::Error> for GitError {
+    fn from(error: std::io::Error) -> Self {
+        GitError::Local(format!("failed to run git in the server's temporary directory: {error}"))
+    }
+}
