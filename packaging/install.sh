@@ -178,6 +178,7 @@ main() {
   trap 'exit 1' HUP INT TERM
   fetch_package
   "install_$format"
+  command -v git >/dev/null || echo "To deploy from git repositories, install git on every server"
   if [ -n "$setup" ]; then
     if [ "$format" = tar ]; then "$PREFIX/bin/optimus" setup "$@"; else /usr/bin/optimus setup "$@"; fi
   fi

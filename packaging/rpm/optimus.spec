@@ -15,6 +15,8 @@ Requires: glibc >= %{optimus_glibc}
 Requires: systemd >= 239
 Requires(post): systemd
 Recommends: ca-certificates
+Recommends: git-core
+Recommends: openssh-clients
 
 %description
 Optimus builds and runs services and jobs as processes or containers, with
