@@ -18,6 +18,7 @@ mod images;
 mod ingress;
 mod logs;
 mod monitoring;
+mod pipelines;
 mod placement;
 mod prometheus;
 mod releases;
