@@ -191,6 +191,7 @@ export const PAGES = [
   ...["metrics", "logs", "terminal", "diagnosis"].map((view) => [`service-replica-${view}`, `${web}?tab=replicas&replica=web-0&view=${view}`]),
   ["deploy", "/deploy"],
   ["change", "/deploy?project=python-web&environment=dev&workload=web"],
+  ["pipelines", "/pipelines"],
   ["deployments", "/deployments"],
   ["builds", "/deployments?tab=builds"],
   ["environments", "/environments"],
@@ -226,6 +227,8 @@ export const PAGES = [
 /** Those of a thing whose name is not known before; where the API is played, any name will do. */
 export const PLAYED = [
   ["deployment", "/deployments/00000000-0000-4000-8000-000000000001"],
+  ...["previews", "repositories"].map((tab) => [`pipelines-${tab}`, `/pipelines?tab=${tab}`]),
+  ...["test", "staging"].map((stage) => [`pipeline-run-${stage}`, `/pipelines/shop/1?stage=${stage}`]),
   ["alert", "/alerts?id=3f9c01d2a7b4"],
   ["build", "/builds/00000000-0000-4000-8000-000000000001"],
   ["node", "/nodes/fra-1"],

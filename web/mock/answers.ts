@@ -2,6 +2,7 @@
  * An API that answers as its document says it may, without a server: with everything there can be (`full`), with long lists
  * (`many`), with only what must be there (`least`), or with lists that are empty. What a page takes for granted and the document does not breaks it here.
  */
+import { COMMITS, STAGES } from "./pipelines";
 
 type Json = null | boolean | number | string | Json[] | { [name: string]: Json };
 interface Schema {
@@ -68,6 +69,11 @@ const WORDS: Record<string, string[]> = {
   hosts: ["example.com", "*.example.com", "example.org"],
   url: ["https://shop.example.com"],
   urls: ["https://shop.example.com", "https://www.example.com", "https://web.prod.shop.apps.example.com"],
+  preview_url: ["https://web.pr-12.shop.apps.example.com"],
+  title: ["Add a wish list", "Fix the rounding of taxes", "Update the dependencies"],
+  author: ["ana", "ben", "cleo"],
+  branch: ["wish-list", "fix/taxes", "update"],
+  default_branch: ["main"],
   issuer: ["Example CA"],
   problems: ["cannot open port 80: address in use", "cannot open port 443: address in use", "service names need root"],
   status: ["done", "current", "waiting"],
@@ -141,6 +147,7 @@ export class Answers {
       if (of === "MetricHistory") return this.#history();
       if (of === "GaugeHistory") return this.#gaugeHistory();
       if (of === "TrafficHistory") return { ...(this.#value(this.document.components.schemas[of] ?? {}, of, depth, n) as object), ...this.#traffic() };
+      if (of === "CommitInfo") return pick(COMMITS, n) ?? null;
       if (of === "WorkloadUsage") return this.#usage(n);
       // What is on a page is written out in it, without a name of its own.
       if (of.startsWith("Page_")) this.#item = of.slice(5);
@@ -204,6 +211,7 @@ export class Answers {
 
   #list(schema: Schema, name: string, depth: number): Json {
     if (name === "permissions") return WORDS.permissions ?? [];
+    if (schema.items?.$ref?.endsWith("/PipelineStage") && this.#whole(depth)) return this.#stages(schema.items, depth + 1);
     // A page of something has items unless it is to be empty; lists inside of them may always be. A canary has only a few steps.
     const length = this.amount === "many" && depth <= 1 && name !== "steps" ? this.#page : this.#whole(depth) ? ITEMS : this.amount === "least" && depth <= 1 ? 1 : 0;
     const of = name === "items" && depth <= 1 ? this.#item : "";
@@ -219,6 +227,13 @@ export class Answers {
     // Names are told apart.
     const word = n >= words.length && NAMES.includes(name) ? `${pick(words, n)}-${n}` : pick(words, n);
     return word ?? (typeof schema.example === "string" ? schema.example : `${name.replaceAll("_", "-").toLowerCase() || "text"}-${n + 1}`);
+  }
+
+  #stages(schema: Schema, depth: number): Json {
+    return STAGES.map(({ has, ...stage }, i) => {
+      const sample = Object.entries(this.#value(schema, "stages", depth, STAGES.length - i) as object);
+      return { ...Object.fromEntries(sample.filter(([field]) => has.split(" ").includes(field))), timeout: "10m", ...stage };
+    });
   }
 
   #usage(n: number): Json {

@@ -11,6 +11,7 @@ import { projectFileEditor } from "./editor.mjs";
 import { domainAndTraffic, loginThroughIngress } from "./ingress.mjs";
 import { readLogs } from "./logs.mjs";
 import { activityGroupsJobRuns, healthBannerLeadsWithWorstProblem } from "./overview.mjs";
+import { pipelineRun } from "./pipelines.mjs";
 import { canaryReplica, lastExit, limitSliders, pendingReplicas, topology } from "./service.mjs";
 
 const FLOWS = [
@@ -28,6 +29,7 @@ const FLOWS = [
   loginThroughIngress,
   canaryPromotion,
   environmentRules,
+  pipelineRun,
   scheduleBackups,
   restoreAndDeleteBackup,
   nodeMapAndQuotaShowReplicas,

@@ -100,6 +100,14 @@ export type AutoscaleStatus = Schemas["AutoscaleStatus"];
 export type JoinToken = Schemas["JoinTokenAnswer"];
 export type LiveJoinToken = Schemas["LiveJoinToken"];
 
+export type CommitInfo = Schemas["CommitInfo"];
+export type Repository = Schemas["Repository"];
+export type ConnectRepositoryResponse = Schemas["ConnectRepositoryResponse"];
+export type PipelineRun = Schemas["PipelineRun"];
+export type PipelineRunResponse = Schemas["PipelineRunResponse"];
+export type PipelineStage = Schemas["PipelineStage"];
+export type Preview = Schemas["Page_Preview"]["items"][number];
+
 export interface Page<T> {
   items: T[];
   index: number;

@@ -93,7 +93,7 @@ export function shortBytes(n: number): string {
 }
 
 const TIME = /\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d(?:\.\d+)?(?:Z|[+-]\d\d:\d\d)(?:\[[\w/+-]+\])?/g;
-const LENGTH = /(?<![\w-])(?:\d+(?:ms|[smhd]))+(?![\w-])/g;
+const LENGTH = /(?<![\w-]|commit )(?:\d+(?:ms|[smhd]))+(?![\w-])/g;
 
 /** What the servers say, with times of here and lengths as people say them. */
 export function humane(text: string): string {

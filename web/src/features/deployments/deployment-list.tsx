@@ -12,15 +12,20 @@ import { List } from "../../ui/virtual-list";
 import { NameCell, ScopeLabel, workloadLink } from "../workloads/links";
 import { capitalize, pastCause } from "../events/events";
 import { deploymentActions } from "./actions";
+import { shortSha } from "./commit";
 import { DeploymentBadge, deploymentLink, duration, isRollingOut } from "./deployment";
 
 const releases = ({ from_release, release }: Deployment) => (from_release && from_release !== release ? `${from_release} → ${release}` : `${release}`);
 
 /** The API reports the workload's present replica counts on every deployment, so they are shown only during a rollout. */
 function details(deployment: Deployment) {
-  const { ready, wanted, reason, trigger, strategy } = deployment;
+  const { ready, wanted, reason, trigger, strategy, commit } = deployment;
   const parts = [isRollingOut(deployment) && `${ready}/${wanted} ready`, reason && humane(pastCause(reason.message) ?? ""), `${statusLabel(trigger)}, ${strategy}`];
-  return capitalize(parts.filter(Boolean).join(" · "));
+  const text = capitalize(parts.filter(Boolean).join(" · "));
+  if (!commit) return text;
+  const source = `${shortSha(commit)} ${commit.message} by ${commit.author}`;
+  // The cell is truncated, so progress and problems come before the commit.
+  return isRollingOut(deployment) || reason ? `${text} · ${source}` : `${source} · ${text}`;
 }
 
 const WORKLOAD_COLUMNS: Column<Deployment>[] = [

@@ -19,6 +19,7 @@ import { WorkloadLink, workloadLink } from "../workloads/links";
 import { pastCause } from "../events/events";
 import { primaryAndMenu } from "./actions";
 import { ReleaseChanges } from "./change-table";
+import { Commit } from "./commit";
 import { Comparison } from "./comparison";
 import { DeploymentBadge, deploymentStatus, duration, isRollingOut, useDeployment } from "./deployment";
 import { FailedReplicas, ReplicasCard } from "./replicas";
@@ -43,6 +44,7 @@ export function DeploymentPage() {
         title={title}
         breadcrumb={[{ label: "Deployments", link: { to: "/deployments" } }, ...(deployment ? [{ label: `${deployment.project}/${deployment.environment}` }, { label: deployment.workload, link: workloadLink(deployment) }] : [])]}
         status={deployment && <DeploymentBadge deployment={deployment} />}
+        description={deployment?.commit && <Commit commit={deployment.commit} />}
         primary={primary}
         actions={[...menu, ended && workload && rollbackAction(workload)]}
         cli={`optimus deployments show ${id}`}

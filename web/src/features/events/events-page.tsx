@@ -19,7 +19,7 @@ import { capitalize, eventId, eventText, eventTone, type FeedEvent, NEWEST_FIRST
 /** Each type selects the event kinds with these prefixes. */
 const TYPES = [
   { value: "all", label: "All", prefixes: [] },
-  { value: "deployments", label: "Deployments", prefixes: ["deployment_", "workload_", "environment_", "build", "autoscale_"] },
+  { value: "deployments", label: "Deployments", prefixes: ["deployment_", "workload_", "environment_", "build", "autoscale_", "pipeline"] },
   { value: "replicas", label: "Replicas", prefixes: ["copy_"] },
   { value: "jobs", label: "Jobs", prefixes: ["run_"] },
   { value: "backups", label: "Backups", prefixes: ["backup"] },

@@ -12,6 +12,7 @@ import { Code, CodeBlock } from "../../ui/code";
 import { Disclosure } from "../../ui/form";
 import { useGet } from "../../ui/query";
 import { Time } from "../../ui/time";
+import { Commit } from "../deployments/commit";
 import { editAction } from "../workloads/actions";
 
 /** A filter can have at most 50 terms. */
@@ -40,6 +41,7 @@ export function ReleaseCard({ release }: { release: Release }) {
         <DescriptionList
           items={[
             ["Environment", release.environment],
+            ["Commit", release.commit && <Commit commit={release.commit} />],
             ["Created", <Time key="created" at={release.created_at} />],
             ["Active replicas", release.copies],
             ["Drift", release.drift && (release.drift.length === 0 ? "None" : count(release.drift.length, "field", "fields"))],

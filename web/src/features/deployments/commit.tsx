@@ -1,0 +1,21 @@
+import type { CommitInfo } from "../../api/types";
+
+export const shortSha = ({ sha }: CommitInfo) => sha.slice(0, 7);
+
+/** Shows a commit's hash, message and author. `<bdi>` keeps the repository's text from reordering its surroundings. */
+export function Commit({ commit }: { commit: CommitInfo }) {
+  return (
+    <span className="wrap-anywhere">
+      <code title={commit.sha} className="text-xs text-soft">
+        {shortSha(commit)}
+      </code>{" "}
+      <bdi>{commit.message}</bdi>
+      {commit.author && (
+        <span className="text-soft">
+          {" by "}
+          <bdi>{commit.author}</bdi>
+        </span>
+      )}
+    </span>
+  );
+}

@@ -1,0 +1,137 @@
+/** The fields of the connect form. */
+import { type ReactNode, useState } from "react";
+import type { Repository } from "../../api/types";
+import { shortBytes } from "../../lib/format";
+import { Checkbox, Disclosure, Field, Input, PATTERNS, Select, Textarea } from "../../ui/form";
+import { useRoles } from "../access/roles";
+
+export const HOSTS: Record<Repository["host"], string> = { github: "GitHub", gitea: "Gitea or Forgejo", gitlab: "GitLab", git: "Other git server" };
+
+const DEFAULT_ROLE = "developer";
+const GRID = "grid grid-cols-1 gap-3 sm:grid-cols-2";
+
+interface FieldsProps {
+  /** The connection that is being edited. */
+  repository?: Repository;
+}
+
+/** Opens when one of its fields is invalid, because the browser cannot report an error on a hidden field. */
+function Section({ summary, children }: { summary: string; children: ReactNode }) {
+  return (
+    <Disclosure summary={summary} onInvalid={({ currentTarget }) => currentTarget.setAttribute("open", "")}>
+      {children}
+    </Disclosure>
+  );
+}
+
+export function ConnectFields({ project, repository }: FieldsProps & { project?: string }) {
+  const [url, setUrl] = useState(repository?.url ?? "");
+  const isSsh = /^(ssh:\/\/|[^/:]+@[^/:]+:)/.test(url.trim());
+  const keepsToken = repository?.has_token && url.trim() === repository.url;
+  return (
+    <>
+      <Field label="Repository URL" hint={isSsh ? "The cluster will fetch with a generated deploy key." : "The HTTPS or SSH clone URL."}>
+        <Input name="url" required value={url} onChange={(event) => setUrl(event.target.value)} placeholder="https://github.com/acme/shop" />
+      </Field>
+      <div className={GRID}>
+        <Field label="Project">
+          <Input name="project" required readOnly={!!repository} defaultValue={project} pattern={PATTERNS.name} />
+        </Field>
+        <Field label="Git host">
+          <Select name="host" defaultValue={repository?.host ?? ""}>
+            {!repository && <option value="">Detect automatically</option>}
+            {Object.entries(HOSTS).map(([value, label]) => (
+              <option key={value} value={value}>
+                {label}
+              </option>
+            ))}
+          </Select>
+        </Field>
+      </div>
+      <Field label="Access token (optional)" hint={keepsToken ? "Leave empty to keep the stored token." : "Used to fetch a private repository, register the webhook and send commit statuses."}>
+        <Input name="token" type="password" autoComplete="new-password" />
+      </Field>
+      <div className={GRID}>
+        <Field label="Default branch (optional)">
+          <Input name="default_branch" defaultValue={repository?.default_branch} placeholder="From the repository" />
+        </Field>
+        <Field label="Default environment" hint="A push deploys here if the project file declares no stages.">
+          <Input name="environment" required defaultValue={repository?.environment ?? "prod"} pattern={PATTERNS.name} />
+        </Field>
+      </div>
+      <PreviewFields repository={repository} />
+      <PermissionFields repository={repository} />
+      <Section summary="Directory, polling and host settings">
+        <div className={GRID}>
+          <Field label="Directory (optional)" hint="The project's directory in a monorepo.">
+            <Input name="directory" defaultValue={repository?.directory ?? ""} />
+          </Field>
+          <Field label="Poll interval (optional)" hint="For a cluster that the git host cannot reach.">
+            <Input name="poll_interval" defaultValue={repository?.poll_interval ?? ""} pattern={PATTERNS.duration} placeholder="1m" />
+          </Field>
+          <Field label="Cluster URL (optional)" hint="The git host sends webhooks here. Defaults to the API domain.">
+            <Input name="webhook_url" type="url" defaultValue={repository?.cluster_url ?? ""} />
+          </Field>
+          <Field label="Host API URL (optional)" hint="By default, it is derived from the repository URL.">
+            <Input name="api_url" type="url" defaultValue={repository?.api_url ?? ""} />
+          </Field>
+        </div>
+        {isSsh && (
+          <Field label="SSH host keys (optional)" hint="In known_hosts format. By default, the key seen on first use is trusted.">
+            <Textarea name="known_hosts" rows={2} className="font-mono text-xs" />
+          </Field>
+        )}
+      </Section>
+    </>
+  );
+}
+
+function PreviewFields({ repository }: FieldsProps) {
+  const { enabled: wasEnabled, expiry = "7d", max = 10, quota = { copies: 10 } }: Partial<Repository["previews"]> = repository?.previews ?? {};
+  const [enabled, setEnabled] = useState(!!wasEnabled);
+  return (
+    <>
+      <Checkbox name="previews" checked={enabled} onChange={(event) => setEnabled(event.target.checked)} label="Deploy pull requests to preview environments" hint="Pull requests from forks need approval and receive no secrets." />
+      {enabled && (
+        <div className="grid grid-cols-2 items-end gap-3 sm:grid-cols-3">
+          <Field label="Expiry after last run">
+            <Input name="expiry" required defaultValue={expiry} pattern={PATTERNS.duration} />
+          </Field>
+          <Field label="Maximum previews">
+            <Input name="max" type="number" required min={1} defaultValue={max} />
+          </Field>
+          <Field label="Replicas per preview">
+            <Input name="replicas" type="number" min={0} defaultValue={quota.copies ?? ""} placeholder="Unlimited" />
+          </Field>
+          <Field label="Cores per preview">
+            <Input name="cpu" type="number" min={0} step="any" defaultValue={quota.cpu ?? ""} placeholder="Unlimited" />
+          </Field>
+          <Field label="Memory per preview">
+            <Input name="memory" defaultValue={quota.memory == null ? "" : shortBytes(quota.memory)} pattern="[0-9]+(\.[0-9]+)?[KMGT]?" title="A size such as 512M or 2G" placeholder="Unlimited" />
+          </Field>
+        </div>
+      )}
+    </>
+  );
+}
+
+function PermissionFields({ repository }: FieldsProps) {
+  const current = repository?.role ?? DEFAULT_ROLE;
+  const roles = new Set([current, ...(useRoles().data?.items ?? []).map(({ name }) => name)]);
+  return (
+    <Section summary="Permissions">
+      <div className={GRID}>
+        <Field label="Pipeline role" hint="You must hold the role's permissions in the project. A pipeline can never approve.">
+          <Select name="role" defaultValue={current}>
+            {[...roles].map((name) => (
+              <option key={name}>{name}</option>
+            ))}
+          </Select>
+        </Field>
+        <Field label="Allowed environments (optional)" hint="Separate names with commas.">
+          <Input name="environments" defaultValue={repository?.environments?.join(", ")} placeholder="All environments" />
+        </Field>
+      </div>
+    </Section>
+  );
+}

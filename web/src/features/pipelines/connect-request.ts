@@ -1,0 +1,43 @@
+/** Builds the request of the connect form. */
+import { optimus } from "../../api/client";
+import type { Repository } from "../../api/types";
+import { parseBytes } from "../../lib/format";
+import type { ActionRequest } from "../../ui/action";
+import { optionalText } from "../../ui/form";
+import { projectPath } from "./runs";
+
+/** The request's text fields, each with its CLI flag. */
+const TEXT_FIELDS = { host: "--host", api_url: "--api-url", directory: "--dir", default_branch: "--branch", environment: "--env", poll_interval: "--poll", webhook_url: "--webhook-url", role: "--role" };
+
+/** The API resets omitted settings, so the preview settings that the form does not show are copied from `previous`. */
+export function connectRequest(form: FormData, previous?: Repository["previews"]): ActionRequest {
+  const text = (name: string) => optionalText(form, name);
+  const number = (name: string) => (text(name) === undefined ? undefined : Number(text(name)));
+  const [project = "PROJECT", url = "URL", token, known_hosts, expiry, memory] = ["project", "url", "token", "known_hosts", "expiry", "memory"].map(text);
+  const [max, cpu, copies] = ["max", "cpu", "replicas"].map(number);
+  const environments = text("environments")?.split(/[\s,]+/).filter(Boolean) ?? [];
+  const enabled = form.has("previews");
+  const previews = enabled ? { enabled, expiry, max, quota: { ...previous?.quota, cpu, memory: memory && parseBytes(memory), copies } } : { ...previous, enabled };
+  const fields = Object.entries(TEXT_FIELDS);
+  return {
+    path: `${projectPath(project)}/repository`,
+    body: { url, token, known_hosts, environments, previews, ...Object.fromEntries(fields.map(([name]) => [name, text(name)])) },
+    secret: !!token,
+    cli: optimus(
+      "repo",
+      "connect",
+      url,
+      ["-p", project],
+      token && "--token-stdin",
+      ...fields.map(([name, flag]): [string, string | undefined] => [flag, text(name)]),
+      ["--known-hosts", known_hosts && "FILE"],
+      ["--allow-env", environments.join(",")],
+      enabled && "--previews",
+      ["--preview-expiry", expiry],
+      ["--preview-max", max],
+      ["--preview-cpu", cpu],
+      ["--preview-memory", memory],
+      ["--preview-replicas", copies],
+    ),
+  };
+}

@@ -1,0 +1,93 @@
+import { useParams, useSearch } from "@tanstack/react-router";
+import { useState } from "react";
+import { optimus } from "../../api/client";
+import type { PipelineRun } from "../../api/types";
+import { useSetSearch } from "../../app/scope";
+import { person } from "../../lib/format";
+import { Tag } from "../../ui/badge";
+import { Banner } from "../../ui/banner";
+import { Card, DescriptionList } from "../../ui/card";
+import { NotifyButton } from "../../ui/notify-button";
+import { PageHeader, useDocumentTitle } from "../../ui/page-header";
+import { Loaded, useGet } from "../../ui/query";
+import { Time } from "../../ui/time";
+import { Commit } from "../deployments/commit";
+import { capitalize } from "../events/events";
+import { AppLink, Elapsed, RunBadge, runStatusLabel } from "./parts";
+import { runActions } from "./run-actions";
+import { currentStage, isLive, refLabel, runPath, statusTone } from "./runs";
+import { StageDetails } from "./stage-details";
+import { StageGraph } from "./stage-graph";
+
+const POLL_MS = 1000;
+const TRIGGERS = { webhook: "Webhook", poll: "Polling", manual: "Manual" };
+
+/** Loads a run, and polls it until it ends: the progress within a stage emits no events. */
+function useRun(path: string) {
+  const [polling, setPolling] = useState(false);
+  const query = useGet<PipelineRun>(path, {}, polling ? POLL_MS : undefined);
+  if (polling !== (query.isSuccess && isLive(query.data))) setPolling(!polling);
+  return query;
+}
+
+export function RunPage() {
+  const { project, number } = useParams({ from: "/shell/pipelines/$project/$number" });
+  const query = useRun(runPath(project, number));
+  const run = query.data;
+  const name = `${project}/${number}`;
+  const title = `Run ${name}`;
+  const summary = run ? `${runStatusLabel(run)}: ${title}` : title;
+  useDocumentTitle(summary);
+  const actions = run && runActions(run);
+  return (
+    <>
+      <PageHeader
+        title={title}
+        breadcrumb={[{ label: "Pipelines", link: { to: "/pipelines" } }, { label: project, link: { to: "/pipelines", search: { project } } }]}
+        status={run && <span role="status"><RunBadge run={run} /></span>}
+        description={run?.commit && <Commit commit={run.commit} />}
+        primary={actions && (actions.retry.hidden ? actions.approve : actions.retry)}
+        actions={[actions?.cancel]}
+        cli={optimus("pipelines", "show", name)}
+      >
+        {run && <NotifyButton key={`${name} ${run.attempt}`} outcome={isLive(run) ? undefined : summary} />}
+      </PageHeader>
+      <Loaded of={query} lines={8}>
+        {(loaded) => <Run run={loaded} />}
+      </Loaded>
+    </>
+  );
+}
+
+function Run({ run }: { run: PipelineRun }) {
+  const { project, stages, status, reason, pull_request, trigger, started_by, attempt, preview_url, created_at, ended_at } = run;
+  const search = useSearch({ from: "/shell/pipelines/$project/$number" });
+  const setSearch = useSetSearch();
+  // The details follow the run's progress until the user selects a stage.
+  const selected = stages.find(({ name }) => name === search.stage) ?? currentStage(stages);
+  return (
+    <div className="space-y-4">
+      {/* A reason can quote a branch name or a hash, which `Message` would reformat as a duration or as code. */}
+      {reason && <Banner tone={statusTone(status)} title={<bdi>{capitalize(reason)}</bdi>} />}
+      <Card>
+        <StageGraph run={run} selected={selected} onSelect={(stage) => setSearch({ stage }, true)} />
+        <div className="-mx-4 mt-4 border-t border-line px-4 pt-4">
+          <DescriptionList
+            inline
+            items={[
+              ["Ref", <span key="ref"><bdi>{refLabel(run)}</bdi> {pull_request?.fork && <Tag tone="warn">Fork</Tag>}</span>],
+              ["Title", pull_request && <bdi>{pull_request.title}</bdi>],
+              ["Preview", preview_url && <AppLink url={preview_url} />],
+              ["Trigger", TRIGGERS[trigger]],
+              ["Triggered by", person(started_by)],
+              ["Attempt", attempt > 1 && attempt],
+              ["Started", <Time key="started" at={created_at} />],
+              ["Duration", <Elapsed key="duration" start={created_at} end={ended_at} />],
+            ]}
+          />
+        </div>
+      </Card>
+      {selected && <StageDetails key={`${attempt} ${selected.name}`} project={project} stage={selected} />}
+    </div>
+  );
+}
