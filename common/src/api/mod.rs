@@ -12,6 +12,7 @@ pub mod environments;
 pub mod history;
 pub mod notifications;
 pub mod otlp;
+pub mod pipelines;
 pub mod prometheus;
 pub mod providers;
 pub mod releases;

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::v1::{ReleaseOrigin, SpecChange};
+use crate::commit::CommitInfo;
 use crate::ids::WorkloadKey;
 use crate::spec::WorkloadSpec;
 use crate::time::Timestamp;
@@ -29,6 +30,9 @@ pub struct Release {
     /// The release in another environment that this one was promoted from.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub promoted_from: Option<ReleaseOrigin>,
+    /// The commit that a pipeline deployed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub commit: Option<CommitInfo>,
     /// The project file that the release was deployed from, including comments. Omitted in lists.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub source: Option<String>,

@@ -416,6 +416,33 @@ fields! {
     "runs.payload", "optional, required or forbidden", "optional", "runs = { payload = \"required\" }", true, "Whether a run takes a payload of at most 16 KiB: `optimus run JOB --payload FILE`. OPTIMUS_PAYLOAD_FILE contains the path of \
      the payload file.";
     "runs.start_within", "a duration", "1h", "runs = { start_within = \"10m\" }", true, "How long a run may wait for capacity on a node before it fails.";
+    "pipeline", "a table", "build and deploy the default branch", "pipeline = { branches = [\"main\"], tags = [\"v*\"] }", true,
+        "The triggers and stages of a connected repository's pipeline. `optimus deploy` checks the table but does not use it.";
+    "pipeline.branches", "a list of patterns", "the default branch", "pipeline = { branches = [\"main\", \"release/*\"] }", true,
+        "The branches whose pushes start a run. `*` matches within one path segment, and `**` across segments.";
+    "pipeline.tags", "a list of patterns", "none", "pipeline = { tags = [\"v*\"] }", true, "The tags that start a run.";
+    "pipeline.paths", "a list of patterns", "all files", "pipeline = { paths = [\"api/**\"] }", true,
+        "Runs the pipeline only if a matching file has changed since the last successful run of the branch or pull request. Paths \
+         start at the repository's root.";
+    "pipeline.stages", "a list of at most 20 tables", "deploy to the connection's environment", "[[pipeline.stages]]\ntest = \"pytest\"\n[[pipeline.stages]]\ndeploy = \"staging\"", true,
+        "The stages that follow `source` and `build`, in order. Each has exactly one of `test`, `deploy`, `check`, `approve` and \
+         `promote`. A pull request runs only the `test` stages, and then deploys to its preview environment.";
+    "pipeline.stages.name", "a name", "the stage's kind", "[[pipeline.stages]]\nname = \"unit\"\ntest = \"pytest\"", true,
+        "The stage's name, unique within the pipeline.";
+    "pipeline.stages.test", "a command line", "none", "[[pipeline.stages]]\ntest = \"pytest\"", true,
+        "Runs a command in a job made from the built workload. A failure stops the run.";
+    "pipeline.stages.deploy", "an environment", "none", "[[pipeline.stages]]\ndeploy = \"staging\"", true,
+        "Deploys the commit to an environment.";
+    "pipeline.stages.check", "a command line", "none", "[[pipeline.stages]]\ndeploy = \"staging\"\n[[pipeline.stages]]\ncheck = \"curl -fsS $OPTIMUS_URL/health\"", true,
+        "Runs a command after the previous `deploy` or `promote` stage. A failure rolls that environment back.";
+    "pipeline.stages.approve", "true", "none", "[[pipeline.stages]]\napprove = true", true,
+        "Waits until a user with the `approve` permission approves the run.";
+    "pipeline.stages.promote", "an environment", "none", "[[pipeline.stages]]\ndeploy = \"staging\"\n[[pipeline.stages]]\npromote = \"prod\"", true,
+        "Promotes the releases of the previous `deploy` or `promote` stage to another environment, without a new build.";
+    "pipeline.stages.workload", "a workload's name", "the only workload", "[[pipeline.stages]]\ntest = \"pytest\"\nworkload = \"web\"", true,
+        "The workload from which the job of a `test` or `check` stage is made.";
+    "pipeline.stages.timeout", "a duration, 1s to 30d", "30m for test, 10m for check, 7d for approve, otherwise 1h", "[[pipeline.stages]]\ntest = \"pytest\"\ntimeout = \"10m\"", true,
+        "The time after which the stage fails. A deployment that a protected or frozen environment holds may wait for 7 days.";
     "env.NAME", "a section", "none", "[env.prod]\nreplicas = 5", true,
         "Overrides for one environment: [env.prod] in a flat file, otherwise [env.prod.service.web]. Its fields replace those of the \
          workload, except that the `env`, `labels` and `files` tables are merged.";
@@ -440,7 +467,7 @@ impl Field {
             "replicas" => &[Kind::Service, Kind::Job],
             "domain" | "expose" | "allow_from" | "publish" | "ingress" => &[Kind::Service, Kind::Daemon],
             "autoscale" => &[Kind::Service],
-            "project" => &[],
+            "project" | "pipeline" => &[],
             _ => ALL_KINDS,
         }
     }

@@ -28,10 +28,12 @@ pub mod monitoring;
 mod mounts;
 pub mod network;
 mod node;
+pub mod pipeline;
 pub mod placement;
 mod promote;
 mod read;
 mod read_build;
+mod read_pipeline;
 mod read_placement;
 mod runtime;
 mod suggest;
@@ -59,6 +61,7 @@ pub use inherited::InheritedFields;
 pub use job::{KEEP_MAX, MissedRunPolicy, OverlapPolicy, PayloadRule, RunInput, RunOn, RunPolicy, Schedule};
 pub use monitoring::{MetricsEndpoint, Monitoring};
 pub use mounts::{Mount, MountSource, Upload};
+pub use pipeline::PipelineSpec;
 pub use placement::{Affinity, AssignedDevice, Attribute, Constraint, DeviceRequest, NodeField, Placement, Spread, VolumeMount};
 pub use promote::{PromotedSpec, promote_spec};
 pub use read_build::BuildSource;
@@ -107,11 +110,19 @@ pub struct ParsedProject {
 /// Parses an `optimus.toml`. Never panics on any input.
 pub fn parse_toml(file_name: &str, text: &str, context: &ParseContext) -> Result<ParsedProject, SpecErrors> {
     let failed = |errors| SpecErrors::new(file_name, text, errors);
+    read::project(&toml_tree(text).map_err(failed)?, context).map_err(failed)
+}
+
+/// Parses only the `[pipeline]` table of an `optimus.toml`. A file without one has the default pipeline.
+pub fn read_pipeline(text: &str) -> Result<PipelineSpec, SpecErrors> {
+    toml_tree(text).and_then(|root| read::pipeline(&root)).map_err(|errors| SpecErrors::new("optimus.toml", text, errors))
+}
+
+fn toml_tree(text: &str) -> Result<node::Node, Vec<SpecError>> {
     if text.len() > FILE_MAX {
-        return Err(failed(vec![SpecError::new(None, format!("the file is {} bytes long; the limit is {FILE_MAX}", text.len()))]));
+        return Err(vec![SpecError::new(None, format!("the file is {} bytes long; the limit is {FILE_MAX}", text.len()))]);
     }
-    let root = node::from_toml(text).map_err(failed)?;
-    read::project(&root, context).map_err(failed)
+    node::from_toml(text)
 }
 
 /// Parses JSON of the same shape as `optimus.toml`. Errors have JSON pointers instead of line numbers.

@@ -15,13 +15,15 @@ use super::node::{Entry, Node, Value};
 use super::read_build::BuildSource;
 use super::suggest::{misplaced_key_hint, suggest_key};
 use super::values::{default_probe, example, name_hint};
-use super::{Container, ParseContext, ParsedProject, fields, types::*};
+use super::{Container, ParseContext, ParsedProject, PipelineSpec, fields, types::*};
 use crate::ids::Name;
 use crate::time::Span;
 use crate::units::{Bytes, Millicores};
 
 const DEFAULT_ENVIRONMENT: &str = "dev";
 const KINDS: [(&str, Kind); 3] = [("service", Kind::Service), ("job", Kind::Job), ("daemon", Kind::Daemon)];
+/// The documented top-level fields that are not part of a workload's spec.
+const FILE_KEYS: [&str; 3] = ["project", "name", "pipeline"];
 /// How long a replica without a readiness check must stay up to count as ready.
 const MIN_READY_UNCHECKED: Span = Span::secs(1);
 /// Maximum number of workloads in a file.
@@ -44,6 +46,15 @@ pub fn project(root: &Node, context: &ParseContext) -> Result<ParsedProject, Vec
             Err(reader.errors)
         }
     }
+}
+
+/// Parses only the pipeline of a project file.
+pub fn pipeline(root: &Node) -> Result<PipelineSpec, Vec<SpecError>> {
+    let context = ParseContext { default_project: None, base_dir: Default::default(), environment: None };
+    let mut reader = SpecReader { context: &context, errors: Vec::new(), path: Vec::new(), base: 0, source: None };
+    let table = if let Value::Table(entries) = &root.value { Fields { entries }.get("pipeline") } else { None };
+    let spec = table.map(|node| reader.pipeline(node, None)).unwrap_or_default();
+    if reader.errors.is_empty() { Ok(spec) } else { Err(reader.errors) }
 }
 
 /// Parser state: the errors so far, and the path of the value being read.
@@ -169,6 +180,12 @@ impl SpecReader<'_> {
             self.error(&section.and_then(|e| e.key_span.clone()), None, "the file defines no workload").hint =
                 Some("add one: [service.NAME] with `run = \"COMMAND\"`".into());
         }
+        // A deploy ignores the pipeline, but reports its mistakes before they are pushed.
+        if let Some(node) = top.get("pipeline") {
+            let names: Vec<&Name> = workloads.keys().collect();
+            let names = self.errors.is_empty().then_some(names.as_slice());
+            self.pipeline(node, names);
+        }
         // Check the other overlays too, so that a mistake is found before that environment is deployed.
         for (name, overlay) in overlays.iter().filter(|(name, _)| *name != environment) {
             read(self, Some((name, overlay)));
@@ -226,7 +243,7 @@ impl SpecReader<'_> {
                     Some("run `optimus init` to create a starter file".into());
                 return Vec::new();
             }
-            if entries.iter().all(|e| e.key == "project" || e.key == "env") {
+            if entries.iter().all(|e| matches!(e.key.as_str(), "project" | "env" | "pipeline")) {
                 self.error(&entries[0].key_span, None, "the file defines no workload").hint =
                     Some("add `name = \"NAME\"` and `run = \"COMMAND\"`, or [service.NAME] sections".into());
                 return Vec::new();
@@ -258,14 +275,14 @@ impl SpecReader<'_> {
             self.path.clear();
         }
         let overlay_entries: Vec<Entry> = overlay_entries.iter().filter(|e| !KINDS.iter().any(|(k, _)| e.key == *k)).cloned().collect();
-        let entries: Vec<Entry> = entries.iter().filter(|e| e.key != "project" && e.key != "name").map(without_overlays).collect();
+        let entries: Vec<Entry> = entries.iter().filter(|e| !FILE_KEYS.contains(&e.key.as_str())).map(without_overlays).collect();
         let entries = merge(&entries, &overlay_entries, overlay.map(|(env, _)| env));
         name.map(|name| RawWorkload { kind: Kind::Service, name, entries, span, path: Vec::new() }).into_iter().collect()
     }
 
     /// Finds the workloads in `[service.NAME]`, `[job.NAME]` and `[daemon.NAME]` sections.
     fn sections(&mut self, entries: &[Entry], overlay: Option<(&Name, &[Entry])>) -> Vec<RawWorkload> {
-        let known = ["service", "job", "daemon", "project", "env"];
+        let known = ["service", "job", "daemon", "project", "env", "pipeline"];
         let fields = fields::child_keys("");
         let (stray, rest): (Vec<Entry>, Vec<Entry>) =
             entries.iter().cloned().partition(|e| fields.contains(&standard_key("", &e.key)) && !known.contains(&e.key.as_str()));
@@ -387,7 +404,7 @@ impl SpecReader<'_> {
 
     fn workload(&mut self, kind: Kind, entries: &[Entry], span: &Option<Range<usize>>) -> Option<WorkloadSpec> {
         let mut known = fields::child_keys("");
-        known.retain(|k| *k != "project" && *k != "name");
+        known.retain(|k| !FILE_KEYS.contains(k));
         let first_error = self.errors.len();
         self.reject_unknown_keys(entries, &known, "");
         let f = Fields { entries };

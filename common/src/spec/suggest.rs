@@ -74,7 +74,7 @@ pub(super) fn misplaced_key_hint(key: &str, table_path: &str) -> Option<String> 
         "name" if table_path.is_empty() => {
             return Some("the section header sets the name; `name` is only valid at the top of a flat file".into());
         }
-        "project" => return Some("`project` belongs at the top of the file".into()),
+        "project" | "pipeline" => return Some(format!("`{key}` belongs at the top of the file")),
         _ => {}
     }
     let plain = key.replace('-', "_");

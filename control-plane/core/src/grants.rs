@@ -15,6 +15,7 @@ pub fn event_scope(event: &Event) -> Scope {
             return Scope::Everything;
         }
         CertificateIssued | CertificateFailed => return Scope::Everything,
+        Pipeline => return Name::new(event.subject.as_str()).map_or(Scope::Everything, Scope::Project),
         // The subject is a workload, `node/NAME` or `cluster`.
         AlertFiring | AlertResolved if event.subject.split('/').count() < 3 => return Scope::Everything,
         AlertFiring | AlertResolved => {}

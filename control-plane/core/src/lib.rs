@@ -33,6 +33,8 @@ pub mod ingress;
 pub mod jobs;
 pub mod notifications;
 pub mod observation;
+pub mod pipelines;
+pub mod previews;
 pub mod reconciler;
 pub mod routing_table;
 pub mod scheduler;

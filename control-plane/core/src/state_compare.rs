@@ -36,7 +36,7 @@ impl StateComparator {
                 }
             )+};
         }
-        share!(nodes, workloads, releases, allocs, deployments, events, requests, runs, secrets);
+        share!(nodes, workloads, releases, allocs, deployments, events, requests, runs, secrets, pipelines.runs);
         share!(indexes.copies, indexes.on_node, indexes.deployments, indexes.requests, indexes.taken);
         if self.one.audit.rows.diff(&one.audit.rows).eq(self.other.audit.rows.diff(&other.audit.rows)) {
             Arc::make_mut(&mut rest.audit).rows = other.audit.rows.clone();

@@ -52,6 +52,15 @@ pub fn between(old: &State, new: &State) -> BTreeSet<ChangedObject> {
         changed.insert(ChangedObject::Deployment(row.id));
         changed.insert(ChangedObject::Workload(row.key.clone()));
     }
+    // A pipeline labels a release with its commit after the deployment has started.
+    for (_, after) in differences(&old.pipelines.runs, &new.pipelines.runs) {
+        let releases = after.into_iter().flat_map(|run| &run.stages).flat_map(|stage| &stage.releases);
+        let commit = |state: &State, id: &DeploymentId| {
+            state.deployments.get(id).and_then(|row| state.release(&row.key, row.release)?.commit.clone())
+        };
+        let relabelled = releases.filter_map(|release| release.deployment).filter(|id| commit(old, id) != commit(new, id));
+        changed.extend(relabelled.map(ChangedObject::Deployment));
+    }
     for (before, after) in differences(&old.builds, &new.builds) {
         let Some(row) = after.or(before) else { continue };
         // The build is the reason why these deployments have not started.

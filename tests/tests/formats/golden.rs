@@ -749,6 +749,7 @@ fn name_of(command: &Command) -> &'static str {
         Command::Receiver(_) => "receiver",
         Command::Webhook(_) => "webhook",
         Command::Otlp(_) => "otlp",
+        Command::Pipeline { .. } => "pipeline",
     }
 }
 
@@ -849,7 +850,7 @@ fn golden(dir: &Path, name: &str, fresh: &[u8]) -> Vec<u8> {
 #[test]
 fn every_command_of_v1_still_decodes() {
     let dir = repo_root().join("tests/golden/commands-v1");
-    for (name, command) in commands().into_iter().chain(ingress_commands()) {
+    for (name, command) in commands().into_iter().chain(ingress_commands()).chain(crate::golden_pipelines::commands()) {
         // Some commands have several forms, such as `backup_ask_until`.
         assert!(name.starts_with(name_of(&command)), "{name} is a {}", name_of(&command));
         let proposal = Proposal { at: Timestamp(1_000), request: Some((RequestId(uuid(6)), vec![1, 2, 3])), command };

@@ -7,6 +7,7 @@ mod detection;
 mod doc_links;
 mod fuzz_corpus;
 mod golden;
+mod golden_pipelines;
 mod good_specs;
 mod layout;
 mod scenarios;

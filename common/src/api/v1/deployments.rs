@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::ReasonView;
+use crate::commit::CommitInfo;
 use crate::ids::{AllocId, BuildId, DeploymentId, Name, NodeId, WorkloadKey};
 use crate::spec::ProjectSpec;
 use crate::time::{Span, Timestamp};
@@ -138,6 +139,9 @@ pub struct Deployment {
     /// The release in another environment that is being promoted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub promoted_from: Option<ReleaseOrigin>,
+    /// The commit that a pipeline deployed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub commit: Option<CommitInfo>,
     /// Traffic statistics for the old and new release since the current step began.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub traffic: Option<TrafficView>,

@@ -74,6 +74,7 @@ enum AuditTarget {
     HealingPolicy(EnvironmentKey),
     AlertRule(optimus_common::api::alerts::AlertScope, Name),
     Silence(String),
+    Repository(Name),
 }
 
 /// Maximum number of workloads listed in an entry.
@@ -133,6 +134,9 @@ fn audit_target(command: &Command) -> Option<AuditTarget> {
         }
         Command::Webhook(WebhookChange::Set { name, .. } | WebhookChange::Remove { name }) => AuditTarget::Webhook(name.clone()),
         Command::CreateToken { id, .. } | Command::RevokeToken { id } => AuditTarget::JoinToken(*id),
+        Command::Pipeline { project, change: PipelineChange::Connect { .. } | PipelineChange::Disconnect } => {
+            AuditTarget::Repository(project.clone())
+        }
         Command::Otlp(_) => AuditTarget::Otlp,
         Command::RemoveServer { id } => AuditTarget::Server(*id),
         Command::SetBackupKey { environment, .. } => AuditTarget::BackupKey(environment.clone()),
@@ -233,6 +237,7 @@ impl AuditTarget {
             }
             AuditTarget::BackupKey(None) => AuditSnapshot::BackupKey(state.recovery_key.as_ref()?.created_at),
             AuditTarget::BackupKey(Some(at)) => AuditSnapshot::BackupKey(state.backup_keys.get(at)?.created_at),
+            AuditTarget::Repository(project) => AuditSnapshot::Repository(Box::new(state.repository(project)?.settings.clone())),
             AuditTarget::Otlp => {
                 let row = state.otlp.as_ref()?;
                 let headers_set_at = row.headers.as_ref().map(|headers| headers.created_at);

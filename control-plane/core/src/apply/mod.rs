@@ -30,6 +30,7 @@ mod node_maintenance;
 mod nodes;
 mod notifications;
 mod otlp;
+mod pipelines;
 mod plan;
 mod pools;
 mod quotas;
@@ -197,6 +198,7 @@ impl Applier<'_> {
             Command::Receiver(change) => self.change_receiver(change),
             Command::NodeTwice { node, name, address } => self.record_duplicate_node(node, &name, &address),
             Command::Otlp(change) => self.change_otlp(change),
+            Command::Pipeline { project, change } => self.change_pipeline(&project, change),
             Command::Ingress(change) => self.change_ingress(change),
             Command::Council(change) => self.change_council(change),
             Command::Alerts(change) => self.change_alerts(change),

@@ -116,8 +116,12 @@ impl Applier<'_> {
         for key in keys.into_iter().filter(|key| !unchanged.contains(key)) {
             let Some(newest) = self.state.workloads.get(&key).map(|w| w.newest) else { continue };
             let origin = origins.get(&key.workload).cloned();
+            let commit = origin.as_ref().and_then(|origin| {
+                self.state.release(&WorkloadKey { environment: origin.environment.clone(), ..key.clone() }, origin.release)?.commit.clone()
+            });
             if let Some(release) = self.state.releases.get_mut(&(key, newest)) {
-                Arc::make_mut(release).origin = origin;
+                let release = Arc::make_mut(release);
+                (release.origin, release.commit) = (origin, commit);
             }
         }
         result
@@ -157,7 +161,7 @@ impl Applier<'_> {
         let fresh = current.is_some_and(|r| is_identical(r) || r.secrets_require_restart(&item.spec, &secrets));
         let (spec, source) = (item.spec.clone(), item.source.clone());
         let release =
-            Release { key: item.key.clone(), number, spec, source, created_at: self.at, fresh, secrets, held: false, origin: None };
+            Release { key: item.key.clone(), number, spec, source, created_at: self.at, fresh, secrets, held: false, origin: None, commit: None };
         self.state.releases.insert((item.key.clone(), number), Arc::new(release));
         let holds = self.may_hold(&item.key) || is_unbuilt(&item.spec);
         let mut workload = existing.map_or_else(

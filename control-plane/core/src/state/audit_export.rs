@@ -69,6 +69,7 @@ pub(super) fn refusal(error: &CommandError) -> String {
             format!("volume {volume} is used by {by}; {}", if *moving { "it cannot move" } else { "it is not removed" })
         }
         Council(value) => format!("the recommendation was not changed: {value:?}"),
+        Pipeline(value) => format!("the pipeline was not changed: {value:?}"),
         VolumeMoving(value) => format!("volume {value} is being moved"),
         Autoscaled { key, min, max } => format!("{key} is autoscaled between {min} and {max} replicas"),
         NoBackups(value) => format!("there are no backups of {value}"),

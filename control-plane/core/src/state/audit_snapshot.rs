@@ -117,6 +117,7 @@ pub enum AuditSnapshot {
     },
     AlertRule(Box<(optimus_common::api::alerts::AlertScope, optimus_common::alert::AlertRuleSpec)>),
     Silence(Box<optimus_common::api::alerts::Silence>),
+    Repository(Box<optimus_common::api::pipelines::RepositorySettings>),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -249,6 +250,12 @@ impl AuditSnapshot {
                 export.delta.then(|| "delta temporality".to_owned()),
                 labelled("headers", &export.header_names),
                 labelled("headers set at", headers_set_at),
+            ]),
+            AuditSnapshot::Repository(settings) => joined([
+                Some(format!("{}, role {}, default environment {}", settings.url, settings.role, settings.environment)),
+                labelled("directory", &settings.directory),
+                labelled("only", &settings.environments),
+                settings.previews.enabled.then(|| format!("up to {} previews", settings.previews.max)),
             ]),
             AuditSnapshot::Ingress(settings) => format_ingress(settings),
             AuditSnapshot::Certificate { fingerprint, hosts, not_after } => {

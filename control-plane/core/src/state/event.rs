@@ -89,6 +89,8 @@ pub enum EventKind {
     AutoscaleLimited,
     AlertFiring,
     AlertResolved,
+    /// A pipeline run started, waits or ended, or a repository connection or preview changed. The subject is the project.
+    Pipeline,
 }
 
 /// The details of one event. New variants must be added at the end.

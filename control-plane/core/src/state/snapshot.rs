@@ -31,7 +31,7 @@ impl State {
         *blake3::hash(&codec::to_msgpack(self)).as_bytes()
     }
 
-    /// Returns the state without the messages that `apply` generates itself: those of events and of reverted restores.
+    /// Returns the state without the messages that `apply` generates itself: those of events, pipelines and reverted restores.
     /// No decision depends on their text, and it may differ between versions. The [`digest`](State::digest) of the
     /// result is therefore comparable across versions.
     pub fn without_messages(&self) -> State {
@@ -45,6 +45,6 @@ impl State {
             Arc::new(BackupRow { runs: runs.map(Arc::new).collect(), ..row.clone() })
         };
         let backups = self.backups.iter().map(|(key, row)| (key.clone(), without_revert_reasons(row))).collect();
-        State { events, backups, ..self.clone() }
+        State { events, backups, pipelines: self.pipelines.without_messages(), ..self.clone() }
     }
 }

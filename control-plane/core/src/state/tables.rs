@@ -122,6 +122,9 @@ pub struct State {
     /// Recommendations and self-healing policies.
     #[serde(default, skip_serializing_if = "super::Council::is_default")]
     pub council: Arc<super::Council>,
+    /// Connected repositories, pipeline runs and previews.
+    #[serde(default, skip_serializing_if = "super::Pipelines::is_empty")]
+    pub pipelines: super::Pipelines,
     /// Derived from the tables, and rebuilt when a snapshot is loaded.
     #[serde(skip)]
     pub(crate) indexes: super::indexes::Indexes,

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::Arc;
 
+use optimus_common::commit::CommitInfo;
 use optimus_common::spec::WorkloadSpec;
 use optimus_common::{DeploymentId, Name, Timestamp, WorkloadId, WorkloadKey};
 use serde::{Deserialize, Serialize};
@@ -79,6 +80,9 @@ pub struct Release {
     /// The release of another environment from which this one was promoted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub origin: Option<ReleaseOriginRecord>,
+    /// The commit that a pipeline deployed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub commit: Option<Arc<CommitInfo>>,
 }
 
 impl Release {

@@ -36,6 +36,7 @@ mod event_repeats;
 mod failed_checks;
 mod fleet;
 mod node_faults;
+mod pipelines;
 mod prefetch;
 mod properties;
 mod release_step;

@@ -80,6 +80,7 @@ pub fn deployment(state: &State, row: &Deployment) -> api::Deployment {
         build: *build,
         asked_by: asked_by.clone(),
         approved_by: approval.as_ref().map(|approval| approval.by.clone()),
+        commit: deployed_release.and_then(|r| r.commit.as_deref()).cloned(),
         promoted_from: deployed_release.and_then(|r| r.origin.as_ref()).map(super::origin),
         traffic: (*traffic != Default::default()).then(|| api::TrafficView {
             new: traffic_side(&traffic.new),

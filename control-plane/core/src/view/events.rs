@@ -62,6 +62,7 @@ fn serde_name(kind: &crate::state::EventKind) -> String {
         Backup => "backup",
         EnvironmentChanged => "environment_changed",
         Build => "build",
+        Pipeline => "pipeline",
         DeploymentHeld => "deployment_held",
         DeploymentApproved => "deployment_approved",
         RunStarted => "run_started",

@@ -5,7 +5,7 @@ use optimus_common::api::releases as api;
 use crate::state::{Release, State};
 
 pub fn release(state: &State, row: &Release, with_source: bool) -> api::Release {
-    let Release { key, number, spec, source, created_at, fresh: _, secrets, held: _, origin } = row;
+    let Release { key, number, spec, source, created_at, fresh: _, secrets, held: _, origin, commit } = row;
     api::Release {
         key: key.clone(),
         number: *number,
@@ -15,6 +15,7 @@ pub fn release(state: &State, row: &Release, with_source: bool) -> api::Release 
         spec: (**spec).clone(),
         secrets: secrets.clone(),
         promoted_from: origin.as_ref().map(super::origin),
+        commit: commit.as_deref().cloned(),
         source: source.as_deref().filter(|_| with_source).map(str::to_owned),
         drift: None, // Filled in from the file when a single release is requested.
     }

@@ -59,6 +59,7 @@ fn route(state: &mut State, host: &str) {
         secrets: Default::default(),
         held: false,
         origin: None,
+        commit: None,
     };
     let workload = Workload {
         key: key(),

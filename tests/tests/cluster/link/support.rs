@@ -160,6 +160,7 @@ impl TestStore {
                 secrets: Default::default(),
                 held: false,
                 origin: None,
+                commit: None,
             };
             state.releases.insert((key.clone(), 1), Arc::new(release));
             let alloc = Alloc {

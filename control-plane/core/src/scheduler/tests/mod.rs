@@ -97,6 +97,7 @@ impl Cluster {
             secrets: Default::default(),
             held: false,
             origin: None,
+            commit: None,
         };
         self.state.releases.insert((key(workload), 1), Arc::new(release));
     }

@@ -123,6 +123,8 @@ pub enum CommandError {
     NoSuchReceiver(Name),
     #[error("{key} is autoscaled between {min} and {max} replicas; change `replicas` in its project file and deploy it")]
     Autoscaled { key: WorkloadKey, min: u32, max: u32 },
+    #[error("{0}")]
+    Pipeline(crate::state::PipelineError),
 }
 
 /// The reason why an action is not possible on a workload's newest deployment.

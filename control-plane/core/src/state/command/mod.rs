@@ -376,6 +376,11 @@ pub enum Command {
     Council(super::CouncilChange),
     /// Changes the OTLP export.
     Otlp(super::OtlpChange),
+    /// Changes a project's repository connection, pipeline runs or previews.
+    Pipeline {
+        project: Name,
+        change: super::PipelineChange,
+    },
 }
 
 /// The highest [`Cluster::version`](super::Cluster::version) that this build supports.
@@ -390,6 +395,9 @@ impl Command {
             return then.is_auditable();
         }
         if let Command::Ingress(change) = self {
+            return change.is_user_action();
+        }
+        if let Command::Pipeline { change, .. } = self {
             return change.is_user_action();
         }
         use AccessChange::{AddSigningKey, Refresh, Used};
@@ -430,6 +438,7 @@ impl Command {
             Command::Autoscale(_) => 6,
             Command::Receiver(_) | Command::Webhook(WebhookChange::Dropped { .. }) => super::NOTIFICATIONS_SINCE_VERSION,
             Command::Otlp(_) => 6,
+            Command::Pipeline { .. } => super::PIPELINES_SINCE_VERSION,
             Command::Council(_) => super::COUNCIL_SINCE_VERSION,
             Command::Ingress(_) => 5,
             // An older server would drop the network settings.

@@ -1,0 +1,473 @@
+//! API types for connected repositories, pipeline runs and preview environments.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use super::v1::QuotaLimits;
+use crate::artifact::Digest;
+pub use crate::commit::CommitInfo;
+use crate::ids::{BuildId, DeploymentId, Name, WorkloadKey};
+use crate::secret::SecretValue;
+pub use crate::spec::pipeline::{StageKind, StageSpec};
+use crate::time::{Span, Timestamp};
+
+/// The role of a pipeline, unless its connection names another.
+pub const DEFAULT_PIPELINE_ROLE: &str = "developer";
+/// The environment that a push deploys to if the project file declares no stages.
+pub const DEFAULT_PIPELINE_ENVIRONMENT: &str = "prod";
+/// The environment of the build and test jobs of branches and tags.
+pub const CI_ENVIRONMENT: &str = "ci";
+/// The environment whose secrets and overlay are used for previews.
+pub const PREVIEW_TEMPLATE_ENVIRONMENT: &str = "preview";
+
+/// The software that hosts a repository.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum GitHostKind {
+    Github,
+    /// Gitea or Forgejo.
+    Gitea,
+    Gitlab,
+    /// Any other git server. It is polled, and receives no commit statuses.
+    Git,
+}
+
+impl GitHostKind {
+    pub fn as_str(self) -> &'static str {
+        match self {
+            GitHostKind::Github => "github",
+            GitHostKind::Gitea => "gitea",
+            GitHostKind::Gitlab => "gitlab",
+            GitHostKind::Git => "git",
+        }
+    }
+}
+
+/// The settings of a project's preview environments.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(default)]
+pub struct PreviewSettings {
+    /// Whether pull requests get preview environments. Off by default.
+    pub enabled: bool,
+    /// A preview is removed this long after its last run started. The default is 7 days.
+    pub expiry: Span,
+    /// The maximum number of previews. The default is 10.
+    pub max: u32,
+    /// The quota of each preview. The default is 10 replicas.
+    pub quota: QuotaLimits,
+}
+
+impl Default for PreviewSettings {
+    fn default() -> Self {
+        let quota = QuotaLimits { copies: Some(10), ..QuotaLimits::default() };
+        PreviewSettings { enabled: false, expiry: Span::secs(7 * 24 * 3600), max: 10, quota }
+    }
+}
+
+/// The settings of a repository connection. They are stored in the cluster, so a push cannot change them.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct RepositorySettings {
+    /// The clone URL, without credentials.
+    pub url: String,
+    pub host: GitHostKind,
+    /// The base URL of the host's API.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub api_url: Option<String>,
+    /// The project's directory in the repository. Unset for the root.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub directory: Option<String>,
+    pub default_branch: String,
+    /// The environment that a push deploys to if the project file declares no stages.
+    pub environment: Name,
+    /// The time between polls. Unset if the repository is not polled.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub poll_interval: Option<Span>,
+    /// The role that the pipeline has in the project. It never includes the `approve` permission.
+    pub role: Name,
+    /// The environments that the pipeline may deploy to. If empty, it may deploy to all of the project's environments.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub environments: Vec<Name>,
+    pub previews: PreviewSettings,
+    /// The URL at which the git host and users reach the cluster, for the webhook and for links in commit statuses.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cluster_url: Option<String>,
+}
+
+/// A failure that persists.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct RepositoryFailure {
+    pub since: Timestamp,
+    /// The most recent error.
+    pub error: String,
+}
+
+/// A git repository that is connected to a project.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Repository {
+    pub project: Name,
+    #[serde(flatten)]
+    pub settings: RepositorySettings,
+    /// The pipeline's name in the audit log: `pipeline:<project>`.
+    pub identity: String,
+    /// Whether an access token is stored. The token is never returned.
+    pub has_token: bool,
+    /// The public half of the deploy key, in OpenSSH format.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub deploy_key: Option<String>,
+    /// Whether the cluster registered the webhook with the git host.
+    pub webhook_registered: bool,
+    pub connected_by: String,
+    pub changed_at: Timestamp,
+    /// Set while polling fails.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub poll_failure: Option<RepositoryFailure>,
+    /// Set while commit statuses cannot be sent.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub report_failure: Option<RepositoryFailure>,
+}
+
+/// The request to connect a repository to a project, or to replace the project's connection.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ConnectRepositoryRequest {
+    /// The clone URL: `https://`, `http://`, `ssh://` or `git@host:path`.
+    pub url: String,
+    /// By default, the kind of host is derived from the URL.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub host: Option<GitHostKind>,
+    /// The base URL of the host's API. By default, it is derived from the URL.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub api_url: Option<String>,
+    /// The project's directory in the repository.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub directory: Option<String>,
+    /// Defaults to the default branch of the remote.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub default_branch: Option<String>,
+    /// The environment that a push deploys to if the project file declares no stages. The default is `prod`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub environment: Option<Name>,
+    /// An access token for fetching, registering the webhook and sending commit statuses.
+    #[schema(value_type = Option<String>, format = Password)]
+    #[serde(serialize_with = "crate::secret::sent")]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub token: Option<SecretValue>,
+    /// Generate an SSH deploy key for fetching.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub deploy_key: bool,
+    /// The host's SSH keys in `known_hosts` format. By default, the key seen on first use is trusted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub known_hosts: Option<String>,
+    /// Poll the repository at this interval.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub poll_interval: Option<Span>,
+    /// The pipeline's role. The default is `developer`. The caller must hold all of its permissions in the project.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub role: Option<Name>,
+    /// The environments that the pipeline may deploy to. The default is all.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub environments: Vec<Name>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub previews: Option<PreviewSettings>,
+    /// The URL at which the git host reaches the cluster. Defaults to the API domain.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub webhook_url: Option<String>,
+}
+
+/// The response to connecting a repository.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct ConnectRepositoryResponse {
+    pub repository: Repository,
+    /// The URL to which the git host must send deliveries. Only a path if the cluster's URL is unknown.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub webhook_url: Option<String>,
+    /// The secret to enter at the git host, if the webhook was not registered automatically. It is shown only once.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub webhook_secret: Option<String>,
+    /// Problems that did not prevent the connection, and steps that are left to the user.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
+    pub index: u64,
+}
+
+/// The branch, tag or pull request that a run is for.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(tag = "kind", rename_all = "snake_case")]
+pub enum GitRef {
+    Branch { name: String },
+    Tag { name: String },
+    PullRequest { number: u64 },
+}
+
+impl fmt::Display for GitRef {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            GitRef::Branch { name } => write!(f, "branch {name}"),
+            GitRef::Tag { name } => write!(f, "tag {name}"),
+            GitRef::PullRequest { number } => write!(f, "pull request #{number}"),
+        }
+    }
+}
+
+/// A pull request, or a GitLab merge request. Its text comes from the git host and is untrusted.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct PullRequestInfo {
+    pub number: u64,
+    pub title: String,
+    pub author: String,
+    /// The branch that holds the changes.
+    pub branch: String,
+    /// Whether the branch is in another repository.
+    pub fork: bool,
+}
+
+/// The cause of a pipeline run.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum PipelineTrigger {
+    Webhook,
+    Poll,
+    Manual,
+}
+
+/// The status of a pipeline run.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum PipelineStatus {
+    /// No stage has started yet.
+    Queued,
+    Running,
+    /// Waiting for approval, or for a protected or frozen environment.
+    Waiting,
+    Succeeded,
+    Failed,
+    Cancelled,
+    /// Replaced by a later run.
+    Superseded,
+    /// No trigger matched, or the commit already has a run.
+    Skipped,
+}
+
+impl PipelineStatus {
+    /// Returns whether the run has ended.
+    pub fn is_final(self) -> bool {
+        !matches!(self, PipelineStatus::Queued | PipelineStatus::Running | PipelineStatus::Waiting)
+    }
+
+    pub fn as_str(self) -> &'static str {
+        match self {
+            PipelineStatus::Queued => "queued",
+            PipelineStatus::Running => "running",
+            PipelineStatus::Waiting => "waiting",
+            PipelineStatus::Succeeded => "succeeded",
+            PipelineStatus::Failed => "failed",
+            PipelineStatus::Cancelled => "cancelled",
+            PipelineStatus::Superseded => "superseded",
+            PipelineStatus::Skipped => "skipped",
+        }
+    }
+}
+
+/// The status of a stage.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum StageStatus {
+    Pending,
+    Running,
+    /// Waiting for approval, or for a protected or frozen environment.
+    Waiting,
+    Succeeded,
+    Failed,
+    Cancelled,
+    /// The run ended before the stage started.
+    Skipped,
+}
+
+impl StageStatus {
+    /// Returns whether the stage has started and has not ended.
+    pub fn is_active(self) -> bool {
+        matches!(self, StageStatus::Running | StageStatus::Waiting)
+    }
+
+    pub fn as_str(self) -> &'static str {
+        match self {
+            StageStatus::Pending => "pending",
+            StageStatus::Running => "running",
+            StageStatus::Waiting => "waiting",
+            StageStatus::Succeeded => "succeeded",
+            StageStatus::Failed => "failed",
+            StageStatus::Cancelled => "cancelled",
+            StageStatus::Skipped => "skipped",
+        }
+    }
+}
+
+/// A line of a stage's own log.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct StageNote {
+    pub at: Timestamp,
+    pub text: String,
+}
+
+/// A build that a stage waits or waited for.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct StageBuild {
+    /// The workload's name in the project file.
+    pub workload: Name,
+    pub id: BuildId,
+    /// The output, once the build has succeeded.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub artifact: Option<Digest>,
+}
+
+/// A job that a stage created. Its logs are those of the workload `key`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct StageJob {
+    pub key: WorkloadKey,
+    /// The number of the job's run, once it has been requested.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub run: Option<u64>,
+}
+
+/// A release that a stage deployed or promoted to its environment.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct StageRelease {
+    pub workload: Name,
+    pub release: u64,
+    /// The release that ran before this stage, to which a failed check rolls back. Unset for a new workload.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub previous: Option<u64>,
+    /// Unset if the workload was already up to date.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub deployment: Option<DeploymentId>,
+    /// The artifact that the release runs. Unset for an image from a registry.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub artifact: Option<Digest>,
+}
+
+/// One stage of a run.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct PipelineStage {
+    #[serde(flatten)]
+    pub spec: StageSpec,
+    pub status: StageStatus,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub started_at: Option<Timestamp>,
+    /// The stage fails at this time. Set while it is running or waiting.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub deadline_at: Option<Timestamp>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ended_at: Option<Timestamp>,
+    /// The reason why the stage is waiting or did not succeed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reason: Option<String>,
+    /// The principal that approved an `approve` stage.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub approved_by: Option<String>,
+    /// The stage's own log: the newest 20 lines. Its builds and jobs have separate logs.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub notes: Vec<StageNote>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub builds: Vec<StageBuild>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub jobs: Vec<StageJob>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub releases: Vec<StageRelease>,
+    /// The URL of the deployed application.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub url: Option<String>,
+}
+
+/// One run of a project's pipeline.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct PipelineRun {
+    pub project: Name,
+    /// The run's sequence number within the project, starting at 1.
+    pub number: u64,
+    /// Starts at 1 and grows with each retry.
+    pub attempt: u32,
+    #[serde(rename = "ref")]
+    pub git_ref: GitRef,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pull_request: Option<PullRequestInfo>,
+    /// The commit. Until the `source` stage has fetched it, this is unset or has only the hash that the git host sent.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub commit: Option<CommitInfo>,
+    pub trigger: PipelineTrigger,
+    /// The principal that started a manual run.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub started_by: Option<String>,
+    pub status: PipelineStatus,
+    /// The reason why the run is waiting or did not succeed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reason: Option<String>,
+    /// The stages in order. Those after `source` appear once the project file has been read.
+    pub stages: Vec<PipelineStage>,
+    /// The URL of a pull request's preview, while it exists.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub preview_url: Option<String>,
+    pub created_at: Timestamp,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ended_at: Option<Timestamp>,
+    /// State index of the last change to the run.
+    pub revision: u64,
+}
+
+impl PipelineRun {
+    /// Returns the `approve` stage that waits for a decision, if any.
+    pub fn pending_approval(&self) -> Option<&PipelineStage> {
+        self.stages.iter().find(|stage| stage.spec.kind == StageKind::Approve && stage.status == StageStatus::Waiting)
+    }
+}
+
+/// The request to start a run. At most one field may be set, and the default is the default branch.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct StartPipelineRequest {
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub branch: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tag: Option<String>,
+}
+
+/// The request to cancel, retry or approve a run.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct PipelineActionRequest {
+    /// For a retry, the stage to start from; the default is the first that did not succeed. For an approval, the stage
+    /// that must be waiting.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stage: Option<String>,
+    /// A reason to record with a cancellation or an approval.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reason: Option<String>,
+}
+
+/// The response to starting, cancelling, retrying or approving a run.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct PipelineRunResponse {
+    pub index: u64,
+    pub run: PipelineRun,
+    /// False if the run was already in the requested state.
+    pub changed: bool,
+}
+
+/// The preview environment of a pull request.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Preview {
+    pub project: Name,
+    /// The environment's name: `pr-<number>`.
+    pub environment: Name,
+    pub pull_request: PullRequestInfo,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub url: Option<String>,
+    /// The number of the last run that used the environment.
+    pub run: u64,
+    pub created_at: Timestamp,
+    pub expires_at: Timestamp,
+    /// The reason why the environment is being removed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub removing: Option<String>,
+}
