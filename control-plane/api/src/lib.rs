@@ -10,7 +10,7 @@
 //! ```text
 //! server                  connections, the request pipeline and dispatch
 //! openapi                 the document, generated from the route table
-//! routes                  the route table
+//! routes, pipelines       the route table; the leader tasks that run pipelines through the API
 //! v1                      the handlers, one file per resource
 //! request                 the context of a request, authorization and the write path
 //! limits, listing         server limits; filtering, sorting and pages
@@ -29,6 +29,7 @@ pub mod limits;
 mod listing;
 mod middleware;
 pub mod openapi;
+mod pipelines;
 pub mod problem;
 mod request;
 pub mod routes;

@@ -13,8 +13,8 @@ use optimus_common::reason::{Code, code};
 use optimus_common::spec::FieldError;
 use optimus_control_plane::agent_calls::AgentCallError;
 use optimus_control_plane::store::ProposeError;
-use optimus_core::state::IngressError;
 use optimus_core::state::command::CommandError;
+use optimus_core::state::{IngressError, PipelineError};
 
 use crate::auth::oidc::ProviderError;
 use crate::auth::{AuthError, LoginError, Permission};
@@ -334,6 +334,13 @@ impl From<CommandError> for ApiError {
             CommandError::Ingress(refusal) => match *refusal {
                 IngressError::NoSuchDomain(_) => ApiError::not_found(detail).hint("`optimus domains` lists the domains"),
                 IngressError::NoSuchCertificate(_) => ApiError::not_found(detail).hint("`optimus domains cert ls` lists the certificates"),
+                _ => ApiError::conflict(detail),
+            },
+            CommandError::Pipeline(refusal) => match refusal {
+                PipelineError::NoRepository(_) | PipelineError::NoSuchRun { .. } | PipelineError::NoSuchStage { .. } => {
+                    ApiError::not_found(detail)
+                }
+                PipelineError::InvalidRef => ApiError::bad_request(detail),
                 _ => ApiError::conflict(detail),
             },
             CommandError::NotAsSeen(_) => ApiError::new(StatusCode::PRECONDITION_FAILED, code::PRECONDITION_FAILED, detail),

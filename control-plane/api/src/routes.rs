@@ -242,6 +242,18 @@ pub fn table() -> &'static [Route] {
             route!(v1::jobs => get_run, View, LongPoll),
             route!(v1::jobs => start_run, Run, Normal),
             route!(v1::jobs => cancel_run, Run, Normal),
+            route!(v1::repositories => list_repositories, View, Normal, PerRow),
+            route!(v1::repositories => get_repository, View, Normal),
+            route!(v1::repositories::connect => connect_repository, Deploy, Normal),
+            route!(v1::repositories => disconnect_repository, Deploy, Normal),
+            route!(v1::previews => list_previews, View, Normal, PerRow),
+            route!(v1::pipeline_runs => list_pipeline_runs, View, Normal, PerRow),
+            route!(v1::pipeline_runs => get_pipeline_run, View, LongPoll),
+            route!(v1::pipeline_runs => start_pipeline_run, Deploy, Normal),
+            route!(v1::pipeline_runs => cancel_pipeline_run, Deploy, Normal),
+            route!(v1::pipeline_runs => retry_pipeline_run, Deploy, Normal),
+            route!(v1::pipeline_runs => approve_pipeline_run, Approve, Normal),
+            route!(v1::git_hooks => receive_git_hook, Public, Normal),
             route!(v1::tokens => create_join_token, Tokens, Normal),
             route!(v1::tokens => list_join_tokens, Tokens, Normal),
             route!(v1::tokens => revoke_join_token, Tokens, Normal),
@@ -356,7 +368,7 @@ mod tests {
     }
 
     #[test]
-    fn only_health_version_join_and_login_routes_are_public() {
+    fn only_health_version_webhook_join_and_login_routes_are_public() {
         let public: Vec<_> = table().iter().filter(|r| r.permission == Permission::Public).map(|r| r.path).collect();
         let login_paths = [
             "/v1/sessions",
@@ -366,6 +378,7 @@ mod tests {
             "/v1/login-options",
             "/v1/identity-providers/{provider}:begin",
         ];
-        assert_eq!(public, [["/healthz", "/readyz", "/v1/version", crate::auth::join_secret::PATH].as_slice(), &login_paths].concat());
+        let other_paths = ["/healthz", "/readyz", "/v1/version", v1::git_hooks::PATH, crate::auth::join_secret::PATH];
+        assert_eq!(public, [other_paths.as_slice(), &login_paths].concat());
     }
 }

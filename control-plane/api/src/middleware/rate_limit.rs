@@ -1,4 +1,4 @@
-//! Sliding-window rate limits per user, per API key and per client address.
+//! Sliding-window rate limits per user, API key, client address and git webhook.
 //!
 //! Each server counts locally and reports its busiest clients to the leader every second. The leader replies with those
 //! clients' usage on the other servers ([`optimus_control_plane::cluster::rate_limit_sync`]). Usage that is not yet synchronized can exceed the
@@ -10,9 +10,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
-use optimus_common::KeyId;
 use optimus_common::cidr::client_prefix;
 use optimus_common::reason::code;
+use optimus_common::{KeyId, Name};
 
 use crate::middleware::sliding_window::{RateDecision, RateQuota, SlidingWindow};
 use crate::problem::ApiError;
@@ -21,6 +21,8 @@ use crate::problem::ApiError;
 pub const USER_RATE: u32 = 60_000;
 /// Requests per minute allowed for one address, which several users may share.
 pub const ADDRESS_RATE: u32 = 120_000;
+/// Webhook deliveries per minute allowed for one project, unless the user limit is lower or disabled.
+const GIT_HOOK_RATE: u32 = 600;
 pub const RATE_WINDOW: Duration = Duration::from_secs(60);
 /// Maximum number of users and addresses tracked. At the limit, the less active half is evicted.
 const TRACKED_MAX: usize = 8192;
@@ -37,6 +39,8 @@ pub(crate) enum RateLimitKey {
     /// An API key gets half of its user's quota, so that one program cannot starve the user's other programs.
     Key(KeyId),
     Address(IpAddr),
+    /// The deliveries from a project's git host.
+    GitHook(Name),
 }
 
 impl RateLimitKey {
@@ -49,6 +53,7 @@ impl RateLimitKey {
             RateLimitKey::User(_) => "user",
             RateLimitKey::Key(_) => "key",
             RateLimitKey::Address(_) => "address",
+            RateLimitKey::GitHook(_) => "webhook",
         }
     }
 
@@ -58,6 +63,7 @@ impl RateLimitKey {
             RateLimitKey::User(name) => blake3::hash(format!("user {name}").as_bytes()),
             RateLimitKey::Key(id) => blake3::hash(format!("key {id}").as_bytes()),
             RateLimitKey::Address(address) => blake3::hash(format!("address {address}").as_bytes()),
+            RateLimitKey::GitHook(project) => blake3::hash(format!("git hook {project}").as_bytes()),
         };
         u64::from_le_bytes(hash.as_bytes()[..8].try_into().expect("the slice is eight bytes long"))
     }
@@ -97,6 +103,7 @@ impl RateLimiter {
             RateLimitKey::User(_) => self.user,
             RateLimitKey::Key(_) => RateQuota { limit: self.user.limit.div_ceil(2), ..self.user },
             RateLimitKey::Address(_) => self.address,
+            RateLimitKey::GitHook(_) => RateQuota { limit: self.user.limit.min(GIT_HOOK_RATE), ..self.user },
         }
     }
 

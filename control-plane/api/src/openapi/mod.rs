@@ -27,11 +27,12 @@ use crate::problem::PROBLEM_JSON;
 use crate::request::context::Consistency;
 use crate::request::route::{LATEST_VERSION, Route, TimeoutClass, split_verb};
 use crate::routes::{find, table};
+use crate::v1::git_hooks;
 
 /// Name of the security scheme.
 const BEARER: &str = "bearer";
 /// Objects that have no revision, and therefore support neither preconditions nor merge patches.
-const UNVERSIONED_PATHS: [&str; 3] = ["/v1/alert-rules/{rule}", "/v1/ingress", "/v1/certificates/{name}"];
+const UNVERSIONED_PATHS: [&str; 4] = ["/v1/alert-rules/{rule}", "/v1/ingress", "/v1/certificates/{name}", "/v1/projects/{project}/repository"];
 
 /// Builds the OpenAPI document for an API version.
 pub fn document(version: u8) -> OpenApi {
@@ -69,6 +70,7 @@ pub fn document(version: u8) -> OpenApi {
         "environments",
         "ingress",
         "council",
+        "pipelines",
         "cluster",
         "events",
     ]
@@ -207,7 +209,8 @@ const LONG_POLL_PARAMETERS: [(&str, &str); 2] = [
 ];
 
 /// Routes that produce a new result on every call, so an idempotency key has no effect.
-const NON_IDEMPOTENT_PATHS: [&str; 11] = [
+const NON_IDEMPOTENT_PATHS: [&str; 12] = [
+    git_hooks::PATH,
     "/v1/join-tokens",
     join_secret::PATH,
     "/v1/login-codes",
@@ -246,6 +249,7 @@ fn error_responses(route: &Route, version: u8) -> Vec<(&'static str, Response)> 
     ];
     errors.push(("429", "Too many requests or failed authentication attempts; `Retry-After` indicates when to retry."));
     if route.permission != Permission::Public
+        || route.path == git_hooks::PATH
         || ["/v1/sessions", "/v1/tokens", join_secret::PATH, "/v1/identity-providers/{provider}:begin", "/.well-known/openid-configuration"]
             .contains(&route.path)
     {

@@ -84,7 +84,7 @@ pub(crate) fn auth_attempt(ctx: &Ctx) -> AuthRequest<'_> {
 }
 
 /// Prevents privilege escalation: fails unless the principal has all the given permissions in the given scope.
-fn require_all_permissions(principal: &Principal, may: Permissions, scope: &Scope) -> Result<(), ApiError> {
+pub(super) fn require_all_permissions(principal: &Principal, may: Permissions, scope: &Scope) -> Result<(), ApiError> {
     match may.iter().find(|permission| !principal.may(*permission, scope)) {
         None => Ok(()),
         Some(missing) => {

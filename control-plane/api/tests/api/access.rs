@@ -19,10 +19,11 @@ async fn every_route_rejects_unauthenticated_requests() {
         let path = fill_template(route.path);
         let unauthenticated = TestResponse::read(server.anonymous(route.method.as_str(), &path).send().await.unwrap()).await;
         if route.permission == Permission::Public {
-            // Login and join routes are public, but reject this empty request.
+            // Login, join and webhook routes are public, but reject this empty request.
             let expected = match route.path {
                 "/v1/sessions" | "/v1/tokens" | "/v1/join-tokens:exchange" => 415,
                 "/v1/identity-providers/{provider}:begin" | "/.well-known/openid-configuration" => 404,
+                "/v1/git-hooks/{project}" => 401,
                 _ => 200,
             };
             assert_eq!(unauthenticated.status, expected, "{} {path}", route.method);

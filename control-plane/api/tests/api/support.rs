@@ -118,9 +118,11 @@ impl MemoryConsensus {
         self.applied.send_replace(index);
         result
     }
-    /// Returns the number of requests waiting for a state change, not counting the stream hub, which always waits.
+    /// Returns the number of requests waiting for a state change, not counting the tasks that always wait.
     pub fn listeners(&self) -> usize {
-        self.applied.receiver_count().saturating_sub(1)
+        /// The stream hub, the audit head task and the four pipeline tasks.
+        const BACKGROUND_TASKS: usize = 6;
+        self.applied.receiver_count().saturating_sub(BACKGROUND_TASKS)
     }
     /// Changes the state directly, bypassing the API.
     pub fn edit(&self, edit: impl FnOnce(&mut State)) {
