@@ -5,12 +5,12 @@ use optimus_common::api::pipelines::{StageBuild, StageKind, StageRelease};
 use optimus_common::api::v1::{DeploymentActionRequest, DeploymentPhase};
 use optimus_common::{Name, WorkloadKey};
 use optimus_core::ingress;
-use optimus_core::state::{ApplyResult, Deployment, Release, StageRecord, StageStep, State};
+use optimus_core::state::{ApplyResult, Deployment, Release, SecretKey, StageRecord, StageStep, State};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 
 use super::context::{Stage, StageError, StageResult};
-use super::source;
+use super::{job_spec, source};
 use crate::pipelines::client::workload_path;
 
 /// The action that starts a stage's deployments.
@@ -57,7 +57,17 @@ pub(super) async fn advance(stage: &Stage) -> StageResult {
 
 /// Deploys the run's project, and returns the warnings.
 async fn deploy(stage: &Stage) -> StageResult<Vec<String>> {
-    let parsed = source::read_project(stage, stage.environment()?).await?;
+    let environment = stage.environment()?;
+    let mut parsed = source::read_project(stage, environment).await?;
+    // A fork's preview has only the secrets that a user has set in it.
+    for (name, spec) in parsed.request.spec.workloads.iter_mut().filter(|_| stage.run.is_fork()) {
+        let key = stage.workload_key(environment, name);
+        let has_secret = |secret: &str| stage.state.secrets.contains_key(&SecretKey::for_workload(&key, secret));
+        let removed = job_spec::remove_unavailable(spec, &has_secret, &|_| true);
+        if !removed.is_empty() {
+            parsed.warnings.push(format!("{name}: not set, because a fork receives no secrets: {}", removed.join(", ")));
+        }
+    }
     stage.post::<IgnoredAny>(START, "/v1/deploy", &parsed.request).await?;
     Ok(parsed.warnings)
 }

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use optimus_common::preview::PREVIEW_LABEL;
 use optimus_common::spec::{
     CommandLine, Driver, Health, Kind, Placement, ProjectSpec, RunOn, RunPolicy, RuntimeSpec, UpdatePolicy, WorkloadSpec,
 };
@@ -32,7 +33,7 @@ fn job(workload: &WorkloadSpec, run: CommandLine) -> WorkloadSpec {
         health: Health { readiness: None, liveness: None },
         update: UpdatePolicy::default(),
         inside: RuntimeSpec { sandbox, files, env_references, ..RuntimeSpec::default() },
-        labels: BTreeMap::new(),
+        labels: workload.labels.clone().into_iter().filter(|(name, _)| name == PREVIEW_LABEL).collect(),
         placement: Placement { constraints, pool, priority, disk, arch, ..Placement::default() },
         schedule: None,
         timeout: None,
