@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use crate::harness::TestEnv;
 
-const COMMANDS: [&str; 65] = [
+const COMMANDS: [&str; 70] = [
     "setup",
     "doctor",
     "healthcheck",
