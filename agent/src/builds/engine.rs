@@ -13,7 +13,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use optimus_common::env::Env;
+use optimus_common::preview::{FORK_VARIABLE, PREVIEW_VARIABLE};
 use optimus_common::protocol::BuildJob;
+use optimus_common::spec::build::BuildPlan;
 use optimus_common::{BuildId, Name};
 use optimus_host::open_files;
 use optimus_runner::StartFile;
@@ -79,8 +81,8 @@ pub(super) async fn start(builds: &Arc<Builds>, job: &BuildJob, log: &BuildLogWr
     };
     let (this, job_clone) = (builds.clone(), job.clone());
     let (isolation, engine_egress) = blocking(move || EngineIsolation::make(&this, &job_clone)).await?;
-    let (this, id, project, env) = (builds.clone(), job.id, job.key.project.clone(), log.env.clone());
-    let run = blocking(move || launch(&this, id, &isolation, project_dir(&images, &project)?, images_guard, &env)).await?;
+    let (this, id, name, env) = (builds.clone(), job.id, layers_name(&job.key.project, &job.plan), log.env.clone());
+    let run = blocking(move || launch(&this, id, &isolation, layers_dir(&images, &name)?, images_guard, &env)).await?;
 
     let dir = File::open(builds.dir_of(id).join(sandbox::ENGINE))?;
     let socket = PathBuf::from(format!("/proc/self/fd/{}/{SOCKET}", dir.as_raw_fd()));
@@ -103,16 +105,28 @@ pub(super) async fn start(builds: &Arc<Builds>, job: &BuildJob, log: &BuildLogWr
     Err(ExecuteError::NodeFault(format!("the image build engine did not become ready: {reason}; output: {output}")))
 }
 
-/// Creates the directory for a project's images and layers. Projects must not share layers: BuildKit reuses a step's
-/// layer whatever its cache mounts contained, so one project could plant files in another's image. Blocking.
-fn project_dir(images: &Path, project: &Name) -> io::Result<PathBuf> {
+/// Returns the name of the directory for a build's images and layers.
+///
+/// BuildKit reuses a step's layer whatever its cache mounts contained, so builds that share layers can plant files in
+/// each other's images. Each project therefore has its own directory, and separate ones for its previews and forks.
+fn layers_name(project: &Name, plan: &BuildPlan) -> String {
+    let kind = match (plan.env.contains_key(FORK_VARIABLE), plan.env.contains_key(PREVIEW_VARIABLE)) {
+        (true, _) => "forks",
+        (false, true) => "previews",
+        (false, false) => "project",
+    };
+    format!("{kind}.{project}")
+}
+
+/// Creates a directory for images and layers. Blocking.
+fn layers_dir(images: &Path, name: &str) -> io::Result<PathBuf> {
     // Earlier releases kept the layers of all projects here.
     let first = dynamic_user::IMAGE_BUILD_UIDS.0;
     match fs::remove_dir_all(images.join(format!("{first}.{first}"))) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         _ => {}
     }
-    let dir = images.join(format!("project.{project}"));
+    let dir = images.join(name);
     make_dir(&dir)?;
     Ok(dir)
 }
@@ -235,4 +249,20 @@ fn launch(
         }),
     );
     Ok(run)
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn previews_and_forks_share_no_layers_with_their_project() {
+        let name = |variables: &[&str]| {
+            let env = variables.iter().map(|variable| ((*variable).to_owned(), "x".to_owned())).collect();
+            layers_name(&Name::new("shop").unwrap(), &BuildPlan { env, ..BuildPlan::default() })
+        };
+        let names = [name(&[]), name(&[PREVIEW_VARIABLE]), name(&[PREVIEW_VARIABLE, FORK_VARIABLE])];
+        assert_eq!(names, ["project.shop", "previews.shop", "forks.shop"]);
+    }
 }

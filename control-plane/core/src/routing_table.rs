@@ -10,6 +10,7 @@ use optimus_common::{NodeId, Span, WorkloadKey};
 
 use crate::endpoints;
 use crate::ingress::{is_ingress_node, published_ports_of, route_rivals, routes_of};
+use crate::previews::{effective_grants, services_with_changed_grants};
 use crate::state::{Alloc, State};
 use crate::state_diff::{self, ChangedObject};
 
@@ -37,7 +38,7 @@ pub fn service(state: &State, key: &WorkloadKey) -> Option<Service> {
     Some(Service {
         key: key.clone(),
         ports: spec.service_ports(),
-        allow_from: spec.network.allow_from.clone(),
+        allow_from: effective_grants(state, &spec.network.allow_from),
         routes: routes_of(state, key),
         http_port,
         published: published_ports_of(state, key),
@@ -97,7 +98,8 @@ pub struct Affected {
     pub certificates: bool,
 }
 
-/// Compares two states. The cost is proportional to their difference, unless the base domain or ingress label changed.
+/// Compares two states. The cost is proportional to their difference, unless the base domain or ingress label changed,
+/// or a project with previews gained or lost an environment.
 pub fn affected(before: &State, now: &State) -> Affected {
     let mut affected = Affected::default();
     for object in state_diff::between(before, now) {
@@ -110,6 +112,7 @@ pub fn affected(before: &State, now: &State) -> Affected {
     let rivals: Vec<WorkloadKey> =
         affected.services.iter().flat_map(|key| [before, now].map(|state| route_rivals(state, key))).flatten().collect();
     affected.services.extend(rivals);
+    affected.services.extend(services_with_changed_grants(before, now));
     let (old, new) = (&before.ingress, &now.ingress);
     if old.settings.base_domain != new.settings.base_domain {
         affected.services.extend(now.workloads.keys().cloned());

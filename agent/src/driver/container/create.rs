@@ -8,6 +8,7 @@ use bollard::models::{
     ContainerCreateBody, ContainerUpdateBody, DeviceMapping, HostConfig, HostConfigLogConfig, ImageConfig, Mount as EngineMount, MountType,
     MountVolumeOptions, PortMap, RestartPolicy, RestartPolicyNameEnum,
 };
+use optimus_common::preview::PREVIEW_LABEL;
 use optimus_common::protocol::DesiredAlloc;
 use optimus_common::spec::{CommandLine, Container, ContainerNetwork, Mount, MountSource, Resources, SandboxProfile, WorkloadSpec};
 use optimus_common::units::{Bytes, Millicores};
@@ -160,14 +161,19 @@ fn host_config(alloc: &DesiredAlloc, spec: &WorkloadSpec, container: &Container,
         devices: (!context.devices.paths.is_empty()).then(|| context.devices.paths.iter().map(|path| device(path)).collect()),
         cap_add: (!container.capabilities.is_empty()).then(|| container.capabilities.clone()),
         ulimits: Some(privileges::ulimits(container, context.engine_version)).filter(|limits| !limits.is_empty()),
-        ..sandbox_config(spec.inside.sandbox.unwrap_or_default())
+        ..sandbox_config(spec.inside.sandbox.unwrap_or_default(), spec.labels.contains_key(PREVIEW_LABEL))
     }
 }
 
 /// Translates a sandbox level into the engine's security options.
-fn sandbox_config(sandbox: SandboxProfile) -> HostConfig {
+fn sandbox_config(sandbox: SandboxProfile, is_preview: bool) -> HostConfig {
     let security = |options: &[&str]| Some(options.iter().map(|option| (*option).to_owned()).collect());
     match sandbox {
+        // A process of the same preview could open a device file that the container creates, and raw sockets could
+        // intercept the traffic of other containers on the bridge.
+        SandboxProfile::Default if is_preview => {
+            HostConfig { cap_drop: security(&["MKNOD", "NET_RAW"]), ..sandbox_config(sandbox, false) }
+        }
         // By default the engine already applies a seccomp filter and drops most capabilities.
         SandboxProfile::Default => HostConfig { security_opt: security(&["no-new-privileges"]), ..HostConfig::default() },
         SandboxProfile::Strict => HostConfig {
@@ -452,6 +458,8 @@ mod tests {
         assert_eq!((host.privileged, host.readonly_rootfs), (None, None));
         let strict = create_body(|spec, _| spec.inside.sandbox = Some(SandboxProfile::Strict)).host_config.unwrap();
         assert_eq!((strict.cap_drop, strict.readonly_rootfs), (Some(vec!["ALL".to_owned()]), Some(true)));
+        let preview = create_body(|spec, _| spec.labels.extend([(PREVIEW_LABEL.to_owned(), "pr-7".to_owned())])).host_config.unwrap();
+        assert_eq!((preview.cap_drop, preview.security_opt), (Some(vec!["MKNOD".to_owned(), "NET_RAW".to_owned()]), host.security_opt));
     }
 
     #[test]
