@@ -1,0 +1,189 @@
+//! Preview environments: prepares one for a pull request's run, and removes it when the request closes or expires.
+//!
+//! Copying secrets and removing a preview use fixed permissions that cover only the preview's environment. They carry
+//! out the connection's settings, so they do not depend on the pipeline's role.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use http::{Method, StatusCode};
+use optimus_common::api::pipelines::{GitRef, PREVIEW_TEMPLATE_ENVIRONMENT};
+use optimus_common::api::v1::{ReadFileRequest, ReadFileResponse, SecretRequest};
+use optimus_common::artifact::Digest;
+use optimus_common::{Name, Timestamp};
+use optimus_control_plane::leader::driver::{LeaderTask, NextPass, Wake};
+use optimus_control_plane::store::Store;
+use optimus_core::previews::{PreviewTarget, confine};
+use optimus_core::state::{ApplyResult, Command, CommandError, PipelineChange, PipelineError, PipelineRun, Preview, SecretKey, SecretScope, State, Volume};
+use serde::de::IgnoredAny;
+
+use super::client::{CallError, Client, LocalApi, workload_path};
+use crate::auth::{Permission, Scope};
+
+/// Pause after a pass in which a step failed.
+const RETRY_DELAY: Duration = Duration::from_secs(2);
+
+/// Creates the preview environment of a pull request's run, or extends its expiry, and returns its name. Call it before
+/// the run's first write to that environment. It can be repeated.
+pub(crate) async fn prepare(api: &LocalApi, run: &PipelineRun) -> Result<Name, CallError> {
+    let PreviewTarget { project, environment, fork } = target_of(run)?;
+    // The state machine leaves a fork without a preview until its commit is approved.
+    propose_change(api.store(), &project, PipelineChange::OpenPreview { run: run.number }).await?;
+    if !fork {
+        copy_secrets(api, &SecretScope { project, environment: environment.clone() }).await?;
+    }
+    Ok(environment)
+}
+
+/// Parses a pull request's project file, in place of `POST /v1/project-files:read`. `source` is the file's text, or
+/// empty for detection.
+///
+/// The result targets the preview environment. It has the `[env.preview]` overlay, and lacks the settings that could
+/// reach another environment, which its `warnings` name. Build and test jobs must be derived from it too.
+pub(crate) async fn read_project(api: &LocalApi, run: &PipelineRun, source: String, files: Digest) -> Result<ReadFileResponse, CallError> {
+    let (preview, template) = (target_of(run)?, template_scope(&run.project));
+    // Parsing requires `deploy` in the overlay's environment, but deploys nothing. This client makes no other call.
+    let reader = client_in(api, &template, &[Permission::Deploy]);
+    let request = ReadFileRequest { source, project: template.project, environment: template.environment, files: Some(files) };
+    let mut response: ReadFileResponse = reader.call(Method::POST, "/v1/project-files:read", None, &request).await?;
+    response.warnings.extend(confine(&mut response.request.spec, &preview).map_err(conflict)?);
+    Ok(response)
+}
+
+fn target_of(run: &PipelineRun) -> Result<PreviewTarget, CallError> {
+    let environment = run.preview_environment().ok_or_else(|| conflict(format!("pipeline run {} is not for a pull request", run.number)))?;
+    Ok(PreviewTarget { project: run.project.clone(), environment, fork: run.is_fork() })
+}
+
+/// Copies the secrets of the environment `preview`. A value that a user has set in the preview itself stays until the
+/// original changes.
+async fn copy_secrets(api: &LocalApi, to: &SecretScope) -> Result<(), CallError> {
+    let (state, from) = (api.store().state(), template_scope(&to.project));
+    let client = client_in(api, to, &[Permission::Secrets]);
+    let key = |vault: &SecretScope, name: &str| SecretKey { vault: vault.clone(), name: name.to_owned() };
+    let originals: Vec<_> = state.secrets_in(&from).filter_map(|(name, row)| Some((name.clone(), row.versions.last()?.clone()))).collect();
+    for (name, original) in originals {
+        let copy = state.secrets.get(&key(to, &name)).and_then(|row| row.versions.last());
+        if copy.is_some_and(|copy| copy.created_at > original.created_at) {
+            continue;
+        }
+        let value = api.shared.deps.secrets.open(&state, &key(&from, &name), &original);
+        let value = value.map_err(|error| conflict(format!("failed to decrypt secret {name} of {from}: {error}")))?;
+        let path = format!("{}/secrets/{name}", environment_path(to));
+        client.call::<IgnoredAny>(Method::PUT, &path, None, &SecretRequest { value, restart: false }).await?;
+    }
+    Ok(())
+}
+
+/// Removes the previews that are closed or have expired.
+pub(crate) struct PreviewTask {
+    api: LocalApi,
+}
+
+impl PreviewTask {
+    pub fn new(api: LocalApi) -> Self {
+        PreviewTask { api }
+    }
+
+    /// Takes the next step in a preview's removal, if one is due. The resulting state change triggers the next pass.
+    async fn advance(&self, preview: &Preview, now: Timestamp) -> Result<(), CallError> {
+        let (store, scope, number) = (self.api.store(), scope_of(preview), preview.pull_request.number);
+        let state = store.state();
+        // The pass may have spent a while on other previews.
+        let Some(preview) = state.preview(&preview.project, number) else { return Ok(()) };
+        let git_ref = GitRef::PullRequest { number };
+        let has_run = |test: fn(&PipelineRun) -> bool| state.pipeline_runs(&scope.project).any(|run| run.git_ref == git_ref && test(run));
+        if preview.removing.is_none() {
+            if preview.expires_at <= now && !has_run(PipelineRun::is_live) {
+                propose_change(store, &scope.project, PipelineChange::ExpirePreview { number }).await?;
+            }
+            return Ok(());
+        }
+        // An interrupted stage may still create a workload. The run of a reopened request waits for the removal instead.
+        if has_run(|run| run.aborting.is_some()) {
+            return Ok(());
+        }
+        let client = client_in(&self.api, &scope, &[Permission::Remove, Permission::Volumes]);
+        let workloads: Vec<_> = state.workloads_in(&scope.project, &scope.environment).cloned().collect();
+        for workload in &workloads {
+            if !workload.removing {
+                client.delete(&workload_path(&workload.key)).await?;
+            }
+        }
+        if !workloads.is_empty() {
+            return Ok(());
+        }
+        let volumes = volumes_in(&state, &scope);
+        for volume in &volumes {
+            // Wait for a node that is down, so that no files are left behind. A removed node will not return.
+            let node_is_up = state.nodes.get(&volume.node).map(|node| node.up);
+            if node_is_up != Some(false) {
+                let path = format!("{}/volumes/{}?files={}", environment_path(&scope), volume.key.name, node_is_up.is_some());
+                client.delete(&path).await?;
+            }
+        }
+        if !volumes.is_empty() {
+            return Ok(());
+        }
+        propose_change(store, &preview.project, PipelineChange::ForgetPreview { number }).await
+    }
+}
+
+impl LeaderTask for PreviewTask {
+    const NAME: &'static str = "previews";
+    const WAKE: Wake = Wake::StateChange { coalesce: Duration::from_millis(200) };
+    const PERIOD: Duration = Duration::from_secs(5);
+    const CANCEL_PASS_ON_SHUTDOWN: bool = true;
+    type Job = ();
+
+    async fn pass(&mut self, store: &Store) -> NextPass {
+        let previews: Vec<Arc<Preview>> = store.state().pipelines.previews.values().cloned().collect();
+        let mut next = NextPass::within(Self::PERIOD);
+        for preview in previews {
+            if let Err(error) = self.advance(&preview, store.env.clock.now()).await {
+                tracing::warn!(project = %preview.project, environment = %preview.environment, %error, "failed to remove a preview");
+                next = NextPass::after(RETRY_DELAY);
+            }
+        }
+        next
+    }
+
+    fn reset(&mut self) {}
+}
+
+fn volumes_in(state: &State, scope: &SecretScope) -> Vec<Arc<Volume>> {
+    state.volumes.values().filter(|row| row.key.project == scope.project && row.key.environment == scope.environment).cloned().collect()
+}
+
+/// Commits a change that must have an effect. Without one, its log entry would wake the task to propose it again at once.
+async fn propose_change(store: &Store, project: &Name, change: PipelineChange) -> Result<(), CallError> {
+    let transient = |message: String| CallError { status: StatusCode::SERVICE_UNAVAILABLE, message, retryable: true };
+    match store.propose_as_leader(Command::Pipeline { project: project.clone(), change }).await {
+        Ok(ApplyResult::Refused(error @ CommandError::Pipeline(PipelineError::PreviewRemoving(_)))) => Err(transient(error.to_string())),
+        Ok(ApplyResult::Refused(error)) => Err(conflict(error.to_string())),
+        Ok(ApplyResult::Unchanged { .. }) => Err(transient("the preview's runs do not allow the change yet".to_owned())),
+        Ok(ApplyResult::Done { .. } | ApplyResult::Deployed { .. }) => Ok(()),
+        Err(error) => Err(transient(error.to_string())),
+    }
+}
+
+fn conflict(message: String) -> CallError {
+    CallError { status: StatusCode::CONFLICT, message, retryable: false }
+}
+
+fn client_in(api: &LocalApi, scope: &SecretScope, permissions: &[Permission]) -> Client {
+    let scopes = vec![Scope::Environment(scope.project.clone(), scope.environment.clone())];
+    api.client(&scope.project, permissions.iter().copied().collect(), scopes)
+}
+
+fn scope_of(preview: &Preview) -> SecretScope {
+    SecretScope { project: preview.project.clone(), environment: preview.environment.clone() }
+}
+
+fn template_scope(project: &Name) -> SecretScope {
+    SecretScope { project: project.clone(), environment: Name::new(PREVIEW_TEMPLATE_ENVIRONMENT).expect("the literal is a valid name") }
+}
+
+fn environment_path(scope: &SecretScope) -> String {
+    format!("/v1/projects/{}/envs/{}", scope.project, scope.environment)
+}
