@@ -130,6 +130,9 @@ pub struct PromoteRequest {
     /// A retained release to promote, for a single workload. Defaults to the last successfully deployed release.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub release: Option<u64>,
+    /// Retained releases to promote together, by workload. Cannot be combined with `workloads` or `release`.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub releases: BTreeMap<Name, u64>,
     /// Promote only if the plan still matches this `digest` from a dry run.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub if_plan: Option<String>,

@@ -183,7 +183,7 @@ pub struct ConnectRepositoryResponse {
     /// The URL to which the git host must send deliveries. Only a path if the cluster's URL is unknown.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub webhook_url: Option<String>,
-    /// The secret to enter at the git host, if the webhook was not registered automatically. It is shown only once.
+    /// The secret to enter at the git host, if the webhook was not registered automatically. No other route returns it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub webhook_secret: Option<String>,
     /// Problems that did not prevent the connection, and steps that are left to the user.

@@ -1,11 +1,13 @@
 //! Analyzes folders uploaded without the CLI, to find what to build and run. The control plane knows no programming
 //! languages, so the binary that embeds it supplies a [`SourceAnalyzer`].
 
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::sync::Arc;
 
 use optimus_common::Bytes;
 use optimus_common::api::v1::{ReadFileRequest, ReadFileResponse};
+use optimus_common::artifact::Digest;
 use optimus_common::spec::FieldError;
 use tokio::sync::Semaphore;
 
@@ -19,7 +21,16 @@ const MAX_CONCURRENT: usize = 1;
 pub trait SourceAnalyzer: Send + Sync + 'static {
     /// `bundle` is the artifact that `request.files` names, and `containers` is whether any node can run containers.
     /// Blocking.
-    fn read(&self, bundle: File, asked: &ReadFileRequest, containers: bool) -> Result<ReadFileResponse, SourceAnalysisError>;
+    fn read(&self, bundle: File, asked: &ReadFileRequest, containers: bool) -> Result<SourceAnalysis, SourceAnalysisError>;
+}
+
+/// The result of analyzing a folder.
+#[derive(Debug)]
+pub struct SourceAnalysis {
+    pub response: ReadFileResponse,
+    /// Bundles of the parts of the folder that workloads mount or build an image from. The response refers to them, so
+    /// the caller must store them as artifacts.
+    pub bundles: BTreeMap<Digest, Vec<u8>>,
 }
 
 /// A problem with a folder or its project file.
@@ -48,7 +59,7 @@ impl Sources {
         Sources { analyzer: Arc::new(reader), permits: Arc::new(Semaphore::new(MAX_CONCURRENT)) }
     }
 
-    pub async fn read(&self, bundle: File, request: ReadFileRequest, containers: bool) -> Result<ReadFileResponse, SourceAnalysisError> {
+    pub async fn read(&self, bundle: File, request: ReadFileRequest, containers: bool) -> Result<SourceAnalysis, SourceAnalysisError> {
         let _permit = self.permits.acquire().await;
         let analyzer = self.analyzer.clone();
         let read = tokio::task::spawn_blocking(move || analyzer.read(bundle, &request, containers)).await;

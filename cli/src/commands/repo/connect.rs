@@ -130,7 +130,7 @@ pub async fn run(session: &Session, args: &Args) -> Result<(), Failure> {
         super::print(&response.repository, terminal)?;
     }
     if let (Some(url), Some(secret), false) = (&response.webhook_url, &response.webhook_secret, terminal.json) {
-        terminal.note_paragraph("\nAdd this webhook at the git host, with JSON payloads for pushes and pull requests. The secret is shown only once.");
+        terminal.note_paragraph("\nAdd this webhook at the git host, with JSON payloads for pushes and pull requests. No other command shows the secret.");
         terminal.line(&format!("webhook URL     {}", escaped_line(url)))?;
         terminal.line(&format!("webhook secret  {}", escaped_line(secret)))?;
     }

@@ -7,6 +7,7 @@
 mod contents;
 mod edit;
 mod pack;
+mod subtree;
 mod tar;
 mod unpack;
 
@@ -20,6 +21,7 @@ use sha2::Digest as _;
 pub use contents::read_contents;
 pub use edit::{FoundFile, find_file, write_tar_with_edit};
 pub use pack::{FileSelection, PackOptions, PackedBundle, pack};
+pub use subtree::{SubtreeLayout, extract_subtree};
 pub use unpack::{DEPTH_MAX, RATIO_MAX, UnpackLimits, unpack};
 
 /// The targets that symbolic links in a bundle may have.

@@ -19,14 +19,14 @@ use super::{PackError, RATIO_MAX, link_stays_inside};
 pub const IGNORE_FILE: &str = ".optimusignore";
 /// The project file is excluded, because the release stores it separately. Changing a limit in it therefore does not
 /// change the source digest or restart anything.
-const PROJECT_FILE: &str = "optimus.toml";
+pub(super) const PROJECT_FILE: &str = "optimus.toml";
 /// Directories that are always excluded from a source bundle, such as version control history and Python's bytecode
 /// cache.
 const EXCLUDED_DIRS: [&str; 5] = [".git", ".hg", ".svn", "__pycache__", ".optimus"];
 /// Marks the root of a Python virtual environment. These are excluded because they only work where they were created.
 const PYTHON_VENV_MARKER: &str = "pyvenv.cfg";
 /// The zstd level. It is part of the format, because a different level produces different digests.
-const COMPRESSION_LEVEL: i32 = 3;
+pub(super) const COMPRESSION_LEVEL: i32 = 3;
 /// Number of largest entries to list in a size limit error.
 const LARGEST_LISTED: usize = 3;
 

@@ -97,13 +97,32 @@ pub(crate) async fn put_artifact(mut ctx: Ctx) -> Result<Response, ApiError> {
         receiving.finish().await.map_err(upload_error)?
     };
     if is_complete {
-        artifacts.register_held(digest, size, None).await.map_err(|error| match error {
-            RegisterError::Propose(error) => ApiError::from(error),
-            RegisterError::Refused(refusal) => ApiError::from(refusal),
-        })?;
+        artifacts.register_held(digest, size, None).await.map_err(register_error)?;
     }
     let state = ctx.store().state();
     ctx.json(state.index, &to_api(&artifacts, &state, digest))
+}
+
+/// Stores an artifact that this server made, and waits until a majority of the servers has it.
+pub(super) async fn store_artifact(artifacts: &Artifacts, digest: Digest, bytes: &[u8]) -> Result<(), ApiError> {
+    let size = Bytes(bytes.len() as u64);
+    if artifacts.files.complete_size(digest) != Some(size) {
+        let mut receiving = artifacts.files.receive(digest, size, 0).await.map_err(|error| match error {
+            ReceiveError::Busy(_) => ApiError::overloaded(error.to_string()),
+            _ => upload_error(error),
+        })?;
+        receiving.write(bytes).await.map_err(upload_error)?;
+        receiving.finish().await.map_err(upload_error)?;
+    }
+    artifacts.register_held(digest, size, None).await.map_err(register_error)?;
+    artifacts.wait_until_stored(digest).await.map_err(|error| ApiError::overloaded(ErrorChain(&error).to_string()))
+}
+
+fn register_error(error: RegisterError) -> ApiError {
+    match error {
+        RegisterError::Propose(error) => ApiError::from(error),
+        RegisterError::Refused(refusal) => ApiError::from(refusal),
+    }
 }
 
 fn upload_error(error: ReceiveError) -> ApiError {

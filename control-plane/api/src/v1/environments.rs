@@ -262,11 +262,20 @@ fn origins_to_api(origins: &BTreeMap<Name, ReleaseOriginRecord>) -> BTreeMap<Nam
 
 /// Collects the requested releases from the source environment and adapts them to the target.
 fn prepare_promotion(state: &State, to: &EnvironmentKey, request: &PromoteRequest) -> Result<Promotion, ApiError> {
-    let PromoteRequest { from, workloads, release: requested_release, if_plan: _ } = request;
+    let PromoteRequest { from, workloads, release: requested_release, releases, if_plan: _ } = request;
+    if !releases.is_empty() && (!workloads.is_empty() || requested_release.is_some()) {
+        return Err(ApiError::bad_request("`releases` cannot be combined with `workloads` or `release`"));
+    }
+    // A preview's releases lack settings such as backups, and their builds used caches that unreviewed commits filled.
+    if state.previews(&to.project).any(|preview| preview.environment == *from) {
+        return Err(ApiError::conflict(format!("environment {from} is a preview, so its releases cannot be promoted"))
+            .hint("merge the pull request, and deploy its branch"));
+    }
     if *from == to.environment {
         return Err(ApiError::bad_request(format!("cannot promote from {from} to the same environment")));
     }
     let names: BTreeSet<Name> = match workloads.as_slice() {
+        [] if !releases.is_empty() => releases.keys().cloned().collect(),
         [] => {
             state.workloads_in(&to.project, from).filter(|row| !row.stopped && !row.removing).map(|row| row.key.workload.clone()).collect()
         }
@@ -288,7 +297,7 @@ fn prepare_promotion(state: &State, to: &EnvironmentKey, request: &PromoteReques
         let key = WorkloadKey { project: to.project.clone(), environment: from.clone(), workload: name.clone() };
         let row = state.workload(&key).ok_or_else(|| ApiError::from(CommandError::NoSuchWorkload(key.clone())))?;
         // Default to the stable release, so that an unproven one is never promoted by accident.
-        let Some(number) = requested_release.or(row.stable) else {
+        let Some(number) = releases.get(&name).copied().or(*requested_release).or(row.stable) else {
             let detail = format!("{key} has no successfully deployed release yet");
             return Err(ApiError::conflict(detail).hint("wait for its deployment to finish, or specify a release with `--release N`"));
         };

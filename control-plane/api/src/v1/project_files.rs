@@ -10,13 +10,14 @@ use optimus_control_plane::artifacts::sources::UPLOADED_MAX;
 use optimus_core::builds;
 use optimus_host::telemetry::ErrorChain;
 
+use super::artifacts::store_artifact;
 use super::deploy::check_spec;
 use crate::auth::{Permission, Scope};
 use crate::json;
 use crate::problem::ApiError;
 use crate::request::context::{Ctx, Freshness};
 
-/// Parse a project file as `optimus deploy` does. Changes nothing.
+/// Parse a project file as `optimus deploy` does. Deploys nothing.
 ///
 /// Without `files`, only the text is parsed, and a running workload keeps the files it was deployed with. Pass the
 /// response's `request` to `POST /v1/plan` or `POST /v1/deploy`.
@@ -66,8 +67,12 @@ async fn parse_with_files(ctx: &Ctx, request: ReadFileRequest, files: Digest) ->
         return Err(ApiError::too_large(UPLOADED_MAX.0 as usize).hint("for larger folders, run `optimus deploy` in the folder"));
     }
     let containers = builds::cluster_supports_containers(&ctx.store().state());
-    sources.read(bundle, request, containers).await.map_err(|failure| {
+    let analysis = sources.read(bundle, request, containers).await.map_err(|failure| {
         let error = ApiError::invalid(code::INVALID_SPEC, failure.detail, failure.errors);
         if let Some(hint) = failure.hint { error.hint(hint) } else { error }
-    })
+    })?;
+    for (digest, bytes) in &analysis.bundles {
+        store_artifact(&deps.artifacts, *digest, bytes).await?;
+    }
+    Ok(analysis.response)
 }

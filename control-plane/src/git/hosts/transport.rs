@@ -89,7 +89,7 @@ fn classify(status: StatusCode, is_throttled: bool, cause: String) -> GitError {
         408 | 409 | 429 | 500.. => GitError::Unavailable(cause),
         401 | 403 => GitError::Denied(format!("{cause}; check the access token and its scopes")),
         404 => GitError::NotFound(format!("{cause}; check the API URL and the access token's scopes")),
-        300..400 => GitError::Invalid(format!("{cause}; if the repository has moved, connect its current URL")),
+        300..=399 => GitError::Invalid(format!("{cause}; if the repository has moved, connect its current URL")),
         _ => GitError::Invalid(cause),
     }
 }
