@@ -14,6 +14,7 @@ metrics = { path = "/metrics", interval = "5s" }
 cpu = 0.2
 [job.report]
 run = "echo report done >&2"
+runs = { on = "request" }
 cpu = 0.1
 "#;
 

@@ -44,7 +44,7 @@ const DISCOVERY_JOB: &str = "
   - job_name: optimus-replicas
     http_sd_configs:
       - url: https://SERVER/v1/prometheus/targets
-        authorization: { credentials_file: optimus/key }
+        authorization: { type: Bearer, credentials_file: optimus/key }
         tls_config: { ca_file: optimus/ca.pem }
     relabel_configs: [{ action: keep, source_labels: [workload], regex: web }]
 ";
