@@ -17,8 +17,9 @@ pub enum GaugeUnit {
     Milliseconds,
 }
 
+// `$word` is a token tree, because utoipa ignores a `rename` whose value is a `literal` fragment.
 macro_rules! gauges {
-    ($($(#[doc = $doc:literal])+ $name:ident = $id:literal, $word:literal, $unit:ident, $workload:literal, $node:literal;)+) => {
+    ($($(#[doc = $doc:literal])+ $name:ident = $id:literal, $word:tt, $unit:ident, $workload:literal, $node:literal;)+) => {
         /// A metric of a workload or node. The numeric IDs are stored and never change meaning.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, ToSchema)]
         #[repr(u8)]

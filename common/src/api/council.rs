@@ -16,8 +16,9 @@ use crate::time::{Span, Timestamp};
 pub const DEFAULT_WATCH: Span = Span::secs(30 * 60);
 
 /// Declares an enum whose variants have fixed names in JSON, in storage and on the command line.
+/// `$text` is a token tree, because utoipa ignores a `rename` whose value is a `literal` fragment.
 macro_rules! named {
-    ($(#[$about:meta])* $name:ident { $($(#[$doc:meta])* $variant:ident = $text:literal,)+ }) => {
+    ($(#[$about:meta])* $name:ident { $($(#[$doc:meta])* $variant:ident = $text:tt,)+ }) => {
         $(#[$about])*
         #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
         pub enum $name { $($(#[$doc])* #[serde(rename = $text)] $variant),+ }

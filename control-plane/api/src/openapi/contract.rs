@@ -132,6 +132,17 @@ fn api_is_compatible_with_recorded_contract() {
     }
 }
 
+/// A variant name in the document means that utoipa missed a `rename` that serde applies.
+#[test]
+fn enum_values_are_not_rust_variant_names() {
+    let document: Value = serde_json::from_slice(&document_json(LATEST_VERSION)).unwrap_or_default();
+    let schemas = document["components"]["schemas"].as_object().into_iter().flatten();
+    let values: Vec<&str> = schemas.filter_map(|(_, schema)| schema["enum"].as_array()).flatten().filter_map(Value::as_str).collect();
+    assert!(values.contains(&"cpu_percent"));
+    let is_camel_case = |value: &&str| value.starts_with(char::is_uppercase) && value.contains(char::is_lowercase);
+    assert_eq!(values.into_iter().find(is_camel_case), None);
+}
+
 #[test]
 fn breaking_changes_are_detected() {
     let set = |lines: &[&str]| lines.iter().map(|line| (*line).to_owned()).collect::<BTreeSet<_>>();
