@@ -18,7 +18,7 @@ const world = await start(optimus, [], (dir) => {
   writeFileSync(join(dir, "site/index.html"), "first");
   writeFileSync(join(dir, "state/agent/node.toml"), `[backup.directories]\nshop = [${JSON.stringify(join(dir, "site"))}]\n`);
 });
-const step = (what) => console.log(`  ${what}`);
+const step = (what) => console.log(`  ${what} (at ${Math.round(process.uptime())} s)`);
 
 try {
   const { page, context, faults, foreign } = await open(world);
@@ -454,7 +454,7 @@ try {
   await page.getByText("No API keys yet").waitFor();
 
   // What answers can hold beside this is played to each page by `pages.mjs`.
-  step("has no violation on any page with what is there now, and says what does the same in a terminal");
+  step("has no violation on any page with what is there now");
   assert.equal(world.cli("deploy", "--env", "staging", job).status, 0);
   assert.equal(world.cli("env", "create", "python-web/prod").status, 0);
   const [deployment] = (await ask("GET", "/v1/deployments?project=hello&page_size=1")).body.items;
@@ -466,20 +466,23 @@ try {
     ["promotion", "/environments?project=python-web&from=staging&to=prod"],
   ];
   const commands = new Commands();
+  // Opening every action's dialog and visiting every page again for each role takes minutes, so `make test` leaves both out.
+  const roles = ["vera", "otto"].slice(0, Number(process.env.OPTIMUS_ROLE_SWEEPS ?? 2));
   for (const [name, path] of [...PAGES, ...here]) {
     await page.goto(world.origin + path);
     await settled(page);
     await noViolations(page, name);
     // An audit entry is a dialog, which covers the page's actions.
-    if (name !== "audit-entry") await commands.gather(page, path);
+    if (roles.length > 0 && name !== "audit-entry") await commands.gather(page, path);
   }
-  assert.ok(commands.count > 50, `only ${commands.count} commands`);
-  assert.deepEqual(commands.wrong(optimus), [], "no command of optimus");
+  if (roles.length > 0) {
+    assert.ok(commands.count > 50, `only ${commands.count} commands`);
+    assert.deepEqual(commands.wrong(optimus), [], "no command of optimus");
+  }
   assert.deepEqual(faults(), [], "errors in the console");
 
-  step("offers each what the API lets them do, and no more");
-  // Each role costs another visit to every page, so `make test` checks only the first.
-  for (const user of ["vera", "otto"].slice(0, Number(process.env.OPTIMUS_ROLE_SWEEPS ?? 2))) {
+  for (const user of roles) {
+    step(`offers ${user} what the API allows, and no more`);
     const { theirs, own } = await enter(user);
     const { denied, offered } = await commands.lookAs(theirs, world.origin, asker(theirs));
     if (user === "vera") assert.deepEqual([...offered], [], "who only looks changes nothing");

@@ -46,7 +46,7 @@ export async function flows(optimus, names = []) {
   try {
     const { page, faults, foreign } = await open(world);
     for (const flow of names.length > 0 ? selected : FLOWS) {
-      console.log(`  ${flow.name}`);
+      console.log(`  ${flow.name} (at ${Math.round(process.uptime())} s)`);
       await flow(world, page);
       assert.deepEqual(faults().filter((fault) => !isExpected(fault)), [], "errors in the browser console");
     }
