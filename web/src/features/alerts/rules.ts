@@ -31,9 +31,11 @@ export function scopeFlags(scope: AlertScope): string[] {
   return [...(scope.project ? ["--project", scope.project] : []), ...(scope.environment ? ["--env", scope.environment] : [])];
 }
 
+const hasSettings = ({ spec }: AlertRule) => Boolean(spec.metric || spec.condition);
+
 /** Returns the settings that a rule has in a scope. `rules` must be in the API's order. A disabled rule may have no settings of its own. */
 export function settingsIn(rules: AlertRule[], name: string, scope: AlertScope): AlertRuleSpec | undefined {
-  return rules.findLast((rule) => rule.name === name && covers(rule.scope, scope) && (rule.spec.metric || rule.spec.condition))?.spec;
+  return rules.findLast((rule) => rule.name === name && covers(rule.scope, scope) && hasSettings(rule))?.spec;
 }
 
 export interface RuleRow extends AlertRule {
@@ -47,7 +49,8 @@ export const ruleKey = ({ name, scope }: Pick<AlertRule, "name" | "scope">) => `
 export function ruleRows(rules: AlertRule[]): RuleRow[] {
   const rows = new Map<string, RuleRow>();
   for (const rule of rules) {
-    const spec = { ...(settingsIn(rules, rule.name, rule.scope) ?? rule.spec), disabled: rule.spec.disabled };
+    const settings = hasSettings(rule) ? rule.spec : settingsIn(rules, rule.name, rule.scope);
+    const spec = { ...settings, disabled: rule.spec.disabled };
     rows.set(ruleKey(rule), { ...rule, spec, replaces: rows.get(ruleKey(rule)) });
   }
   return [...rows.values()];
