@@ -454,7 +454,7 @@ try {
   await page.getByText("No API keys yet").waitFor();
 
   // What answers can hold beside this is played to each page by `pages.mjs`.
-  step("has no violation on any page with what is there now");
+  step("shows every page with what is there now");
   assert.equal(world.cli("deploy", "--env", "staging", job).status, 0);
   assert.equal(world.cli("env", "create", "python-web/prod").status, 0);
   const [deployment] = (await ask("GET", "/v1/deployments?project=hello&page_size=1")).body.items;
@@ -466,14 +466,16 @@ try {
     ["promotion", "/environments?project=python-web&from=staging&to=prod"],
   ];
   const commands = new Commands();
-  // Opening every action's dialog and visiting every page again for each role takes minutes, so `make test` leaves both out.
+  // Running axe on every page, opening every action's dialog and repeating that for each role takes many minutes, so
+  // `make test` only checks that each page loads without errors.
   const roles = ["vera", "otto"].slice(0, Number(process.env.OPTIMUS_ROLE_SWEEPS ?? 2));
   for (const [name, path] of [...PAGES, ...here]) {
     await page.goto(world.origin + path);
     await settled(page);
+    if (roles.length === 0) continue;
     await noViolations(page, name);
     // An audit entry is a dialog, which covers the page's actions.
-    if (roles.length > 0 && name !== "audit-entry") await commands.gather(page, path);
+    if (name !== "audit-entry") await commands.gather(page, path);
   }
   if (roles.length > 0) {
     assert.ok(commands.count > 50, `only ${commands.count} commands`);
