@@ -45,7 +45,8 @@ fn connect_reads_the_token_from_stdin_and_prints_the_webhook_secret() {
         Reply::json(json!({"repository": repository("shop"), "webhook_url": url, "webhook_secret": "hook-secret", "index": 7}))
     });
     let cli = TestEnv::with(&fake);
-    let line = "repo connect https://git.example/acme/Shop.git --host gitea --token-stdin --allow-env staging,prod --previews --preview-max 3";
+    let line =
+        "repo connect https://git.example/acme/Shop.git --host gitea --token-stdin --allow-env staging,prod --previews --preview-max 3";
     let mut command = cli.command(&line.split(' ').collect::<Vec<_>>());
     command.stdin(std::fs::File::open(cli.write("token", "host-token\n")).unwrap());
     let output = finish(command).expect(0);

@@ -89,7 +89,14 @@ pub struct StageSpec {
 impl StageSpec {
     /// Returns a stage that is named after its kind and has the default timeout.
     pub fn new(kind: StageKind) -> Self {
-        StageSpec { name: kind.as_str().to_owned(), kind, environment: None, command: None, workload: None, timeout: kind.default_timeout() }
+        StageSpec {
+            name: kind.as_str().to_owned(),
+            kind,
+            environment: None,
+            command: None,
+            workload: None,
+            timeout: kind.default_timeout(),
+        }
     }
 }
 

@@ -110,7 +110,11 @@ impl Checkout {
             let options = PackOptions { bytes_max: UPLOADED_MAX, files_max: ENTRIES_MAX, ..PackOptions::source() };
             let packed = bundle::pack(&files, &mut file, &options).map_err(|error| {
                 let message = one_line(&ErrorChain(&error).to_string(), 4 * TEXT_MAX);
-                if matches!(error, PackError::Read { .. } | PackError::Write(_)) { GitError::Local(message) } else { GitError::Invalid(message) }
+                if matches!(error, PackError::Read { .. } | PackError::Write(_)) {
+                    GitError::Local(message)
+                } else {
+                    GitError::Invalid(message)
+                }
             })?;
             file.rewind()?;
             Ok(SourceBundle { digest: packed.digest, size: packed.size, file })
@@ -128,7 +132,8 @@ impl Checkout {
             return None;
         }
         fetch_shallow(&self.workspace, base).await.ok()?;
-        let output = self.workspace.run_local(&["diff-tree", "-r", "-z", "--name-only", "--no-renames", base, &self.commit.id]).await.ok()?;
+        let output =
+            self.workspace.run_local(&["diff-tree", "-r", "-z", "--name-only", "--no-renames", base, &self.commit.id]).await.ok()?;
         Some(String::from_utf8_lossy(&output).split_terminator('\0').map(str::to_owned).collect())
     }
 }

@@ -181,7 +181,12 @@ impl Workspace {
         command.envs(INHERITED.into_iter().filter_map(|name| Some((name, std::env::var_os(name)?))));
         command.envs(std::env::var_os("SSL_CERT_FILE").map(|file| ("GIT_SSL_CAINFO", file)));
         command.env("HOME", &self.root).env("GIT_DIR", self.path("repo")).env("GIT_ALLOC_LIMIT", ALLOCATION_MAX.0.to_string());
-        command.envs([("LC_ALL", "C"), ("GIT_CONFIG_NOSYSTEM", "1"), ("GIT_TERMINAL_PROMPT", "0"), ("GIT_ALLOW_PROTOCOL", "http:https:ssh")]);
+        command.envs([
+            ("LC_ALL", "C"),
+            ("GIT_CONFIG_NOSYSTEM", "1"),
+            ("GIT_TERMINAL_PROMPT", "0"),
+            ("GIT_ALLOW_PROTOCOL", "http:https:ssh"),
+        ]);
         if let Some(ssh) = &self.ssh_command {
             command.env("GIT_SSH_COMMAND", ssh);
         }
@@ -201,7 +206,10 @@ impl Workspace {
             let mut output = Vec::new();
             stdout.take(STDOUT_MAX.0 + 1).read_to_end(&mut output).await?;
             if output.len() as u64 > STDOUT_MAX.0 {
-                return Err(GitError::Invalid(format!("the repository is too large: its refs or file names exceed {}", STDOUT_MAX.human())));
+                return Err(GitError::Invalid(format!(
+                    "the repository is too large: its refs or file names exceed {}",
+                    STDOUT_MAX.human()
+                )));
             }
             Ok(output)
         };
@@ -231,7 +239,8 @@ impl Workspace {
 /// Turns git's error output into an error with a next step.
 pub(super) fn explain(stderr: &str, token: Option<&str>, other: fn(String) -> GitError) -> GitError {
     // Lines from the remote are left out. They can hold the response body of a server that is not a git host.
-    let is_own = |line: &&str| !line.is_empty() && !["remote:", "warning:", "Warning:", "hint:"].iter().any(|start| line.starts_with(start));
+    let is_own =
+        |line: &&str| !line.is_empty() && !["remote:", "warning:", "Warning:", "hint:"].iter().any(|start| line.starts_with(start));
     let lines: Vec<&str> = stderr.lines().map(str::trim).filter(is_own).collect();
     let has = |phrases: &[&str]| lines.iter().any(|line| phrases.iter().any(|phrase| line.contains(phrase)));
     let first = lines.first().map_or("git failed without a message", |line| line.trim_start_matches("fatal: "));

@@ -81,7 +81,13 @@ pub fn commands() -> impl Iterator<Item = (&'static str, Command)> {
     let start = NewPipelineRun {
         git_ref: GitRef::PullRequest { number },
         sha: Some(commit().sha),
-        pull_request: Some(PullRequestInfo { number, title: "Add search".into(), author: "bo".into(), branch: "search".into(), fork: true }),
+        pull_request: Some(PullRequestInfo {
+            number,
+            title: "Add search".into(),
+            author: "bo".into(),
+            branch: "search".into(),
+            fork: true,
+        }),
         reopened: true,
         trigger: PipelineTrigger::Webhook,
         by: None,

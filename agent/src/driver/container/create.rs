@@ -171,9 +171,7 @@ fn sandbox_config(sandbox: SandboxProfile, is_preview: bool) -> HostConfig {
     match sandbox {
         // A process of the same preview could open a device file that the container creates, and raw sockets could
         // intercept the traffic of other containers on the bridge.
-        SandboxProfile::Default if is_preview => {
-            HostConfig { cap_drop: security(&["MKNOD", "NET_RAW"]), ..sandbox_config(sandbox, false) }
-        }
+        SandboxProfile::Default if is_preview => HostConfig { cap_drop: security(&["MKNOD", "NET_RAW"]), ..sandbox_config(sandbox, false) },
         // By default the engine already applies a seccomp filter and drops most capabilities.
         SandboxProfile::Default => HostConfig { security_opt: security(&["no-new-privileges"]), ..HostConfig::default() },
         SandboxProfile::Strict => HostConfig {

@@ -45,7 +45,8 @@ pub(super) fn approval_hint(run: &PipelineRun) -> Option<String> {
     let stage = current_stage(run).filter(|stage| stage.status == StageStatus::Waiting)?;
     let environment = stage.spec.environment.as_ref()?;
     let held = stage.releases.iter().filter(|release| release.deployment.is_some());
-    let commands: Vec<String> = held.map(|release| format!("`optimus approve {}/{environment}/{}`", run.project, release.workload)).collect();
+    let commands: Vec<String> =
+        held.map(|release| format!("`optimus approve {}/{environment}/{}`", run.project, release.workload)).collect();
     (!commands.is_empty()).then(|| format!("continue with {}", commands.join(" and ")))
 }
 
@@ -76,9 +77,10 @@ pub(super) fn print_run(run: &PipelineRun, terminal: Terminal) -> io::Result<()>
         PipelineTrigger::Poll => "a poll",
         PipelineTrigger::Manual => run.started_by.as_deref().unwrap_or("a user"),
     };
-    let pull_request = run.pull_request.as_ref().map(|request| {
-        format!(" by {}{}: {}", request.author, if request.fork { " from a fork" } else { "" }, request.title)
-    });
+    let pull_request = run
+        .pull_request
+        .as_ref()
+        .map(|request| format!(" by {}{}: {}", request.author, if request.fork { " from a fork" } else { "" }, request.title));
     let deadline = current_stage(run).and_then(|stage| stage.deadline_at);
     let fields = [
         ("run", Some(RunId::of(run).to_string())),

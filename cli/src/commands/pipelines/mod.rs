@@ -72,7 +72,13 @@ async fn act(session: &Session, id: &RunId, action: &str, request: PipelineActio
 }
 
 /// Sends a request that starts or changes a run, and follows the run if there is a time `limit`.
-async fn submit(session: &Session, path: &str, request: &impl serde::Serialize, headline: &str, limit: Option<Duration>) -> Result<(), Failure> {
+async fn submit(
+    session: &Session,
+    path: &str,
+    request: &impl serde::Serialize,
+    headline: &str,
+    limit: Option<Duration>,
+) -> Result<(), Failure> {
     let run = session.client.post::<PipelineRunResponse>(path, request, headline).await?.value.run;
     if let Some(limit) = limit {
         return Box::pin(follow(session, run, limit, FollowMode::AfterAction)).await;

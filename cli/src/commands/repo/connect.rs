@@ -94,7 +94,12 @@ impl Args {
             enabled: true,
             expiry: self.preview_expiry.unwrap_or(expiry),
             max: self.preview_max.unwrap_or(max),
-            quota: QuotaLimits { cpu: self.preview_cpu, memory: self.preview_memory, copies: self.preview_replicas.or(quota.copies), ..quota },
+            quota: QuotaLimits {
+                cpu: self.preview_cpu,
+                memory: self.preview_memory,
+                copies: self.preview_replicas.or(quota.copies),
+                ..quota
+            },
         }
     }
 }
@@ -130,14 +135,18 @@ pub async fn run(session: &Session, args: &Args) -> Result<(), Failure> {
         super::print(&response.repository, terminal)?;
     }
     if let (Some(url), Some(secret), false) = (&response.webhook_url, &response.webhook_secret, terminal.json) {
-        terminal.note_paragraph("\nAdd this webhook at the git host, with JSON payloads for pushes and pull requests. No other command shows the secret.");
+        terminal.note_paragraph(
+            "\nAdd this webhook at the git host, with JSON payloads for pushes and pull requests. No other command shows the secret.",
+        );
         terminal.line(&format!("webhook URL     {}", escaped_line(url)))?;
         terminal.line(&format!("webhook secret  {}", escaped_line(secret)))?;
     }
     for warning in &response.warnings {
         terminal.note_paragraph(&format!("{} {}", terminal.stderr_paint().busy("warning:"), escaped_line(warning)));
     }
-    terminal.note(&format!("connected the repository to project {project}\n  hint: push a commit, or run `optimus pipelines run -p {project}`"));
+    terminal.note(&format!(
+        "connected the repository to project {project}\n  hint: push a commit, or run `optimus pipelines run -p {project}`"
+    ));
     Ok(())
 }
 

@@ -127,7 +127,8 @@ fn print(repository: &Repository, terminal: Terminal) -> Result<(), Failure> {
         [] => "all environments".to_owned(),
         names => names.iter().map(Name::as_str).collect::<Vec<_>>().join(", "),
     };
-    let previews = if previews.enabled { format!("at most {}; each expires after {}", previews.max, previews.expiry) } else { "off".to_owned() };
+    let previews =
+        if previews.enabled { format!("at most {}; each expires after {}", previews.max, previews.expiry) } else { "off".to_owned() };
     let fields = [
         ("project", Some(repository.project.to_string())),
         ("repository", Some(format!("{} ({})", settings.url, settings.host.as_str()))),

@@ -23,8 +23,7 @@ fn analyze(files: &[(&str, &str)], source: &str) -> Result<SourceAnalysis, Sourc
     let packed = pack(dir.path(), &mut file, &PackOptions::source()).unwrap();
     file.rewind().unwrap();
     let name = |text| Name::new(text).unwrap();
-    let request =
-        ReadFileRequest { source: source.into(), project: name("shop"), environment: name("dev"), files: Some(packed.digest) };
+    let request = ReadFileRequest { source: source.into(), project: name("shop"), environment: name("dev"), files: Some(packed.digest) };
     UploadedSourceReader.read(file, &request, true)
 }
 

@@ -88,7 +88,10 @@ pub enum PrincipalKind {
     Root,
     User(UserName, AuthMethod),
     /// A project's pipeline, which calls the API from inside the leader and has no credential.
-    Pipeline { permissions: Permissions, scopes: Vec<Scope> },
+    Pipeline {
+        permissions: Permissions,
+        scopes: Vec<Scope>,
+    },
 }
 
 /// The credential that a user authenticated with.

@@ -32,7 +32,8 @@ use crate::v1::git_hooks;
 /// Name of the security scheme.
 const BEARER: &str = "bearer";
 /// Objects that have no revision, and therefore support neither preconditions nor merge patches.
-const UNVERSIONED_PATHS: [&str; 4] = ["/v1/alert-rules/{rule}", "/v1/ingress", "/v1/certificates/{name}", "/v1/projects/{project}/repository"];
+const UNVERSIONED_PATHS: [&str; 4] =
+    ["/v1/alert-rules/{rule}", "/v1/ingress", "/v1/certificates/{name}", "/v1/projects/{project}/repository"];
 
 /// Builds the OpenAPI document for an API version.
 pub fn document(version: u8) -> OpenApi {

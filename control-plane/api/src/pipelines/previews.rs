@@ -14,7 +14,9 @@ use optimus_common::{Name, Timestamp};
 use optimus_control_plane::leader::driver::{LeaderTask, NextPass, Wake};
 use optimus_control_plane::store::Store;
 use optimus_core::previews::{PreviewTarget, confine};
-use optimus_core::state::{ApplyResult, Command, CommandError, PipelineChange, PipelineError, PipelineRun, Preview, SecretKey, SecretScope, State, Volume};
+use optimus_core::state::{
+    ApplyResult, Command, CommandError, PipelineChange, PipelineError, PipelineRun, Preview, SecretKey, SecretScope, State, Volume,
+};
 use serde::de::IgnoredAny;
 
 use super::client::{CallError, Client, LocalApi, workload_path};
@@ -51,7 +53,8 @@ pub(crate) async fn read_project(api: &LocalApi, run: &PipelineRun, source: Stri
 }
 
 fn target_of(run: &PipelineRun) -> Result<PreviewTarget, CallError> {
-    let environment = run.preview_environment().ok_or_else(|| conflict(format!("pipeline run {} is not for a pull request", run.number)))?;
+    let environment =
+        run.preview_environment().ok_or_else(|| conflict(format!("pipeline run {} is not for a pull request", run.number)))?;
     Ok(PreviewTarget { project: run.project.clone(), environment, fork: run.is_fork() })
 }
 

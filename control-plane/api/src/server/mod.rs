@@ -193,7 +193,8 @@ async fn supervise<F: Future<Output = ()>>(
 /// Runs one of the leader tasks of pipelines under supervision.
 async fn supervise_pipeline_task<T: LeaderTask>(new: fn(LocalApi) -> T, api: LocalApi, shutdown: CancellationToken) {
     let shared = api.shared.clone();
-    supervise(T::NAME, shared, shutdown, move |shared, stop| Box::pin(driver::run(shared.deps.store.clone(), new(api.clone()), stop))).await;
+    supervise(T::NAME, shared, shutdown, move |shared, stop| Box::pin(driver::run(shared.deps.store.clone(), new(api.clone()), stop)))
+        .await;
 }
 
 /// Periodically reports this server's busiest clients and receives their usage on the other servers.

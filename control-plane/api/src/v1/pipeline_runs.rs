@@ -37,7 +37,12 @@ pub(crate) async fn list_pipeline_runs(ctx: Ctx) -> Result<Response, ApiError> {
     let runs = projects.flat_map(|project| state.pipeline_runs(project));
     let mut rows: Vec<&Arc<state::PipelineRun>> = runs.filter(|run| after.is_none_or(|after| run.created_index < after)).collect();
     rows.sort_unstable_by_key(|run| Reverse(run.created_index));
-    ctx.page(&request.list(state.index, rows.into_iter(), |run| run.created_index.to_string(), |run| Some(view::pipeline_run(&state, run)))?)
+    ctx.page(&request.list(
+        state.index,
+        rows.into_iter(),
+        |run| run.created_index.to_string(),
+        |run| Some(view::pipeline_run(&state, run)),
+    )?)
 }
 
 /// Get a pipeline run with its stages. To wait for a change, pass `wait` with `index` or `If-None-Match`.

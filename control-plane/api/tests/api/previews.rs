@@ -74,7 +74,8 @@ impl GitHost {
                         let (parts, body) = request.into_parts();
                         let body = body.collect().await?.to_bytes();
                         let (status, text) = shared.lock().unwrap().respond(parts.uri.path(), &body);
-                        let content_type = if text.starts_with("00") { "application/x-git-upload-pack-advertisement" } else { "application/json" };
+                        let content_type =
+                            if text.starts_with("00") { "application/x-git-upload-pack-advertisement" } else { "application/json" };
                         let response = hyper::Response::builder().status(status).header("content-type", content_type);
                         Ok::<_, hyper::Error>(response.body(Full::new(Bytes::from(text))).unwrap())
                     }
@@ -150,7 +151,8 @@ async fn polling_is_silent_until_a_ref_changes_and_survives_an_outage() {
     wait_until(&server, "the failure", |state| state.repository(&shop()).unwrap().poll_failure.is_some()).await;
     host.state().refs.insert("refs/tags/v2".into(), commit('b'));
     host.state().is_down = false;
-    let has_recovered = |state: &State| state.pipeline_run(&shop(), 1).is_some() && state.repository(&shop()).unwrap().poll_failure.is_none();
+    let has_recovered =
+        |state: &State| state.pipeline_run(&shop(), 1).is_some() && state.repository(&shop()).unwrap().poll_failure.is_none();
     wait_until(&server, "a run", has_recovered).await;
     let runs: Vec<_> = server.store.state().pipeline_runs(&shop()).map(|run| (run.git_ref.clone(), run.announced.clone())).collect();
     assert_eq!(runs, [(GitRef::Tag { name: "v2".into() }, Some(commit('b')))]);
@@ -185,7 +187,8 @@ async fn polled_pull_request_reports_its_status_after_a_failure_and_is_closed() 
 fn add_preview(server: &TestServer, number: u64, expires_at: Timestamp) {
     let pull_request = PullRequestInfo { number, title: "Fix".into(), author: "ana".into(), branch: "fix".into(), fork: false };
     let environment = preview_environment(number);
-    let row = Preview { project: shop(), environment, pull_request, url: None, run: 1, created_at: Timestamp(0), expires_at, removing: None };
+    let row =
+        Preview { project: shop(), environment, pull_request, url: None, run: 1, created_at: Timestamp(0), expires_at, removing: None };
     server.memory.edit(|state| drop(state.pipelines.previews.insert((shop(), number), Arc::new(row))));
 }
 

@@ -160,8 +160,18 @@ impl Applier<'_> {
         let is_identical = |r: &Arc<Release>| r.spec == item.spec && r.secrets == secrets;
         let fresh = current.is_some_and(|r| is_identical(r) || r.secrets_require_restart(&item.spec, &secrets));
         let (spec, source) = (item.spec.clone(), item.source.clone());
-        let release =
-            Release { key: item.key.clone(), number, spec, source, created_at: self.at, fresh, secrets, held: false, origin: None, commit: None };
+        let release = Release {
+            key: item.key.clone(),
+            number,
+            spec,
+            source,
+            created_at: self.at,
+            fresh,
+            secrets,
+            held: false,
+            origin: None,
+            commit: None,
+        };
         self.state.releases.insert((item.key.clone(), number), Arc::new(release));
         let holds = self.may_hold(&item.key) || is_unbuilt(&item.spec);
         let mut workload = existing.map_or_else(

@@ -59,9 +59,13 @@ pub fn plan_stages(settings: &RepositorySettings, run: &PipelineRun, spec: &Pipe
 pub enum StageGate {
     Open,
     /// Another run is deploying to the stage's environment, or has yet to check it.
-    Busy { run: u64 },
+    Busy {
+        run: u64,
+    },
     /// A later run has already started to deploy to the stage's environment.
-    Overtaken { run: u64 },
+    Overtaken {
+        run: u64,
+    },
 }
 
 /// Decides whether a run's current stage may start.
@@ -77,9 +81,8 @@ pub fn stage_gate(state: &State, run: &PipelineRun) -> StageGate {
 
 /// Returns whether a run has exclusive use of an environment: from the start of a deployment to the end of its checks.
 fn holds_environment(run: &PipelineRun, environment: &Name) -> bool {
-    let uses_environment = |position: u32| {
-        run.stages.get(position as usize).is_some_and(|stage| stage.spec.environment.as_ref() == Some(environment))
-    };
+    let uses_environment =
+        |position: u32| run.stages.get(position as usize).is_some_and(|stage| stage.spec.environment.as_ref() == Some(environment));
     let Some((position, current)) = run.current_stage() else { return run.aborting.is_some_and(uses_environment) };
     let mut until_next_deploy = (position..).zip(&run.stages[position as usize..]).take_while(|(_, stage)| !stage.spec.kind.deploys());
     (current.status != StageStatus::Pending && uses_environment(position))

@@ -149,7 +149,8 @@ fn release_fixed_ports(workload: &mut WorkloadSpec, removed: &mut Removed) {
             let (host, exposed) = (take(&mut workload.ports), take(&mut workload.network.expose));
             let used: BTreeSet<u16> = host.iter().filter_map(|port| port.fixed).chain(exposed.iter().map(|port| port.port)).collect();
             let mut unused = (PRIVATE_PORT_MIN..=u16::MAX).filter(|number| !used.contains(number));
-            let moved = host.into_iter().filter_map(|Port { name, fixed }| Some(ExposedPort { name, port: fixed.or_else(|| unused.next())? }));
+            let moved =
+                host.into_iter().filter_map(|Port { name, fixed }| Some(ExposedPort { name, port: fixed.or_else(|| unused.next())? }));
             workload.network.expose = moved.chain(exposed).collect();
         }
     }

@@ -29,37 +29,80 @@ pub enum PipelineChange {
     /// previews are gone, or at once by a second `Disconnect`.
     Disconnect,
     /// Records the ID of the webhook that was registered for the connection.
-    HookRegistered { hook_id: u64 },
+    HookRegistered {
+        hook_id: u64,
+    },
     /// Trusts the SSH host keys seen on first use, unless the connection already has some.
-    PinHostKeys { revision: u64, known_hosts: String },
+    PinHostKeys {
+        revision: u64,
+        known_hosts: String,
+    },
     /// Records a successful poll, after its runs have been started. `revision` is that of the connection.
-    Polled { revision: u64, heads: BTreeMap<String, String> },
-    PollFailed { revision: u64, error: String },
+    Polled {
+        revision: u64,
+        heads: BTreeMap<String, String>,
+    },
+    PollFailed {
+        revision: u64,
+        error: String,
+    },
     /// Starts a run. The result is `Unchanged` for a duplicate, a closed pull request, or a pull request while previews
     /// are off.
     Start(NewPipelineRun),
     /// Records the runner's progress. The result is `Unchanged` if the attempt or stage is no longer the current one.
-    Stage { run: u64, attempt: u32, stage: u32, step: StageStep },
-    Cancel { run: u64, by: String, reason: Option<String> },
+    Stage {
+        run: u64,
+        attempt: u32,
+        stage: u32,
+        step: StageStep,
+    },
+    Cancel {
+        run: u64,
+        by: String,
+        reason: Option<String>,
+    },
     /// Repeats a failed or cancelled run from a stage, by default the first that did not succeed. A `check` is repeated
     /// from its deployment, which may have been rolled back.
-    Retry { run: u64, stage: Option<String>, by: String },
+    Retry {
+        run: u64,
+        stage: Option<String>,
+        by: String,
+    },
     /// Approves the waiting `approve` stage, which must be `stage` if that is set.
-    Approve { run: u64, stage: Option<String>, by: String, reason: Option<String> },
+    Approve {
+        run: u64,
+        stage: Option<String>,
+        by: String,
+        reason: Option<String>,
+    },
     /// Records that the jobs of a finished run have been removed.
-    JobsRemoved { run: u64 },
+    JobsRemoved {
+        run: u64,
+    },
     /// Advances a run's reporting cursor to `version`, and sets or clears the connection's failure. To record a failure
     /// and try again later, pass the current `reported_version`.
-    Reported { run: u64, version: u64, error: Option<String> },
+    Reported {
+        run: u64,
+        version: u64,
+        error: Option<String>,
+    },
     /// Creates the preview of a pull request's run, with its environment and quota, or extends its expiry.
-    OpenPreview { run: u64 },
+    OpenPreview {
+        run: u64,
+    },
     /// Cancels a closed or merged pull request's runs, and marks its preview for removal.
-    ClosePullRequest { number: u64 },
+    ClosePullRequest {
+        number: u64,
+    },
     /// Marks a preview for removal if it has expired and none of its runs is live.
-    ExpirePreview { number: u64 },
+    ExpirePreview {
+        number: u64,
+    },
     /// Deletes a preview that is marked for removal, with its secrets, quota and environment. The result is `Unchanged`
     /// while the environment has workloads or a stage is being aborted.
-    ForgetPreview { number: u64 },
+    ForgetPreview {
+        number: u64,
+    },
 }
 
 impl PipelineChange {

@@ -269,7 +269,10 @@ impl PipelineRun {
     /// duplicate, except that a fork reports that it awaits approval.
     pub fn needs_report(&self) -> bool {
         let is_reportable = self.source.is_some() || self.is_fork() || self.status == PipelineStatus::Failed || self.reported_version > 0;
-        self.reported_version < self.status_version && (self.status != PipelineStatus::Skipped || self.reported_version > 0) && is_reportable && self.sha().is_some()
+        self.reported_version < self.status_version
+            && (self.status != PipelineStatus::Skipped || self.reported_version > 0)
+            && is_reportable
+            && self.sha().is_some()
     }
 }
 

@@ -25,8 +25,12 @@ fn working_node(fixture: &Fixture, run: &PipelineRun, kind: &str) -> usize {
     let stage = stage(run, kind);
     let (path, phase) = match (kind, stage.jobs.first(), &stage.spec.environment) {
         ("build", ..) => ("/v1/builds".to_owned(), "working"),
-        (_, Some(job), _) => (format!("/v1/projects/shop/envs/{}/workloads/{}/allocations", job.key.environment, job.key.workload), "running"),
-        (_, None, environment) => (format!("/v1/projects/shop/envs/{}/workloads/web/allocations", environment.as_ref().unwrap()), "running"),
+        (_, Some(job), _) => {
+            (format!("/v1/projects/shop/envs/{}/workloads/{}/allocations", job.key.environment, job.key.workload), "running")
+        }
+        (_, None, environment) => {
+            (format!("/v1/projects/shop/envs/{}/workloads/web/allocations", environment.as_ref().unwrap()), "running")
+        }
     };
     wait_for(&format!("a node to work on the {kind} stage"), || {
         let row = fixture.list(&path).into_iter().find(|row| row["phase"] == phase)?;

@@ -49,8 +49,7 @@ impl Gitea {
         fs::hard_link(&installed, &program).or_else(|_| fs::copy(&installed, &program).map(drop)).unwrap();
         let (data, config) = (root.join("data"), root.join("data/app.ini"));
         fs::create_dir(&data).unwrap();
-        let settings =
-            include_str!("gitea.ini").replace("{data}", data.to_str().unwrap()).replace("{ip}", &ip.to_string());
+        let settings = include_str!("gitea.ini").replace("{data}", data.to_str().unwrap()).replace("{ip}", &ip.to_string());
         fs::write(&config, settings.replace("{port}", &address.port().to_string())).unwrap();
         fs::write(root.join("ca.pem"), ca_pem).unwrap();
         for path in [&data, &config] {

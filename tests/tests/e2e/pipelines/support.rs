@@ -233,7 +233,9 @@ impl Fixture {
     }
 
     pub fn wait_for_version(&self, environment: &str, version: &str) {
-        wait_for(&format!("{environment} to serve version {version}"), || self.fetch(environment, "/version").filter(|body| body == version));
+        wait_for(&format!("{environment} to serve version {version}"), || {
+            self.fetch(environment, "/version").filter(|body| body == version)
+        });
     }
 }
 

@@ -68,7 +68,11 @@ pub(super) fn command_job(workload: &WorkloadSpec, command: &str, timeout: Span,
 
 /// Removes the secrets, variables and config files that refer to something that the job's environment does not have.
 /// Returns their names.
-pub(super) fn remove_unavailable(job: &mut WorkloadSpec, has_secret: &dyn Fn(&str) -> bool, has_service: &dyn Fn(&Name) -> bool) -> Vec<String> {
+pub(super) fn remove_unavailable(
+    job: &mut WorkloadSpec,
+    has_secret: &dyn Fn(&str) -> bool,
+    has_service: &dyn Fn(&Name) -> bool,
+) -> Vec<String> {
     let has_secrets = |names: &[String]| names.iter().all(|name| has_secret(name));
     let lacks_service = !job.env_services().iter().all(has_service);
     let mut removed = Vec::new();

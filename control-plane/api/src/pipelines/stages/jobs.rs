@@ -87,7 +87,9 @@ fn command_job(stage: &Stage, environment: &Name, request: &DeployRequest) -> St
     let mut notes = Vec::new();
     if definition.kind == StageKind::Check {
         let url = checked_url(stage, &stage.workload_key(stage.environment()?, workload));
-        notes.push(url.as_ref().map_or_else(|| format!("{workload} has no URL, so OPTIMUS_URL is not set"), |url| format!("Checking {url}")));
+        notes.push(
+            url.as_ref().map_or_else(|| format!("{workload} has no URL, so OPTIMUS_URL is not set"), |url| format!("Checking {url}")),
+        );
         variables.extend(url.map(|url| (job_spec::URL_VARIABLE.to_owned(), url)));
     }
     let name = job_name(stage, &definition.name, 0);

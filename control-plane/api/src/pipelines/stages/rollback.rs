@@ -106,7 +106,10 @@ mod tests {
             serde_json::from_value(stage).unwrap()
         };
         let stages = [
-            stage("staging", json!([{"workload": "web", "release": 5, "previous": 3, "deployment": deployment}, {"workload": "db", "release": 1}])),
+            stage(
+                "staging",
+                json!([{"workload": "web", "release": 5, "previous": 3, "deployment": deployment}, {"workload": "db", "release": 1}]),
+            ),
             stage("prod", json!([{"workload": "web", "release": 9, "previous": 8, "deployment": deployment}])),
             stage("staging", json!([{"workload": "web", "release": 6, "previous": 5, "deployment": deployment}])),
             stage("staging", json!([{"workload": "cache", "release": 1, "deployment": deployment}])),

@@ -34,7 +34,10 @@ pub(super) fn follows_another_fetch(stage: &Stage) -> bool {
     let is_fetching = |run: &PipelineRun| run.current_stage().is_some_and(|(_, stage)| stage.spec.kind == StageKind::Source);
     let run = &stage.run;
     is_fetching(run)
-        && stage.state.pipeline_runs(&run.project).any(|other| other.number < run.number && other.git_ref == run.git_ref && is_fetching(other))
+        && stage
+            .state
+            .pipeline_runs(&run.project)
+            .any(|other| other.number < run.number && other.git_ref == run.git_ref && is_fetching(other))
 }
 
 pub(super) async fn advance(stage: &Stage, git: &Git, failures: u32) -> StageResult {

@@ -94,12 +94,18 @@ struct Connector<'a> {
 
 impl Connector<'_> {
     /// Completes the request with defaults and with facts from the git host, and returns the change to commit.
-    async fn prepare(&mut self, state: &State, url: RemoteUrl, role: Name, request: ConnectRepositoryRequest) -> Result<PipelineChange, ApiError> {
+    async fn prepare(
+        &mut self,
+        state: &State,
+        url: RemoteUrl,
+        role: Name,
+        request: ConnectRepositoryRequest,
+    ) -> Result<PipelineChange, ApiError> {
         let deadline = Instant::now() + PROBE_TIMEOUT;
         // Stored credentials are never sent to an address that they were not given for.
-        let kept = state.repository(self.project).filter(|row| {
-            row.settings.url == url.to_string() && (request.api_url.is_none() || request.api_url == row.settings.api_url)
-        });
+        let kept = state
+            .repository(self.project)
+            .filter(|row| row.settings.url == url.to_string() && (request.api_url.is_none() || request.api_url == row.settings.api_url));
         let mut remote = match kept {
             Some(row) => Remote::open(&*self.ctx.shared.deps.secrets, state, row).map_err(ApiError::internal)?,
             None => Remote { api_url: request.api_url, ..Remote::new(url, GitHostKind::Git) },
@@ -157,7 +163,13 @@ impl Connector<'_> {
             webhook_secret,
             known_hosts: remote.known_hosts,
         };
-        Ok(PipelineChange::Connect { settings, credentials, vault: sealer.vault, hook_id: None, by: self.ctx.principal().name().to_string() })
+        Ok(PipelineChange::Connect {
+            settings,
+            credentials,
+            vault: sealer.vault,
+            hook_id: None,
+            by: self.ctx.principal().name().to_string(),
+        })
     }
 
     /// Adds a new deploy key at the git host. Returns false if the user has to add it.
@@ -174,7 +186,13 @@ impl Connector<'_> {
 
     /// Checks that the repository can be read, and returns its default branch. A host that is down is only a warning if
     /// the request names the branch.
-    async fn default_branch(&mut self, remote: &Remote, requested: Option<String>, awaits_key: bool, deadline: Instant) -> Result<String, ApiError> {
+    async fn default_branch(
+        &mut self,
+        remote: &Remote,
+        requested: Option<String>,
+        awaits_key: bool,
+        deadline: Instant,
+    ) -> Result<String, ApiError> {
         let listed = if awaits_key { None } else { Some(before_deadline(deadline, self.git.list_refs(remote)).await) };
         let found = match listed {
             None => None,

@@ -68,7 +68,9 @@ fn base_url(field: &str, text: &str) -> Result<String, ApiError> {
         matches!(url.scheme(), "http" | "https") && !has_extras && url.as_str().len() <= TEXT_MAX
     };
     let url = Url::parse(text).ok().filter(is_base);
-    let url = url.ok_or_else(|| invalid(field, format!("must be an HTTP or HTTPS URL of at most {TEXT_MAX} bytes, without credentials or a query")))?;
+    let url = url.ok_or_else(|| {
+        invalid(field, format!("must be an HTTP or HTTPS URL of at most {TEXT_MAX} bytes, without credentials or a query"))
+    })?;
     Ok(url.as_str().trim_end_matches('/').to_owned())
 }
 

@@ -88,9 +88,8 @@ impl Applier<'_> {
         end_stage(&mut run.stages[position as usize], self.at, StageStatus::Succeeded, None);
         run.stages.extend(stages.into_iter().map(pending_stage));
         run.source = Some(source);
-        let is_outdated = |other: &PipelineRun| {
-            other.git_ref == run.git_ref && other.number < run.number && other.status != PipelineStatus::Running
-        };
+        let is_outdated =
+            |other: &PipelineRun| other.git_ref == run.git_ref && other.number < run.number && other.status != PipelineStatus::Running;
         for other in self.unfinished_runs(&run.project, is_outdated) {
             self.supersede_run(other, run.number);
         }
@@ -124,7 +123,8 @@ impl Applier<'_> {
         if let Some(url) = url {
             stage.url = Some(one_line(&url));
         }
-        let counts = [stage.builds.len(), stage.jobs.len(), stage.releases.len(), run.checkpoints.get(&position).map_or(0, |all| all.len())];
+        let counts =
+            [stage.builds.len(), stage.jobs.len(), stage.releases.len(), run.checkpoints.get(&position).map_or(0, |all| all.len())];
         if counts.into_iter().any(|count| count > STAGE_RECORDS_MAX) {
             return too_many("records of a stage", STAGE_RECORDS_MAX as u64);
         }

@@ -42,7 +42,14 @@ fn settings() -> RepositorySettings {
 
 fn push(branch: &str, digit: char) -> NewPipelineRun {
     let git_ref = GitRef::Branch { name: branch.into() };
-    NewPipelineRun { git_ref, sha: Some(commit(digit).sha), pull_request: None, reopened: false, trigger: PipelineTrigger::Webhook, by: None }
+    NewPipelineRun {
+        git_ref,
+        sha: Some(commit(digit).sha),
+        pull_request: None,
+        reopened: false,
+        trigger: PipelineTrigger::Webhook,
+        by: None,
+    }
 }
 
 fn pull(number: u64, digit: char, fork: bool) -> NewPipelineRun {

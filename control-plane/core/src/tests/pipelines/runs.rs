@@ -75,13 +75,15 @@ fn commit_labels_a_release_and_follows_its_promotion() {
     world.stage_step(run, StageStep::Begin);
     world.deploy("web", spec());
     let deployment = world.deployment("web");
-    let release = StageRelease { workload: key("web").workload, release: 1, previous: None, deployment: Some(deployment.id), artifact: None };
+    let release =
+        StageRelease { workload: key("web").workload, release: 1, previous: None, deployment: Some(deployment.id), artifact: None };
     world.stage_step(run, StageStep::Record(StageRecord { releases: vec![release], ..StageRecord::default() }));
     assert_eq!(view::deployment(&world.state, &deployment).commit, Some(commit('a')));
     assert!(matches!(world.deploy("web", spec()), ApplyResult::Deployed { deployments, .. } if deployments.is_empty()));
 
     let prod = WorkloadKey { environment: Name::new("prod").unwrap(), ..key("web") };
-    let item = DeployItem { key: prod.clone(), spec: Arc::new(spec()), source: None, file: None, deployment: DeploymentId(world.next_id()) };
+    let item =
+        DeployItem { key: prod.clone(), spec: Arc::new(spec()), source: None, file: None, deployment: DeploymentId(world.next_id()) };
     let origins = BTreeMap::from([(prod.workload.clone(), ReleaseOriginRecord { environment: key("web").environment, release: 1 })]);
     world.apply(Command::Promote { items: vec![item], origins, revision: world.state.index });
     assert_eq!(view::release(&world.state, world.state.release(&prod, 1).unwrap(), false).commit, Some(commit('a')));
@@ -126,7 +128,8 @@ fn repeated_poll_result_changes_nothing() {
     let mut world = World::with_repository();
     let revision = world.state.repository(&shop()).unwrap().revision;
     let heads = BTreeMap::from([("refs/heads/main".to_owned(), commit('a').sha)]);
-    for change in [PipelineChange::PollFailed { revision, error: "connection refused".into() }, PipelineChange::Polled { revision, heads }] {
+    for change in [PipelineChange::PollFailed { revision, error: "connection refused".into() }, PipelineChange::Polled { revision, heads }]
+    {
         assert!(matches!(world.pipeline(change.clone()), ApplyResult::Done { .. }));
         assert!(matches!(world.pipeline(change), ApplyResult::Unchanged { .. }));
     }
