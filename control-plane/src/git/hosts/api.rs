@@ -15,6 +15,8 @@ const PAGE_SIZE: usize = 50;
 const PAGES_MAX: usize = 10;
 /// GitHub rejects a longer status description.
 const DESCRIPTION_MAX: usize = 140;
+/// GitLab rejects a status with a longer link.
+const GITLAB_URL_MAX: usize = 255;
 
 /// The state of a commit status. Each host gets its closest equivalent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -35,7 +37,7 @@ pub struct CommitStatus {
     pub state: CommitState,
     /// It is shortened to the length that all hosts accept.
     pub description: String,
-    /// The page that the status links to.
+    /// The page that the status links to. It is omitted if it is too long for the host.
     pub url: Option<String>,
 }
 
@@ -111,12 +113,16 @@ impl HostApi {
         let description = one_line(&status.description.replace(|c: char| c.len_utf8() == 4, "?"), DESCRIPTION_MAX);
         let mut body = json!({ "state": state, "description": description });
         body[if self.is_gitlab() { "name" } else { "context" }] = json!(status.context);
-        if let Some(url) = &status.url {
+        if let Some(url) = status.url.as_ref().filter(|url| !self.is_gitlab() || url.len() <= GITLAB_URL_MAX) {
             body["target_url"] = json!(url);
         }
         match self.call(Method::POST, &format!("statuses/{commit}"), Some(&body)).await {
             // GitLab refuses to repeat an unfinished state, or to go from running back to pending.
             Err(GitError::Invalid(message)) if message.contains("Cannot transition status") => Ok(()),
+            // GitLab attaches a status to a pipeline or a branch that has the commit. A fork's commit may have neither.
+            Err(GitError::NotFound(message)) if message.contains("References for commit") => {
+                Err(GitError::NotFound(format!("GitLab rejected the status because commit {commit} is on no branch of the repository")))
+            }
             result => result.map(drop),
         }
     }

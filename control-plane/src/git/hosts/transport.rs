@@ -71,15 +71,29 @@ impl Git {
             let has_next_page = headers.get_all(LINK).iter().any(|link| link.to_str().is_ok_and(|link| link.contains(r#"rel="next""#)));
             return Ok(Reply { json, has_next_page });
         }
-        // GitHub also reports its rate limits with 403.
-        let is_throttled = headers.contains_key(RETRY_AFTER) || headers.get("x-ratelimit-remaining").is_some_and(|left| left == "0");
+        let message = error_message(&json);
+        // GitHub also reports its rate limits with 403. For a secondary rate limit, the message can be the only sign.
+        let is_throttled = headers.contains_key(RETRY_AFTER)
+            || headers.get("x-ratelimit-remaining").is_some_and(|left| left == "0")
+            || message.to_ascii_lowercase().contains("rate limit");
         let mut cause = format!("the host's API returned {status}");
-        if let Some(message) = json["message"].as_str().or(json["error"].as_str()) {
-            let message = token.map_or_else(|| message.to_owned(), |token| message.replace(token, "***"));
+        if !message.is_empty() {
+            let message = token.map_or_else(|| message.clone(), |token| message.replace(token, "***"));
             cause = format!("{cause} ({})", one_line(&message, MESSAGE_MAX));
         }
         Err(classify(status, is_throttled, cause))
     }
+}
+
+/// Joins the texts of an error response. GitHub puts the causes of a validation error in `errors`, and GitLab makes
+/// `message` an object with the causes by field.
+fn error_message(json: &Value) -> String {
+    let texts = ["message", "error", "errors"].into_iter().filter_map(|field| match &json[field] {
+        Value::Null => None,
+        Value::String(text) => Some(text.clone()),
+        details => Some(details.to_string()),
+    });
+    texts.collect::<Vec<_>>().join(": ")
 }
 
 fn classify(status: StatusCode, is_throttled: bool, cause: String) -> GitError {
@@ -89,7 +103,8 @@ fn classify(status: StatusCode, is_throttled: bool, cause: String) -> GitError {
         408 | 409 | 429 | 500.. => GitError::Unavailable(cause),
         401 | 403 => GitError::Denied(format!("{cause}; check the access token and its scopes")),
         404 => GitError::NotFound(format!("{cause}; check the API URL and the access token's scopes")),
-        300..=399 => GitError::Invalid(format!("{cause}; if the repository has moved, connect its current URL")),
+        // GitLab redirects only GET requests for a moved project, and returns 405 for the others.
+        300..=399 | 405 => GitError::Invalid(format!("{cause}; if the repository has moved, connect its current URL")),
         _ => GitError::Invalid(cause),
     }
 }

@@ -56,6 +56,30 @@ async fn repeated_status_is_not_an_error_on_gitlab() {
 }
 
 #[tokio::test]
+async fn status_link_is_omitted_if_too_long_for_gitlab() {
+    let server = StandIn::start(|_| Response::new(201, "{}")).await;
+    for (host, length, has_link) in [(Gitlab, 255, true), (Gitlab, 256, false), (Github, 256, true)] {
+        let linked = CommitStatus { url: Some(format!("{HOOK_URL:x<length$}")), ..status(CommitState::Success) };
+        api(&server, host).post_status(COMMIT, &linked).await.unwrap();
+        assert_eq!(body(&server.take_requests()[0])["target_url"].is_string(), has_link, "{host:?}, {length}");
+    }
+}
+
+#[tokio::test]
+async fn rejected_status_reports_the_cause() {
+    for (host, code, reply, cause) in [
+        (Github, 422, json!({ "message": "Validation Failed", "errors": [{ "field": "state", "code": "invalid" }] }), "invalid"),
+        (Gitlab, 400, json!({ "message": { "target_url": ["is blocked"] } }), "is blocked"),
+        (Gitlab, 404, json!({ "message": "404 References for commit Not Found" }), "on no branch"),
+        (Gitlab, 405, json!({}), "has moved"),
+    ] {
+        let server = StandIn::start(move |_| Response::new(code, &reply)).await;
+        let error = api(&server, host).post_status(COMMIT, &status(CommitState::Success)).await.unwrap_err();
+        assert!(!error.is_transient() && error.to_string().contains(cause), "{error:?}");
+    }
+}
+
+#[tokio::test]
 async fn registering_a_webhook_replaces_only_the_one_with_the_same_url() {
     let hook = |id: u64, url: &str| json!({ "id": id, "url": url, "config": { "url": url } });
     let hooks = json!([hook(1, "https://other.example/"), hook(2, HOOK_URL)]);
@@ -119,11 +143,12 @@ async fn only_outages_and_rate_limits_are_transient() {
     // The number of the pull request selects the response.
     let respond = |request: &Request| match request.line.rsplit('/').next().unwrap().parse::<u16>().unwrap() {
         1 => Response::new(403, "{}").header("x-ratelimit-remaining", "0"),
+        2 => Response::new(403, json!({ "message": "secondary rate limit exceeded" })).header("x-ratelimit-remaining", "4000"),
         status => Response::new(status, json!({ "message": format!("no access for {TOKEN}") })),
     };
     let server = StandIn::start(respond).await;
     let api = api(&server, Github);
-    for (number, is_transient) in [(1, true), (429, true), (502, true), (200, false), (401, false), (403, false), (404, false)] {
+    for (number, is_transient) in [(1, true), (2, true), (429, true), (502, true), (200, false), (401, false), (403, false), (404, false)] {
         let error = api.pull_request(number).await.unwrap_err();
         assert!(error.is_transient() == is_transient && !error.to_string().contains(TOKEN), "{number}: {error:?}");
     }
