@@ -68,8 +68,8 @@ async fn report_next(api: LocalApi, git: Git, repository: Arc<Repository>) -> bo
     let state = api.store().state();
     let Some(run) = next_run(&state, &repository).cloned() else { return true };
     let sent = send(&api, &git, &state, &repository, &run).await;
-    // A status that the host rejects, or whose commit is gone, must not block the later ones.
-    let is_settled = matches!(sent, Ok(()) | Err(GitError::Invalid(_) | GitError::NotFound(_)));
+    let blocks_others = state.pipeline_runs(&run.project).any(|later| later.number > run.number && later.needs_report());
+    let is_settled = sent.as_ref().err().is_none_or(|error| !should_retry(error, blocks_others));
     let error = sent.err().map(|error| one_line(&error.to_string(), PIPELINE_TEXT_MAX));
     if let Some(error) = &error {
         if !is_settled && repository.report_failure.as_ref().is_some_and(|known| known.error == *error) {
@@ -81,6 +81,16 @@ async fn report_next(api: LocalApi, git: Git, repository: Arc<Repository>) -> bo
     let change = PipelineChange::Reported { run: run.number, version, error };
     let recorded = api.store().propose_as_leader(Command::Pipeline { project: run.project.clone(), change }).await;
     is_settled && matches!(recorded, Ok(ApplyResult::Done { .. }))
+}
+
+/// Returns whether a status is sent again. One that the host rejects, or whose commit is gone, must not block later ones.
+/// GitLab also denies access for single commits, such as those of a protected branch.
+fn should_retry(error: &GitError, blocks_others: bool) -> bool {
+    match error {
+        GitError::Invalid(_) | GitError::NotFound(_) => false,
+        GitError::Denied(_) => !blocks_others,
+        _ => true,
+    }
 }
 
 async fn send(api: &LocalApi, git: &Git, state: &State, repository: &Repository, run: &PipelineRun) -> Result<(), GitError> {
@@ -130,4 +140,16 @@ fn commit_status(cluster_url: Option<&str>, run: &PipelineRun) -> CommitStatus {
     };
     let run_url = cluster_url.map(|base| format!("{}/pipelines/{}/{}", base.trim_end_matches('/'), run.project, run.number));
     CommitStatus { context: context(run), state, description: format!("Run {} {outcome}", run.number), url: preview_url.or(run_url) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_outage_delays_later_statuses() {
+        let errors = [GitError::Unavailable, GitError::Denied, GitError::Invalid].map(|error| error(String::new()));
+        assert_eq!(errors.each_ref().map(|error| should_retry(error, true)), [true, false, false]);
+        assert_eq!(errors.each_ref().map(|error| should_retry(error, false)), [true, true, false]);
+    }
 }
