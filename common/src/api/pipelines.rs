@@ -154,9 +154,6 @@ pub struct ConnectRepositoryRequest {
     #[serde(serialize_with = "crate::secret::sent")]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub token: Option<SecretValue>,
-    /// Generate an SSH deploy key for fetching.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub deploy_key: bool,
     /// The host's SSH keys in `known_hosts` format. By default, the key seen on first use is trusted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub known_hosts: Option<String>,

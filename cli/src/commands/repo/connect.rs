@@ -45,9 +45,6 @@ pub struct Args {
     /// Read an access token from standard input, or prompt for it on a terminal
     #[arg(long)]
     token_stdin: bool,
-    /// Fetch with a generated deploy key; an SSH URL implies this
-    #[arg(long)]
-    deploy_key: bool,
     /// File with the host's SSH keys [default: trust the key seen on first use]
     #[arg(long, value_name = "FILE")]
     known_hosts: Option<PathBuf>,
@@ -120,7 +117,6 @@ pub async fn run(session: &Session, args: &Args) -> Result<(), Failure> {
         environment: args.environment.clone(),
         known_hosts: args.known_hosts.as_deref().map(read_known_hosts).transpose()?,
         token: args.token_stdin.then(read_token).transpose()?,
-        deploy_key: args.deploy_key,
         poll_interval: args.poll,
         role: args.role.clone(),
         environments: args.allowed_environments.clone(),

@@ -38,8 +38,8 @@ pub(super) fn normalize(request: &mut ConnectRepositoryRequest, allow_loopback: 
     if request.default_branch.as_ref().is_some_and(|branch| !is_ref_name(&format!("refs/heads/{branch}"))) {
         return Err(invalid("default_branch", "not a valid branch name"));
     }
-    if !url.is_ssh() && (request.deploy_key || request.known_hosts.is_some()) {
-        return Err(invalid("url", "a deploy key and host keys require an SSH URL, such as git@HOST:PATH"));
+    if !url.is_ssh() && request.known_hosts.is_some() {
+        return Err(invalid("url", "host keys require an SSH URL, such as git@HOST:PATH"));
     }
     if request.known_hosts.as_ref().is_some_and(|keys| keys.trim().is_empty() || keys.len() > KNOWN_HOSTS_MAX) {
         return Err(invalid("known_hosts", format!("must have 1 to {KNOWN_HOSTS_MAX} bytes")));

@@ -101,7 +101,7 @@ async fn invalid_settings_and_unreadable_repositories_are_rejected() {
         (json!({"webhook_url": "optimus.example"}), "`webhook_url`"),
         (json!({"directory": "a/../../b"}), "`directory`"),
         (json!({"default_branch": "a b"}), "`default_branch`"),
-        (json!({"deploy_key": true}), "require an SSH URL"),
+        (json!({"known_hosts": "git.example ssh-ed25519 AAAA"}), "require an SSH URL"),
         (json!({"poll_interval": "10ms"}), "`poll_interval`"),
         (json!({"previews": {"max": 0}}), "`previews.max`"),
         (json!({"host": "git", "previews": {"enabled": true}}), "previews need pull requests"),
