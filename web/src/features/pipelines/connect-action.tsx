@@ -25,7 +25,7 @@ function ConnectResult({ response: { repository, webhook_url, webhook_secret, wa
           <h3 className="font-semibold">Webhook</h3>
           <p>Add a webhook at the git host, with JSON payloads for pushes and pull requests.{isPath && " If the git host reaches the cluster at another address, use that address in the URL."}</p>
           <CodeBlock label="webhook URL">{isPath ? location.origin + webhook_url : webhook_url}</CodeBlock>
-          <p>Copy the secret now. It is shown only once.</p>
+          <p>Copy the secret now. No other page shows it.</p>
           <CodeBlock label="webhook secret">{webhook_secret}</CodeBlock>
         </div>
       )}
