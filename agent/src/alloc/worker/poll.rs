@@ -20,8 +20,8 @@ use crate::storage::volumes;
 const POLLS_TO_CLEAR_LOG_LOSS: u32 = 6;
 /// Polls between disk usage checks, each of which walks the run's files.
 const POLLS_PER_DISK_CHECK: u32 = 6;
-/// Minimum interval between volume measurements. The interval is also at least `VOLUME_CHECK_BACKOFF_FACTOR` times the
-/// duration of the last one.
+/// Interval between volume measurements, once an allocation has run for two minutes. The interval is always at least
+/// `VOLUME_CHECK_BACKOFF_FACTOR` times the duration of the last one.
 const VOLUME_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 const VOLUME_CHECK_BACKOFF_FACTOR: u32 = 100;
 /// Polls between checks for externally changed limits.
@@ -158,7 +158,7 @@ impl Worker {
         let started_at = self.ctx.runtime.env.clock.monotonic();
         let Some((usage, full)) = run_blocking(move || volumes::measure(&dir, &alloc, &spec)).await else { return };
         let now = self.ctx.runtime.env.clock.monotonic();
-        self.polling.next_volume_check_at = now + VOLUME_CHECK_INTERVAL.max(now.saturating_sub(started_at) * VOLUME_CHECK_BACKOFF_FACTOR);
+        self.polling.next_volume_check_at = now + volume_check_interval(self.polling.count, now.saturating_sub(started_at));
         self.status.volumes = usage;
         let reported = matches!(self.health.running_reason, Some(Reason::VolumeFull { .. }));
         if self.health.running_reason.is_none() || reported {
@@ -166,6 +166,12 @@ impl Worker {
                 .and_then(|VolumeUsage { name, used, size, .. }| Some(Reason::VolumeFull { volume: name.to_string(), used, size: size? }));
         }
     }
+}
+
+/// Returns the time until the next volume measurement. It is shorter for a new allocation, because many programs write
+/// most of their data while they start.
+fn volume_check_interval(polls: u32, last_duration: Duration) -> Duration {
+    (POLL_INTERVAL * (polls / 2)).min(VOLUME_CHECK_INTERVAL).max(last_duration * VOLUME_CHECK_BACKOFF_FACTOR)
 }
 
 /// Whether the process is alive but outside its cgroup, which may even have been removed. Blocks briefly.
@@ -183,4 +189,16 @@ fn child_oom_kills(run: &dyn Run) -> Option<u64> {
 
 fn is_alive(run: &dyn Run) -> bool {
     optimus_runner::start_time(run.pid()).is_some_and(|(_, state)| !matches!(state, 'Z' | 'X'))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn volumes_are_measured_more_often_after_the_start_unless_that_is_slow() {
+        let seconds = |polls: u32, millis: u64| volume_check_interval(polls, Duration::from_millis(millis)).as_secs();
+        assert_eq!([1, 2, 4, 24, u32::MAX].map(|polls| seconds(polls, 1)), [0, 5, 10, 60, 60]);
+        assert_eq!([1, 24].map(|polls| seconds(polls, 2000)), [200, 200]);
+    }
 }

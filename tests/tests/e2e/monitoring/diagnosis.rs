@@ -35,6 +35,9 @@ fn wait_for_symptoms(sandbox: &Sandbox) {
         let is_down = find("on-dead-node")["phase"] == "degraded";
         (is_down && has_failed("release-aborts") && has_failed("release-unavailable") && has_failed("changed-variable")).then_some(())
     });
+    wait_for("the agent to measure the full volume", || {
+        sandbox.replicas("volume-full").iter().any(|replica| replica["reason"]["code"] == "OPT-2204").then_some(())
+    });
     // The starvation depends on the host, so the test waits for enough metrics and not for the failure.
     wait_for("half a minute of CPU contention", || {
         let started: Timestamp = serde_json::from_value(sandbox.replicas("hog").first()?["started_at"].clone()).ok()?;
