@@ -14,7 +14,9 @@ use crate::deployments::watch::CRASH_LOOP_CRASHES;
 use crate::ingress::{CertificateLookup, hosts};
 use crate::observation::Observation;
 use crate::scheduler;
-use crate::state::{Alloc, BackupPhase, BackupRow, BackupRun, BackupTask, EventKind, Node, Release, State, StoredCertificate, Workload};
+use crate::state::{
+    Alloc, BackupPhase, BackupRow, BackupRun, BackupTask, EventDetail, EventKind, Node, Release, State, StoredCertificate, Workload,
+};
 
 /// How long an OOM kill keeps its alert firing.
 const OOM_WINDOW: Span = Span::secs(600);
@@ -52,7 +54,13 @@ impl<'a> Checker<'a> {
             let is_oom = event.kind == EventKind::CopyOomKill || (event.kind == EventKind::CopyExited && is_oom_exit());
             // The subject is a replica, such as `shop/prod/web-0`.
             if let Some((workload, _)) = event.subject.rsplit_once('-').filter(|_| is_oom && event.at <= now) {
-                oom_events.entry(workload).or_insert(event.at);
+                // A summary of repeated kills is logged later, possibly after the release that has raised the limit.
+                let at = match &event.what {
+                    Some(EventDetail::Repeated { last_at, .. }) => *last_at,
+                    _ => event.at,
+                };
+                let latest: &mut Timestamp = oom_events.entry(workload).or_insert(at);
+                *latest = at.max(*latest);
             }
         }
         Checker { state, observation, now, oom_events, expiring: expiring_certificates(state, now) }
@@ -184,7 +192,10 @@ impl<'a> Checker<'a> {
             let started_at = status.ready_since.or(status.started_at.map(|at| self.server_time(alloc, at)));
             let has_recovered = status.phase == Phase::Running && started_at.is_some_and(|at| self.now.since(at) >= stable_after);
             if was_short && !has_recovered {
-                let last_exit = status.last_exit.clone().map(|exit| Reason::Exited { exit });
+                let last_exit = status.last_exit.clone().map(|exit| match exit.oom {
+                    Some(oom) => Reason::OutOfMemory { exit, oom },
+                    None => Reason::Exited { exit },
+                });
                 let cause = status.reason.as_ref().filter(|_| status.phase == Phase::Backoff).or(last_exit.as_ref());
                 let cause = cause.map(|reason| format!(": {}", reason.root_cause())).unwrap_or_default();
                 let summary = format!("{} has restarted {} times{cause}", alloc.name(), status.restarts);

@@ -120,6 +120,36 @@ fn oom_kill_of_a_replica_or_its_child_fires_for_ten_minutes() {
 }
 
 #[test]
+fn summary_of_repeated_oom_kills_counts_from_the_last_kill() {
+    let (mut world, mut monitor) = running(1);
+    let log_summary = |world: &mut World, n: u32, last_at: Timestamp| {
+        let last = Box::new(EventDetail::ChildOomKill { kills: 1, limit: None });
+        let what = Some(EventDetail::Repeated { count: 2, last_at, last });
+        let (index, subject) = (world.state.index, "shop/dev/web-0".to_owned());
+        let event = Event { index, n, at: world.now, kind: EventKind::CopyOomKill, subject, message: String::new(), reason: None, what };
+        world.state.events.insert((index, n), Arc::new(event));
+    };
+    let released_at = world.state.release(&key("web"), 1).unwrap().created_at;
+    log_summary(&mut world, 1000, released_at - Span::secs(1));
+    assert_eq!(monitor.watch(&mut world, 10), NONE);
+    log_summary(&mut world, 1001, released_at + Span::secs(1));
+    assert_eq!(monitor.watch(&mut world, 10), ["firing out-of-memory shop/dev/web"]);
+}
+
+#[test]
+fn crash_loop_names_an_oom_kill_while_the_replica_runs_again() {
+    let (mut world, mut monitor) = running(1);
+    let oom = Some(Oom { limit: Bytes::mib(64), peak: Bytes::mib(64), kills: 1 });
+    for _ in 0..10 {
+        let exit = Exit { code: None, signal: Some(9), oom, at: world.now, ran_for: Span::secs(30) };
+        report(&mut world, |status| (status.restarts, status.last_exit) = (status.restarts + 1, Some(exit)));
+        monitor.watch(&mut world, 30);
+    }
+    let summary = active(&world, "crash-loop").summary;
+    assert!(summary.contains("times: out of memory"), "{summary}");
+}
+
+#[test]
 fn metric_rules_fire_after_their_duration() {
     let (mut world, mut monitor) = running(1);
     monitor.workload.set(Gauge::RequestRate, 20.0);
