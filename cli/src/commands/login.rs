@@ -63,7 +63,7 @@ fn open_store() -> Result<ContextStore, Failure> {
     ContextStore::open().map_err(|error| Failure::from(anyhow::Error::from(error)).context("cannot find the contexts"))
 }
 
-/// Reads a password from the terminal, or from the first line of standard input.
+/// Reads a password or another secret from the terminal, or from the first line of standard input.
 pub fn read_password(prompt: &str, terminal: &Terminal) -> Result<SecretValue, Failure> {
     let typed = if terminal.stdin_tty {
         Zeroizing::new(password_prompt::prompt_hidden(prompt, terminal)?)
@@ -72,7 +72,8 @@ pub fn read_password(prompt: &str, terminal: &Terminal) -> Result<SecretValue, F
         std::io::stdin().lock().take(PASSWORD_MAX).read_to_string(&mut text)?;
         Zeroizing::new(text.lines().next().unwrap_or_default().to_owned())
     };
-    SecretValue::new(typed).map_err(|_| Failure::usage("no password was given"))
+    let label = prompt.trim_end_matches([':', ' ']);
+    SecretValue::new(typed).map_err(|_| Failure::usage("no value was given").because(format!("`{label}` is required")))
 }
 
 pub async fn login(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result<(), Failure> {

@@ -10,6 +10,7 @@ mod domains;
 mod fake;
 mod harness;
 mod manpages;
+mod monitoring;
 mod offline;
 mod operations;
 mod pipelines;

@@ -1,6 +1,6 @@
 //! `optimus alerts silence`, `silences` and `unsilence`.
 
-use optimus_common::api::alerts::{Silence, SilenceRequest};
+use optimus_common::api::alerts::{AlertRule, Silence, SilenceRequest};
 use optimus_common::api::v1::{Page, RemoveResponse};
 use optimus_common::{Name, Span};
 
@@ -60,7 +60,19 @@ pub async fn create(session: &Session, args: &SilenceArgs) -> Result<(), Failure
         let (what, id) = (escape_control(&silence.describe()), escape_control(&silence.id));
         session.terminal.note(&format!("silenced {what} until {}\n  hint: optimus alerts unsilence {id}", local_time(silence.ends_at)));
     }
+    if let Some(rule) = &args.rule {
+        warn_if_unknown(session, rule).await;
+    }
     Ok(())
+}
+
+/// A silence for a misspelled rule matches nothing. It is not an error, because the rule may be added later.
+async fn warn_if_unknown(session: &Session, rule: &Name) {
+    let query = [("filter", format!("name = \"{rule}\""))];
+    let listed = session.client.list::<AlertRule>("/v1/alert-rules", &query, "cannot list the alert rules").await;
+    if listed.is_ok_and(|page| page.items.is_empty()) {
+        session.terminal.note(&format!("warning: no alert rule is named {rule}; `optimus alerts rules` lists the rules"));
+    }
 }
 
 pub async fn list(session: &Session) -> Result<(), Failure> {
