@@ -9,6 +9,7 @@ mod deploy_key;
 pub mod hosts;
 mod refs;
 mod remote_url;
+mod temp_dir;
 #[cfg(test)]
 mod tests;
 mod workspace;
@@ -27,6 +28,7 @@ pub use deploy_key::{DeployKey, generate_webhook_secret};
 pub use optimus_common::commit::is_commit_hash as is_commit_id;
 pub use refs::{RemoteRefs, is_ref_name};
 pub use remote_url::RemoteUrl;
+pub use temp_dir::remove_abandoned_temp_dirs;
 
 /// Maximum number of concurrent fetches by one [`Git`] and its clones. The rest wait.
 const FETCHES_MAX: usize = 4;

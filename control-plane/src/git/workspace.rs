@@ -1,9 +1,9 @@
 //! Runs `git` in a private temporary directory, isolated from the server's git and SSH configuration.
 
-use std::fs::{OpenOptions, Permissions};
+use std::fs::OpenOptions;
 use std::io::Write as _;
 use std::net::{IpAddr, SocketAddr};
-use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::PathBuf;
 use std::process::Stdio;
 use std::time::Duration;
@@ -12,12 +12,12 @@ use optimus_common::Bytes;
 use optimus_common::api::pipelines::GitHostKind;
 use optimus_core::notifications::text::one_line;
 use rustix::process::{Pid, Signal, kill_process_group};
-use tempfile::TempDir;
 use tokio::io::AsyncReadExt;
 use tokio::process::Command;
 use zeroize::Zeroizing;
 
 use super::remote_url::SSH_PORT;
+use super::temp_dir::LockedTempDir;
 use super::{GitError, Remote};
 use crate::egress_policy;
 
@@ -60,7 +60,7 @@ const SSH_COMMAND: &str = "ssh -F /dev/null -i key -o IdentitiesOnly=yes -o Iden
 /// A temporary directory with the settings to reach one remote. It is removed on drop.
 pub(super) struct Workspace {
     root: PathBuf,
-    dir: Option<TempDir>,
+    dir: Option<LockedTempDir>,
     /// The URL to pass to git.
     pub url: String,
     config: Vec<String>,
@@ -101,7 +101,7 @@ impl Workspace {
             std::io::ErrorKind::Other => GitError::Invalid(error.to_string()),
             _ => GitError::Unavailable(format!("failed to resolve {host}: {error}")),
         })?;
-        let dir = tempfile::Builder::new().prefix("optimus-git-").permissions(Permissions::from_mode(0o700)).tempdir()?;
+        let dir = LockedTempDir::new_in(&std::env::temp_dir())?;
         let (root, url) = (dir.path().to_owned(), remote.url.clone_url(remote.host));
         let mut workspace = Workspace { root, dir: Some(dir), url, config: vec![], ssh_command: None, login: None };
         if remote.url.is_ssh() {
@@ -256,7 +256,7 @@ pub(super) fn explain(stderr: &str, token: Option<&str>, other: fn(String) -> Gi
     } else if has(&["ssh: not found", "ssh: command not found"]) {
         GitError::Local("ssh is not installed on the server; install the OpenSSH client on every server".into())
     } else if has(&["Host key verification failed"]) {
-        GitError::Denied("the host's SSH key does not match the pinned key; if the change is expected, connect the repository again".into())
+        GitError::Denied("the host's SSH key differs from the pinned key; to trust the new key, connect again with --known-hosts".into())
     } else if has(&["Permission denied ("]) {
         GitError::Denied("the host rejected the deploy key; add the public key to the repository".into())
     } else if has(&["could not read Username"]) {

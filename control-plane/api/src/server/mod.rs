@@ -27,6 +27,7 @@ use hyper_util::server::conn::auto;
 use optimus_common::Cidr;
 use optimus_common::cidr::client_prefix;
 use optimus_control_plane::cluster::rate_limit_sync;
+use optimus_control_plane::git::remove_abandoned_temp_dirs;
 use optimus_control_plane::leader::driver::{self, LeaderTask};
 use optimus_host::spawn::restart_on_panic;
 use rustls::ServerConfig;
@@ -155,6 +156,7 @@ async fn run(config: ApiConfig, deps: ApiDeps, shutdown: CancellationToken) -> i
     loops.spawn(supervise(AuditHeadTask::NAME, shared.clone(), shutdown.clone(), |shared, stop| {
         driver::run(shared.deps.store.clone(), AuditHeadTask::new(&shared.deps), stop)
     }));
+    loops.spawn_blocking(remove_abandoned_temp_dirs);
     let api = LocalApi::new(shared.clone(), router.clone());
     loops.spawn(supervise_pipeline_task(RunTask::new, api.clone(), shutdown.clone()));
     loops.spawn(supervise_pipeline_task(PreviewTask::new, api.clone(), shutdown.clone()));

@@ -187,7 +187,7 @@ fn git_errors_are_classified_and_redacted() {
     let explained = |stderr: &str| explain(stderr, Some(TOKEN), GitError::Unavailable);
     for (stderr, expected) in [
         ("git@10.0.0.5: Permission denied (publickey).\r\nfatal: Could not read from remote repository.\n", "deploy key"),
-        ("@@@@@@\r\nHost key verification failed.\r\n", "pinned key"),
+        ("@@@@@@\r\nHost key verification failed.\r\n", "--known-hosts"),
         ("fatal: write error: File too large\nfatal: fetch-pack: invalid index-pack output\n", "too large"),
         ("fatal: remote error: upload-pack: not our ref 1111\n", "force-push"),
     ] {
