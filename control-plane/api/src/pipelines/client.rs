@@ -67,7 +67,9 @@ impl CallError {
     fn from_problem(status: StatusCode, problem: Problem) -> Self {
         /// Maximum number of field errors that a message lists.
         const FIELD_ERRORS_MAX: usize = 3;
-        let Problem { detail: mut message, errors, retryable, .. } = problem;
+        let Problem { title, detail, errors, retryable, .. } = problem;
+        // A detail of several lines quotes the project file, and is unreadable as a run's one-line reason.
+        let mut message = if detail.contains('\n') && !errors.is_empty() { title } else { detail };
         for error in errors.iter().take(FIELD_ERRORS_MAX) {
             if !message.contains(&error.message) {
                 message = format!("{message}; `{}`: {}", error.pointer, error.message);
@@ -142,4 +144,23 @@ fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T, CallError> {
 /// Returns the API path of a workload.
 pub(crate) fn workload_path(key: &WorkloadKey) -> String {
     format!("/v1/projects/{}/envs/{}/workloads/{}", key.project, key.environment, key.workload)
+}
+
+#[cfg(test)]
+mod tests {
+    use optimus_common::spec::FieldError;
+
+    use super::*;
+
+    #[test]
+    fn quoted_project_file_is_replaced_by_its_field_errors() {
+        let problem = Problem {
+            title: "the project file is not valid".into(),
+            detail: "unknown key `replcas`\n8 | replcas = 2".into(),
+            errors: vec![FieldError { pointer: "/replcas".into(), message: "unknown key `replcas`".into() }],
+            ..Problem::default()
+        };
+        let error = CallError::from_problem(StatusCode::UNPROCESSABLE_ENTITY, problem);
+        assert_eq!(error.message, "the project file is not valid; `/replcas`: unknown key `replcas`");
+    }
 }

@@ -10,7 +10,7 @@ use optimus_common::api::pipelines::{CommitInfo, GitHostKind, GitRef, StageKind}
 use optimus_common::api::v1::{Artifact, ReadFileRequest, ReadFileResponse, UPLOAD_PART_MAX};
 use optimus_common::artifact::Digest;
 use optimus_common::spec::pipeline::PipelineSpec;
-use optimus_common::spec::read_pipeline;
+use optimus_common::spec::{SpecError, SpecErrors, read_pipeline};
 use optimus_control_plane::artifacts::ObtainError;
 use optimus_control_plane::git::{Checkout, Git, GitError, Remote};
 use optimus_core::pipelines::{plan_stages, skip_reason};
@@ -18,6 +18,7 @@ use optimus_core::state::{PipelineRun, StageRecord, StageStep};
 use sha2::{Digest as _, Sha256};
 
 use super::context::{Stage, StageError, StageResult, job_environment};
+use crate::pipelines::client::CallError;
 use crate::pipelines::previews;
 
 /// The checkpoint that holds the digest of the project file. A source bundle does not contain that file, so it is
@@ -25,6 +26,8 @@ use crate::pipelines::previews;
 const PROJECT_FILE: &str = "project file";
 /// Number of times that a fetch from an unavailable git host is repeated before the run fails.
 const FETCH_RETRIES_MAX: u32 = 3;
+/// Maximum number of errors in the project file that a run's reason lists.
+const FILE_ERRORS_MAX: usize = 3;
 /// Interval at which a fetch checks whether its run has ended.
 const INTERRUPT_POLL: Duration = Duration::from_millis(250);
 
@@ -72,7 +75,7 @@ async fn fetch_and_store(stage: &Stage, git: &Git, failures: u32) -> StageResult
     }
 
     let text = checkout.project_file.clone().unwrap_or_default();
-    let spec = read_pipeline(&text).map_err(|errors| StageError::Failed(errors.to_string()))?;
+    let spec = read_pipeline(&text).map_err(|errors| StageError::Failed(describe_errors(&text, &errors)))?;
     let changed = Box::pin(changed_paths(stage, &spec, &checkout)).await;
     if let Some(reason) = skip_reason(settings, run, &spec, changed.as_deref()) {
         return stage.propose(StageStep::Skip { commit: Some(commit), reason }).await;
@@ -94,6 +97,17 @@ async fn fetch_and_store(stage: &Stage, git: &Git, failures: u32) -> StageResult
     record.notes.extend(checkout.has_submodules.then(|| "Submodules are not fetched, so their directories are empty".to_owned()));
     stage.add(record).await?;
     stage.propose(StageStep::Fetched { commit, source, stages }).await
+}
+
+/// Lists the first errors of a project file on one line, with their line numbers.
+fn describe_errors(text: &str, errors: &SpecErrors) -> String {
+    let describe = |error: &SpecError| {
+        let before = error.span.as_ref().and_then(|span| text.get(..span.start));
+        let line = before.map(|before| format!(":{}", before.matches('\n').count() + 1)).unwrap_or_default();
+        let hint = error.hint.as_ref().map(|hint| format!(" ({hint})")).unwrap_or_default();
+        format!("{}{line}: {}{hint}", errors.file, error.message)
+    };
+    errors.errors.iter().take(FILE_ERRORS_MAX).map(describe).collect::<Vec<_>>().join("; ")
 }
 
 /// Returns what to fetch. A delivery's hash is only a hint, except for a fork, where it is the approved commit.
@@ -161,15 +175,47 @@ pub(super) async fn read_project(stage: &Stage, environment: &Name) -> StageResu
 }
 
 async fn parse(stage: &Stage, environment: &Name, text: String, files: Digest) -> StageResult<ReadFileResponse> {
-    let project = &stage.run.project;
+    let (project, has_file) = (&stage.run.project, !text.trim().is_empty());
     let result = if stage.run.pull_request.is_some() {
         previews::read_project(&stage.api, &stage.run, text, files).await
     } else {
         let request = ReadFileRequest { source: text, project: project.clone(), environment: environment.clone(), files: Some(files) };
         stage.client().call(Method::POST, "/v1/project-files:read", None, &request).await
     };
-    result.map_err(|error| match error.is_not_found() {
-        true => StageError::Failed(format!("{error}; this pipeline can only deploy project {project}, so check `project` in optimus.toml")),
-        false => error.into(),
-    })
+    result.map_err(|error| explain_parse_error(error, project, has_file))
+}
+
+/// Adds the next step to an error from reading the project. The API's own hints are written for `optimus deploy`.
+fn explain_parse_error(error: CallError, project: &Name, has_file: bool) -> StageError {
+    if error.is_not_found() {
+        StageError::Failed(format!("{error}; this pipeline can only deploy project {project}, so check `project` in optimus.toml"))
+    } else if !has_file && error.status == StatusCode::UNPROCESSABLE_ENTITY {
+        StageError::Failed(format!("{error}; commit an optimus.toml, or connect the project's directory with --dir"))
+    } else {
+        error.into()
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn project_file_error_is_one_line_with_its_line_number() {
+        let text = "name = \"web\"\nreplicas = \"two\n";
+        let reason = describe_errors(text, &read_pipeline(text).unwrap_err());
+        assert!(reason.starts_with("optimus.toml:2: the string is not closed (add the closing quote)"), "{reason}");
+        assert!(!reason.contains('\n'), "{reason}");
+    }
+
+    #[test]
+    fn failed_detection_names_the_next_step() {
+        let reason = |has_file: bool| {
+            let error = CallError { status: StatusCode::UNPROCESSABLE_ENTITY, message: "no project found".into(), retryable: false };
+            explain_parse_error(error, &Name::new("shop").unwrap(), has_file).to_string()
+        };
+        assert!(reason(false).contains("commit an optimus.toml"));
+        assert_eq!(reason(true), "no project found");
+    }
 }
