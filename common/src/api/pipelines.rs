@@ -10,6 +10,7 @@ use crate::artifact::Digest;
 pub use crate::commit::CommitInfo;
 use crate::ids::{BuildId, DeploymentId, Name, WorkloadKey};
 use crate::secret::SecretValue;
+use crate::spec::WorkloadSpec;
 pub use crate::spec::pipeline::{StageKind, StageSpec};
 use crate::time::{Span, Timestamp};
 
@@ -21,6 +22,13 @@ pub const DEFAULT_PIPELINE_ENVIRONMENT: &str = "prod";
 pub const CI_ENVIRONMENT: &str = "ci";
 /// The environment whose secrets and overlay are used for previews.
 pub const PREVIEW_TEMPLATE_ENVIRONMENT: &str = "preview";
+/// The label of a pipeline's job. Its value names the workload from which the job was made.
+pub const JOB_LABEL: &str = "pipeline.workload";
+
+/// Returns whether a workload is a build, test or check job. Its failure fails a run, but is no problem of the cluster.
+pub fn is_pipeline_job(spec: &WorkloadSpec) -> bool {
+    spec.labels.contains_key(JOB_LABEL)
+}
 
 /// The software that hosts a repository.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]

@@ -8,6 +8,7 @@ mod unschedulable;
 use std::cmp::Reverse;
 
 use optimus_common::Timestamp;
+use optimus_common::api::pipelines::is_pipeline_job;
 use optimus_common::api::v1::{ClusterStatus, Deployment, Page, Workload, WorkloadPhase};
 use optimus_common::spec::Kind;
 
@@ -33,7 +34,7 @@ const PROBLEMS_MAX: usize = 5;
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// Show all workloads [default: the first 100, unhealthy ones first]
+    /// Show all workloads, including the jobs of pipelines [default: the first 100, unhealthy ones first]
     #[arg(long, short)]
     all: bool,
     #[command(flatten)]
@@ -61,8 +62,8 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
         return Ok(());
     }
     let failed = rollouts::list(&session, &session.scope, r#"phase = "failed""#).await?;
-    let mut diagnosed: Vec<(&Workload, Option<Problem>)> =
-        workloads.items.iter().map(|workload| (workload, diagnose(workload, &failed))).collect();
+    let shown = workloads.items.iter().filter(|workload| args.all || !is_pipeline_job(&workload.spec));
+    let mut diagnosed: Vec<(&Workload, Option<Problem>)> = shown.map(|workload| (workload, diagnose(workload, &failed))).collect();
     diagnosed.sort_by_key(|(workload, problem)| {
         let missing = workload.copies_wanted.saturating_sub(workload.copies_ready);
         (problem.is_none(), problem.as_ref().map(|problem| (problem.severity, Reverse(missing))))

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use optimus_common::Timestamp;
+use optimus_common::api::pipelines::is_pipeline_job;
 use optimus_common::api::v1::{self as api, ReasonView};
 use optimus_common::spec::Kind;
 
@@ -117,5 +118,5 @@ pub(super) fn job_problem(state: &State, row: &Workload, release: Option<&Arc<Re
         return Some(unmet);
     }
     let last = state.runs_of(&row.key).rev().find(|r| r.phase.is_final() && r.phase != RunPhase::Cancelled)?;
-    if last.phase == RunPhase::Failed { last.reason.clone() } else { None }
+    if last.phase == RunPhase::Failed && !is_pipeline_job(&release.spec) { last.reason.clone() } else { None }
 }

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use optimus_common::api::pipelines::is_pipeline_job;
 use optimus_common::api::v1::{self as api, ReasonView, WorkloadPhase};
 use optimus_common::protocol::Phase;
 use optimus_common::spec::Kind;
@@ -72,7 +73,8 @@ pub fn workload(state: &State, row: &Workload, now: Timestamp) -> api::Workload 
 
 /// Returns the failure of a workload's first deployment, if it failed before it could start, as with a failed build.
 pub(super) fn why_never_started<'a>(state: &'a State, row: &'a Workload) -> Option<&'a Reason> {
-    if row.deployment.is_some() || row.removing {
+    if row.deployment.is_some() || row.removing || state.release(&row.key, row.newest).is_some_and(|release| is_pipeline_job(&release.spec))
+    {
         return None;
     }
     state.newest_deployment(row).filter(|d| d.phase == api::DeploymentPhase::Failed)?.reason.as_ref()

@@ -75,6 +75,9 @@ fn failing_test_stops_the_run_and_failing_check_rolls_back() {
     fixture.gitea.wait_for_status(&commit, "failure");
     let logs = fixture.cli(&["pipelines", "logs", &format!("shop/{}", run.number)]).stdout;
     assert!(logs.contains("testing version broken"), "{logs}");
+    let job = stage(&run, "test").jobs[0].key.to_string();
+    let (status, all) = (fixture.cli(&["status"]).stdout, fixture.cli(&["status", "--all"]).stdout);
+    assert!(!status.contains(&job) && all.contains(&job) && !all.contains("degraded"), "{status}\n{all}");
 
     let run = fixture.wait_for_status(fixture.push(&fixture.commit_version("unhealthy")), PipelineStatus::Failed);
     assert_eq!(progress(&run), "source:succeeded build:succeeded test:succeeded deploy:succeeded check:failed promote:skipped");

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use http::Method;
-use optimus_common::api::pipelines::{StageBuild, StageJob, StageKind};
+use optimus_common::api::pipelines::{JOB_LABEL, StageBuild, StageJob, StageKind};
 use optimus_common::api::v1::{DeployRequest, RunPhase, RunRequest, RunResponse};
 use optimus_common::spec::{InheritedFields, WorkloadSpec};
 use optimus_common::{Name, WorkloadKey};
@@ -20,8 +20,6 @@ use crate::pipelines::client::{Client, LocalApi, workload_path};
 
 /// The action that deploys a stage's jobs.
 const CREATE: &str = "create";
-/// The label of a job that names the workload from which it was made.
-const WORKLOAD_LABEL: &str = "pipeline.workload";
 
 /// A job to create, and the name of the workload from which it was made.
 struct NewJob {
@@ -135,7 +133,7 @@ async fn create(stage: &Stage, mut request: DeployRequest, jobs: Vec<NewJob>, no
         let secrets = fields.secrets && stage.record().spec.kind != StageKind::Build;
         request.unsaid.insert(name.clone(), InheritedFields { secrets, ..fields });
         record.jobs.push(StageJob { key: stage.workload_key(&request.spec.environment, &name), run: None });
-        spec.labels.insert(WORKLOAD_LABEL.to_owned(), workload.to_string());
+        spec.labels.insert(JOB_LABEL.to_owned(), workload.to_string());
         request.spec.workloads.insert(name, spec);
     }
     // Recording comes first, so that no job exists without a run that will remove it.
@@ -152,7 +150,7 @@ async fn follow_builds(stage: &Stage) -> StageResult<bool> {
         let removed = || StageError::Failed(format!("job {key} was removed"));
         let job = state.workload(key).ok_or_else(removed)?;
         let release = state.release(key, job.newest).ok_or_else(removed)?;
-        let workload = release.spec.labels.get(WORKLOAD_LABEL).and_then(|name| Name::new(name.as_str()).ok());
+        let workload = release.spec.labels.get(JOB_LABEL).and_then(|name| Name::new(name.as_str()).ok());
         let workload = workload.unwrap_or_else(|| key.workload.clone());
         let deployment = state.deployments_of(key).rev().find(|deployment| deployment.release == job.newest);
         if release.is_unbuilt() && job.held.is_none() {
