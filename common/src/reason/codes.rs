@@ -166,7 +166,7 @@ codes! {
     NOT_AVAILABLE_YET = "OPT-1002", "not available yet",
         "This version recognizes the field but does not implement it yet, so the deploy is rejected instead of ignoring the field. \
          Remove the field.";
-    BAD_REQUEST = "OPT-1101", "malformed request", "The request could not be parsed. The error detail shows where.";
+    BAD_REQUEST = "OPT-1101", "malformed request", "The request could not be parsed, or has an invalid value. The error detail shows where.";
     UNAUTHENTICATED = "OPT-1102", "not authenticated",
         "The request has no credential, or the credential is invalid, expired or revoked. Users log in with `optimus login` and \
          programs use an API key. `optimus help credentials` explains which credential the CLI sends.";
