@@ -42,12 +42,18 @@ const COLUMNS: Column<PipelineRun>[] = [
   {
     header: "Run",
     cell: (run) => (
-      <Link {...runLink(run)} className="name-link">
-        {runName(run)} <bdi className="ml-1 font-normal max-md:ml-0 max-md:line-clamp-2">{runSummary(run)}</bdi>
-      </Link>
+      <>
+        <Link {...runLink(run)} className="name-link">
+          {runName(run)} <bdi className="ml-1 font-normal max-md:ml-0 max-md:line-clamp-2">{runSummary(run)}</bdi>
+        </Link>
+        <div className="mt-1 flex items-center gap-2 text-xs text-soft md:hidden">
+          <RunBadge run={run} />
+          <Time at={run.created_at} />
+        </div>
+      </>
     ),
   },
-  { header: "Status", width: "10.5rem", cell: (run) => <RunBadge run={run} /> },
+  { header: "Status", showFrom: "md", width: "10.5rem", cell: (run) => <RunBadge run={run} /> },
   { header: "Stages", showFrom: "xl", width: "8rem", cell: (run) => <StageDots run={run} /> },
   { header: "Ref", showFrom: "md", width: "9rem", cell: (run) => <bdi>{refLabel(run)}</bdi> },
   { header: "Commit", showFrom: "xl", width: "5.5rem", cell: ({ commit }) => commit && <code className="text-xs text-soft">{shortSha(commit)}</code> },

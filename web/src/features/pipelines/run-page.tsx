@@ -59,6 +59,17 @@ export function RunPage() {
   );
 }
 
+/** The lines after the first are preformatted, such as an excerpt of the project file that marks an error. */
+function ReasonBanner({ status, reason }: { status: PipelineRun["status"]; reason: string }) {
+  const [summary = "", ...details] = reason.split("\n");
+  // A reason can quote a branch name or a hash, which `Message` would reformat as a duration or as code.
+  return (
+    <Banner tone={statusTone(status)} title={<bdi>{capitalize(summary)}</bdi>}>
+      {details.length > 0 && <pre className="text-xs leading-5 whitespace-pre-wrap wrap-anywhere">{details.join("\n")}</pre>}
+    </Banner>
+  );
+}
+
 function Run({ run }: { run: PipelineRun }) {
   const { project, stages, status, reason, pull_request, trigger, started_by, attempt, preview_url, created_at, ended_at } = run;
   const search = useSearch({ from: "/shell/pipelines/$project/$number" });
@@ -67,8 +78,7 @@ function Run({ run }: { run: PipelineRun }) {
   const selected = stages.find(({ name }) => name === search.stage) ?? currentStage(stages);
   return (
     <div className="space-y-4">
-      {/* A reason can quote a branch name or a hash, which `Message` would reformat as a duration or as code. */}
-      {reason && <Banner tone={statusTone(status)} title={<bdi>{capitalize(reason)}</bdi>} />}
+      {reason && <ReasonBanner status={status} reason={reason} />}
       <Card>
         <StageGraph run={run} selected={selected} onSelect={(stage) => setSearch({ stage }, true)} />
         <div className="-mx-4 mt-4 border-t border-line px-4 pt-4">
@@ -87,7 +97,7 @@ function Run({ run }: { run: PipelineRun }) {
           />
         </div>
       </Card>
-      {selected && <StageDetails key={`${attempt} ${selected.name}`} project={project} stage={selected} />}
+      {selected && <StageDetails key={`${attempt} ${selected.name}`} project={project} stage={selected} runReason={reason} />}
     </div>
   );
 }

@@ -21,7 +21,14 @@ import { STAGE_KINDS } from "./stage-graph";
 
 type StageRelease = NonNullable<PipelineStage["releases"]>[number];
 
-export function StageDetails({ project, stage }: { project: string; stage: PipelineStage }) {
+interface StageDetailsProps {
+  project: string;
+  stage: PipelineStage;
+  /** The reason that the page already shows for the run. The stage does not repeat it. */
+  runReason?: string | null;
+}
+
+export function StageDetails({ project, stage, runReason }: StageDetailsProps) {
   const { name, kind, status, environment, command, timeout, started_at, deadline_at, ended_at, reason, approved_by, url, notes = [], builds = [], jobs = [], releases = [] } = stage;
   return (
     <>
@@ -36,7 +43,7 @@ export function StageDetails({ project, stage }: { project: string; stage: Pipel
               ["Approved by", person(approved_by)],
               ["Started", started_at && <Time at={started_at} />],
               deadline_at ? ["Deadline", <Time key="deadline" at={deadline_at} />] : ["Timeout", humane(timeout)],
-              ["Reason", reason && <bdi>{reason}</bdi>],
+              ["Reason", reason && reason !== runReason && <bdi className="whitespace-pre-wrap">{reason}</bdi>],
             ]}
           />
           {notes.length > 0 && (
@@ -58,9 +65,6 @@ export function StageDetails({ project, stage }: { project: string; stage: Pipel
           <Table label="Releases" rows={releases} rowKey={({ workload }) => workload} columns={releaseColumns(project, environment)} />
         </Card>
       )}
-      {builds.map(({ id, workload }) => (
-        <DeploymentBuild key={workload} id={id} title={`Build of ${workload}`} />
-      ))}
       {/* The jobs of a build stage only trigger builds, and never run. */}
       {jobs.map(
         ({ key, run }) =>
@@ -70,6 +74,9 @@ export function StageDetails({ project, stage }: { project: string; stage: Pipel
             </Card>
           ),
       )}
+      {builds.map(({ id, workload }) => (
+        <DeploymentBuild key={workload} id={id} title={`Build of ${workload}`} />
+      ))}
     </>
   );
 }

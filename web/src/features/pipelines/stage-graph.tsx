@@ -18,6 +18,9 @@ export const STAGE_KINDS: Record<PipelineStage["kind"], { icon: IconName; descri
 
 const BARS: Record<Tone, string> = { good: "bg-good-fill", busy: "bg-busy-fill motion-safe:animate-pulse", warn: "bg-warn-fill", bad: "bg-bad-fill", idle: "bg-idle-soft" };
 
+/** Keeps the stages of a short pipeline from stretching across the page. */
+const MAX_STAGE_REM = 14;
+
 interface StageGraphProps {
   run: PipelineRun;
   selected?: PipelineStage;
@@ -27,7 +30,7 @@ interface StageGraphProps {
 /** Draws the stages in order, from the commit to the last environment. Each stage is a button that selects it. */
 export function StageGraph({ run: { stages, commit }, selected, onSelect }: StageGraphProps) {
   return (
-    <ol aria-label="Stages" className="grid grid-cols-[repeat(auto-fit,minmax(7rem,1fr))] gap-4">
+    <ol aria-label="Stages" style={{ maxWidth: `${stages.length * MAX_STAGE_REM}rem` }} className="grid grid-cols-[repeat(auto-fit,minmax(7rem,1fr))] gap-4">
       {stages.map((stage, index) => {
         const { name, kind, status, environment, command, started_at, ended_at } = stage;
         const tone = statusTone(status);
@@ -56,7 +59,7 @@ export function StageGraph({ run: { stages, commit }, selected, onSelect }: Stag
                 )}
               </span>
             </button>
-            {index < stages.length - 1 && <Icon name="right" className="absolute top-1/2 left-full size-4 -translate-y-1/2 text-soft" />}
+            {index < stages.length - 1 && <Icon name="right" className="absolute top-1/2 left-full size-4 -translate-y-1/2 text-soft max-sm:hidden" />}
           </li>
         );
       })}
