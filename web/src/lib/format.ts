@@ -36,13 +36,22 @@ export function took(ms: number): string {
   if (ms < 10_000) return `${Number((ms / 1000).toFixed(1))} s`;
   const s = Math.round(ms / 1000);
   if (s < 60) return `${s} s`;
-  return s < 3600 ? `${Math.floor(s / 60)} min${s % 60 ? ` ${s % 60} s` : ""}` : `${Math.floor(s / 3600)} h ${Math.floor((s % 3600) / 60)} min`;
+  const [minutes, hours] = [Math.floor(s / 60), Math.floor(s / 3600)];
+  const rest = (n: number, unit: string) => (n ? ` ${n} ${unit}` : "");
+  if (hours < 1) return `${minutes} min${rest(s % 60, "s")}`;
+  return hours < 48 ? `${hours} h${rest(minutes % 60, "min")}` : `${Math.floor(hours / 24)} d${rest(hours % 24, "h")}`;
+}
+
+/** Rounds to the unit that `span` shows, so that a new silence of two hours does not end "in 1 h". */
+function roundSpan(ms: number): number {
+  const unit = ms < 60_000 ? 1000 : ms < 3_600_000 ? 60_000 : ms < 2 * 86_400_000 ? 3_600_000 : 86_400_000;
+  return Math.round(ms / unit) * unit;
 }
 
 export function ago(at: string | number | Date, now: number): string {
   const ms = now - new Date(at).getTime();
   // Clocks differ by a little; what is further ahead is meant so.
-  if (ms < -5000) return `in ${span(-ms)}`;
+  if (ms < -5000) return `in ${span(roundSpan(-ms))}`;
   return ms < 1500 ? "just now" : `${span(ms)} ago`;
 }
 

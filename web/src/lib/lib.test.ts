@@ -39,6 +39,8 @@ describe("format", () => {
   test("times", () => {
     expect([0, 59_000, 60_000, 3_600_000, 86_400_000 * 3].map(span)).toEqual(["0 s", "59 s", "1 min", "1 h", "3 d"]);
     expect([400, 12_300, 200_000, 7_500_000].map(took)).toEqual(["0.4 s", "12 s", "3 min 20 s", "2 h 5 min"]);
+    expect([1, 24, 51, 168].map((hours) => took(hours * 3_600_000))).toEqual(["1 h", "24 h", "2 d 3 h", "7 d"]);
+    expect([7_190_000, 7 * 86_400_000 - 60_000].map((at) => ago(at, 0))).toEqual(["in 2 h", "in 7 d"]);
     expect(ago(1000, 1500)).toBe("just now");
     expect(ago("1970-01-01T00:00:00Z", 120_000)).toBe("2 min ago");
     expect(ago(3_600_000, 0)).toBe("in 1 h");
