@@ -77,7 +77,7 @@ export function PageHeader({ title, breadcrumb, status, description, primary, ac
           <ActionMenu label="More actions" inPalette actions={[...actions, !!cli && { label: "Copy CLI command", icon: "terminal", onSelect: () => void copyCommand(cli) }]} />
         </div>
       </div>
-      {description && <div className="mt-1 text-soft">{description}</div>}
+      {description && <div className="mt-2 text-soft sm:mt-1">{description}</div>}
     </header>
   );
 }

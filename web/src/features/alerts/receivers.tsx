@@ -72,7 +72,7 @@ function Delivery({ receiver: { failing_since, failure_reason, last_delivered_at
 }
 
 const COLUMNS: Column<Receiver>[] = [
-  { header: "Name", cell: ({ name }) => <span className="font-medium">{name}</span> },
+  { header: "Name", cell: ({ name }) => <span className="block min-w-24 font-medium">{name}</span> },
   { header: "Kind", showFrom: "md", cell: ({ settings }) => RECEIVER_KINDS[settings.kind].label },
   { header: "Host", showFrom: "xl", cell: ({ host }) => <code className="text-xs">{host}</code> },
   { header: "Receives", showFrom: "md", cell: describeRoute },

@@ -11,6 +11,7 @@ import { PageHeader } from "../../ui/page-header";
 import { isMissing, Loaded, useGet } from "../../ui/query";
 import { selectedOption, Tabs } from "../../ui/tabs";
 import { Time } from "../../ui/time";
+import { useIsNarrow } from "../../ui/use-narrow";
 import { Healing } from "./healing";
 import { History } from "./history";
 import { OpenRecommendations } from "./open-recommendations";
@@ -66,6 +67,8 @@ function Council() {
   const setSearch = useSetSearch();
   const scope = useScope();
   const pausedSince = useGet<CouncilStatus>("/v1/council").data?.paused_since;
+  const toggle = pausedSince ? RESUME : PAUSE;
+  const narrow = useIsNarrow();
   const empty = (
     <EmptyState icon="council" title="No open recommendations">
       The Council deliberates every 5 minutes, and every 30 seconds on a failing workload. Right-sizing needs a day of metrics.
@@ -73,8 +76,8 @@ function Council() {
   );
   return (
     <>
-      <PageHeader title="Council" description="Six minds propose changes from metrics, diagnoses and specs, and vote on each." primary={useRunAction()} cli={COMMANDS[tab]}>
-        <ActionButton action={pausedSince ? RESUME : PAUSE} />
+      <PageHeader title="Council" description="Six minds propose changes from metrics, diagnoses and specs, and vote on each." primary={useRunAction()} actions={[narrow && toggle]} cli={COMMANDS[tab]}>
+        {!narrow && <ActionButton action={toggle} />}
       </PageHeader>
       {pausedSince && (
         <Banner tone="warn" title="Automatic actions are paused" className="mb-4">

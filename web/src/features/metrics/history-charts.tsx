@@ -1,5 +1,6 @@
 import { useMemo } from "react";
 import type { Gauge, GaugeHistory } from "../../api/types";
+import { milliseconds, short } from "../../lib/format";
 import { TimeChart } from "../../ui/chart/time-chart";
 import type { Marker, Threshold } from "../../ui/chart/types";
 import { useGet } from "../../ui/query";
@@ -29,13 +30,25 @@ interface HistoryChartsProps {
 /** Charts of the mean and peak that the servers have recorded for a workload or node. */
 export function HistoryCharts({ path, range, charts, markers }: HistoryChartsProps) {
   const { data, isPending, error } = useGet<GaugeHistory>(`${path}/history`, { metrics: charts.map(({ metric }) => metric).join(), from: range }, REFRESH_MS);
+  const start = lateStart(data);
   return (
-    <ChartGrid>
-      {charts.map((chart) => (
-        <HistoryChart key={chart.metric} {...chart} history={data} markers={markers} loading={isPending} empty={loadError(error)} />
-      ))}
-    </ChartGrid>
+    <>
+      {start && <p className="mb-4 text-sm text-soft">No metrics were recorded in this range before {short(start)}.</p>}
+      <ChartGrid>
+        {charts.map((chart) => (
+          <HistoryChart key={chart.metric} {...chart} history={data} markers={markers} loading={isPending} empty={loadError(error)} />
+        ))}
+      </ChartGrid>
+    </>
   );
+}
+
+/** Returns the time of the first point if the first half of the range is empty, as it is for a new workload or node. */
+function lateStart(history?: GaugeHistory): number | undefined {
+  if (!history) return undefined;
+  const first = history.series[0]?.mean.findIndex((_, i) => history.series.some(({ mean }) => mean[i] != null)) ?? -1;
+  const points = history.series[0]?.mean.length ?? 0;
+  return first > points / 2 ? Date.parse(history.from) + first * milliseconds(history.step) : undefined;
 }
 
 function HistoryChart({ metric, optional, history, ...chart }: HistoryChartSpec & { history?: GaugeHistory; markers?: Marker[]; loading: boolean; empty?: string }) {

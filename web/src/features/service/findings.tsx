@@ -32,7 +32,9 @@ function useDiagnosis(workload: Workload) {
   return useQuery({ queryKey: [path, workload.release], queryFn: ({ signal }) => get<Diagnosis>(path, {}, signal), enabled, staleTime: REFRESH_MS, refetchInterval: REFRESH_MS });
 }
 
-function FindingDetails({ finding: { cause, confidence, summary, evidence, fix } }: { finding: Finding }) {
+const logBlock = (lines: string[]) => lines.length > 0 && <CodeBlock label="log lines">{lines.join("\n")}</CodeBlock>;
+
+function FindingDetails({ finding: { cause, confidence, summary, evidence, fix }, logLines = [] }: { finding: Finding; logLines?: string[] }) {
   return (
     <div className="p-4">
       <h3 className="mb-3 font-semibold">
@@ -42,6 +44,7 @@ function FindingDetails({ finding: { cause, confidence, summary, evidence, fix }
         items={[
           ["Cause", summary],
           ["Evidence", evidence.length > 0 && <Lines key="evidence" lines={evidence.map(({ text }) => text)} />],
+          ["Log lines", logBlock(logLines)],
           ["Fix", fix],
         ]}
       />
@@ -51,11 +54,12 @@ function FindingDetails({ finding: { cause, confidence, summary, evidence, fix }
 
 /** Shows the most likely cause, or nothing if none is known. */
 export function LikelyCause({ workload }: { workload: Workload }) {
-  const finding = useDiagnosis(workload).data?.findings[0];
+  const diagnosis = useDiagnosis(workload).data;
+  const finding = diagnosis?.findings[0];
   return (
     finding && (
       <Card title="Likely cause" flush>
-        <FindingDetails finding={finding} />
+        <FindingDetails finding={finding} logLines={finding.evidence.some(({ source }) => source === "logs") ? diagnosis?.log_lines : undefined} />
       </Card>
     )
   );
@@ -92,7 +96,7 @@ export function FindingsCard({ workload }: { workload: Workload }) {
                 <div className="p-4">
                   <Sections
                     items={[
-                      ["Log lines", logLines.length > 0 && <CodeBlock key="logs" label="log lines">{logLines.join("\n")}</CodeBlock>],
+                      ["Log lines", logBlock(logLines)],
                       ["Missing evidence", gaps.length > 0 && <Lines key="gaps" lines={gaps} />],
                     ]}
                   />
