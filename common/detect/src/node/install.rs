@@ -48,6 +48,8 @@ static MANAGERS: [Manager; 4] = [
 ];
 /// Install command of Yarn 2 and later, which has different flags.
 const BERRY: [&str; 3] = ["yarn", "install", "--immutable"];
+/// Builds set `CI`, which would make Yarn refuse to create the lock file.
+const BERRY_UNLOCKED: [&str; 3] = ["yarn", "install", "--no-immutable"];
 
 /// Node.js major versions by the names that nvm accepts after `lts/`.
 const LTS_NAMES: [(&str, &str); 6] =
@@ -216,7 +218,7 @@ pub(super) fn install(tree: &SourceTree<'_>, package: &Package, draft: &mut Draf
         draft.build_env(&[("CI", "true")]);
         let command: &[&str] = match (berry, is_locked) {
             (true, true) => &BERRY,
-            (true, false) => &BERRY[..2],
+            (true, false) => &BERRY_UNLOCKED,
             (false, true) => manager.locked,
             (false, false) => manager.unlocked,
         };
