@@ -48,6 +48,8 @@ impl From<Error> for Failure {
         let kind = match code {
             "rateLimited" => FailureKind::RateLimited,
             "accountDoesNotExist" => FailureKind::UnknownAccount,
+            // A fast CA returns these in its response to the request for validation, before the order is polled.
+            "connection" | "dns" | "tls" | "incorrectResponse" => FailureKind::Validation,
             _ => FailureKind::Other,
         };
         Failure { kind, message: format!("the CA reported \"{}\" ({code})", problem.detail.as_deref().unwrap_or_default()) }
@@ -156,9 +158,12 @@ mod tests {
 
     #[test]
     fn problem_documents_are_classified_and_keep_their_detail() {
-        for (code, kind) in
-            [("rateLimited", FailureKind::RateLimited), ("accountDoesNotExist", FailureKind::UnknownAccount), ("caa", FailureKind::Other)]
-        {
+        for (code, kind) in [
+            ("rateLimited", FailureKind::RateLimited),
+            ("accountDoesNotExist", FailureKind::UnknownAccount),
+            ("caa", FailureKind::Other),
+            ("connection", FailureKind::Validation),
+        ] {
             let problem = serde_json::json!({ "type": format!("urn:ietf:params:acme:error:{code}"), "detail": "the cause" });
             let failure = Failure::from(Error::Api(serde_json::from_value(problem).unwrap()));
             assert_eq!((failure.kind, failure.message), (kind, format!("the CA reported \"the cause\" ({code})")));
