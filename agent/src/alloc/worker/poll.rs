@@ -1,6 +1,7 @@
 //! Periodic checks of a running allocation for conditions that raise no event: dropped log lines, OOM kills, limit drift
 //! and disk usage.
 
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -40,6 +41,8 @@ pub(super) struct PollState {
     /// Log lines that the run had dropped at the last poll.
     pub(super) dropped_lines: u64,
     polls_without_drops: u32,
+    /// The file that counts the OOM kills in the run's cgroup. It is kept because finding it costs more than reading it.
+    pub(super) oom_file: Option<PathBuf>,
 }
 
 impl Worker {
@@ -62,23 +65,28 @@ impl Worker {
             None => {}
         }
         self.check_listening_ports(Arc::clone(&run)).await;
-        let polled = Arc::clone(&run);
-        if let Some(kills) = run_blocking(move || child_oom_kills(&*polled)).await.flatten().filter(|_| self.final_state.is_none()) {
-            self.status.child_oom_kills = Some(kills);
-        }
         self.polling.count = self.polling.count.wrapping_add(1);
+        let checks_limits = self.polling.count.is_multiple_of(POLLS_PER_LIMIT_CHECK);
+        let (polled, oom_file) = (Arc::clone(&run), self.polling.oom_file.clone());
+        // These share a blocking task, because waking a thread costs more than each of them.
+        let inspect = move || {
+            let kills = oom_file.and_then(|file| child_oom_kills(&*polled, &file));
+            (kills, checks_limits && is_outside_cgroup(&*polled), polled.dropped_lines())
+        };
+        let Some((kills, has_left_cgroup, dropped_lines)) = run_blocking(inspect).await else { return };
+        if kills.is_some() && self.final_state.is_none() {
+            self.status.child_oom_kills = kills;
+        }
         if self.polling.count.is_multiple_of(POLLS_PER_LOG_COMPACTION) {
             self.compact_logs(run.attempt()).await;
         }
-        let found = Arc::clone(&run);
-        if self.polling.count.is_multiple_of(POLLS_PER_LIMIT_CHECK) && run_blocking(move || is_outside_cgroup(&*found)).await == Some(true)
-        {
+        if has_left_cgroup {
             let why = "the process was moved out of its cgroup".to_owned();
             let reason = Reason::LimitNotEnforceable { what: "resource limits".to_owned(), why };
             tracing::warn!(alloc = %self.alloc.id, workload = %self.alloc.key, %reason, "restarting the replica");
             return self.dispatch(Event::LivenessFailed { attempt: run.attempt(), reason }).await;
         }
-        if self.polling.count.is_multiple_of(POLLS_PER_LIMIT_CHECK)
+        if checks_limits
             && let Some(limits) = self.status.limits.filter(|_| self.resize_error.is_none())
             && self.driver.has_drifted(self.alloc.id, run.attempt(), limits).await
         {
@@ -86,12 +94,16 @@ impl Worker {
             self.resize_error = self.driver.resize(self.alloc.id, run.attempt(), limits).await.err();
         }
         if self.spec.placement.disk.0 > 0 && self.polling.count.is_multiple_of(POLLS_PER_DISK_CHECK) {
-            self.check_disk_usage(Arc::clone(&run)).await;
+            self.check_disk_usage(run).await;
         }
         if !self.spec.placement.volumes.is_empty() && self.ctx.runtime.env.clock.monotonic() >= self.polling.next_volume_check_at {
             self.check_volume_usage().await;
         }
-        let Some(dropped_lines) = run_blocking(move || run.dropped_lines()).await else { return };
+        self.report_log_loss(dropped_lines);
+    }
+
+    /// Reports that the run is dropping log lines, and clears that condition once the count has stopped growing.
+    fn report_log_loss(&mut self, dropped_lines: u64) {
         if dropped_lines > self.polling.dropped_lines {
             self.polling.dropped_lines = dropped_lines;
             self.polling.polls_without_drops = 0;
@@ -181,8 +193,8 @@ fn is_outside_cgroup(run: &dyn Run) -> bool {
 }
 
 /// Returns the number of OOM kills in the run's cgroup, if there were any and the main process survived. Blocks briefly.
-fn child_oom_kills(run: &dyn Run) -> Option<u64> {
-    let kills = optimus_runner::oom_kills(&std::fs::read_to_string(run.group_files()?.oom?).ok()?);
+fn child_oom_kills(run: &dyn Run, oom_file: &Path) -> Option<u64> {
+    let kills = optimus_runner::oom_kills(&std::fs::read_to_string(oom_file).ok()?);
     // Check liveness second: a kill of the main process is reported with its exit.
     (kills > 0 && is_alive(run)).then_some(kills)
 }

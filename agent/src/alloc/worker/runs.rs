@@ -172,7 +172,9 @@ impl Worker {
         self.set_ready(ready);
         self.polling.next_at = self.ctx.runtime.env.clock.monotonic() + POLL_INTERVAL;
         self.health.probes = Some(self.start_probes(&run, ready));
-        if let (Some(metrics), Some(files)) = (&self.ctx.metrics, run.group_files()) {
+        let group_files = run.group_files();
+        self.polling.oom_file = group_files.as_ref().and_then(|files| files.oom.clone());
+        if let (Some(metrics), Some(files)) = (&self.ctx.metrics, group_files) {
             metrics.watch(self.alloc.id, files);
         }
         self.ctx.run_registry.insert(self.alloc.id, &self.alloc.key, Arc::clone(&run));
