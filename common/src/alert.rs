@@ -12,6 +12,18 @@ use crate::time::Span;
 pub const DURATION_MAX: Span = Span::secs(24 * 3600);
 /// Maximum length of a rule's `next_step`.
 pub const NEXT_STEP_MAX: usize = 500;
+/// The names of the rules that apply to every workload without configuration.
+pub const DEFAULT_WORKLOAD_RULES: [&str; 9] = [
+    "backup-overdue",
+    "certificate-expiring",
+    "cpu-throttled",
+    "crash-loop",
+    "disk-nearly-full",
+    "high-5xx-rate",
+    "out-of-memory",
+    "restore-test-failed",
+    "workload-unavailable",
+];
 
 /// How urgent an alert is.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]

@@ -128,6 +128,7 @@ const PLACEMENT_KEYS: [&str; 12] = [
 /// Returns warnings about settings that are valid but probably unintended.
 pub(super) fn warnings(name: &Name, spec: &WorkloadSpec) -> Vec<String> {
     let mut notes = super::env_references::warnings(name, spec);
+    notes.extend(super::monitoring::warnings(name, spec));
     let may_have_several = spec.autoscale.as_ref().map(|policy| policy.max).or(spec.copies).is_some_and(|count| count > 1);
     if let Some(port) = spec.ports.iter().find_map(|p| p.fixed).filter(|_| may_have_several) {
         notes.push(format!("{name}: port {port} is fixed, so each replica needs its own node; `port = \"auto\"` has no such limit"));

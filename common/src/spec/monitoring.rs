@@ -10,7 +10,7 @@ use super::error::{nearest, parse, printable};
 use super::node::{Node, Value};
 use super::read::{Fields, SpecReader};
 use super::types::WorkloadSpec;
-use crate::alert::AlertRuleSpec;
+use crate::alert::{AlertRuleSpec, DEFAULT_WORKLOAD_RULES};
 use crate::gauge::{Finite, Gauge, GaugeUnit};
 use crate::ids::Name;
 use crate::time::Span;
@@ -157,6 +157,17 @@ pub(super) fn check(rules: &mut Validator, spec: &WorkloadSpec) {
     }
 }
 
+/// Warns about a disabled rule whose name looks like a misspelled default rule. Any other name may belong to a rule that
+/// was set through the API, which the project file cannot know.
+pub(super) fn warnings(workload: &Name, spec: &WorkloadSpec) -> Vec<String> {
+    let disabled = spec.monitoring.alerts.iter().filter(|(_, rule)| rule.disabled);
+    let warning = |(name, _): (&Name, _)| {
+        let default = nearest(name.as_str(), &DEFAULT_WORKLOAD_RULES).filter(|default| *default != name.as_str())?;
+        Some(format!("{workload}: `alerts.{name} = false` does not disable a default rule; did you mean `{default}`?"))
+    };
+    disabled.filter_map(warning).collect()
+}
+
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
@@ -173,6 +184,16 @@ mod tests {
         assert_eq!(rules, [(Some(f64::from(1 << 30)), Span::secs(300), false), (None, Span(0), true)]);
         assert_eq!(spec.monitoring.metrics.as_ref().unwrap().path, "/stats");
         assert!(!read("port = 'auto'").unwrap().must_restart_for(&spec));
+    }
+
+    #[test]
+    fn disabling_a_misspelled_default_rule_is_a_warning() {
+        let lines = "alerts.crashloop = false\nalerts.out-of-memory = false\nalerts.slow = false\n\
+                     alerts.crash-loops = { condition = 'crash_loop' }";
+        assert_eq!(
+            super::super::check::warnings(&"web".parse().unwrap(), &read(lines).unwrap()),
+            ["web: `alerts.crashloop = false` does not disable a default rule; did you mean `crash-loop`?"]
+        );
     }
 
     #[test]

@@ -108,3 +108,16 @@ pub(super) fn workload_rules<'a>(
 fn add_stored<'a>(state: &'a State, scope: &AlertScope, rules: &mut RuleSet<'a>) {
     rules.extend(state.alerts.rules.get(scope).into_iter().flatten().map(|(name, spec)| (name, &**spec)));
 }
+
+#[cfg(test)]
+mod tests {
+    use optimus_common::alert::DEFAULT_WORKLOAD_RULES;
+
+    use super::*;
+
+    #[test]
+    fn project_file_knows_the_names_of_all_default_workload_rules() {
+        let rules = DEFAULT_RULES.iter().filter(|rule| rule.scope == AlertScope::WORKLOADS);
+        assert_eq!(rules.map(|rule| rule.name.as_str()).collect::<Vec<_>>(), DEFAULT_WORKLOAD_RULES);
+    }
+}
