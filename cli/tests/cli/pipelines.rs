@@ -57,6 +57,18 @@ fn connect_reads_the_token_from_stdin_and_prints_the_webhook_secret() {
 }
 
 #[test]
+fn connect_suggests_a_manual_run_only_without_polling() {
+    let hint = |poll_interval: Value| {
+        let mut connected = repository("shop");
+        connected["poll_interval"] = poll_interval;
+        let fake = FakeApi::start(move |_| Reply::json(json!({"repository": connected, "index": 7})));
+        TestEnv::with(&fake).run(&["repo", "connect", "https://git.example/acme/shop.git"]).expect(0).err
+    };
+    assert!(hint(Value::Null).contains("`optimus pipelines run -p shop`"));
+    assert!(hint(json!("1m")).contains("list them with `optimus pipelines -p shop`"));
+}
+
+#[test]
 fn project_must_be_named_only_if_several_have_a_repository() {
     let with_projects = |projects: &'static [&'static str]| {
         FakeApi::start(move |request| match request.path() {

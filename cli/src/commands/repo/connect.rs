@@ -140,9 +140,12 @@ pub async fn run(session: &Session, args: &Args) -> Result<(), Failure> {
     for warning in &response.warnings {
         terminal.note_paragraph(&format!("{} {}", terminal.stderr_paint().busy("warning:"), escaped_line(warning)));
     }
-    terminal.note(&format!(
-        "connected the repository to project {project}\n  hint: push a commit, or run `optimus pipelines run -p {project}`"
-    ));
+    // The first poll runs the default branch, so a manual run would deploy the same commit twice.
+    let hint = match response.repository.settings.poll_interval {
+        Some(_) => format!("runs start automatically; list them with `optimus pipelines -p {project}`"),
+        None => format!("push a commit, or run `optimus pipelines run -p {project}`"),
+    };
+    terminal.note(&format!("connected the repository to project {project}\n  hint: {hint}"));
     Ok(())
 }
 
