@@ -32,7 +32,9 @@ pub fn explain_workload(state: &State, row: &Workload, now: Timestamp) -> api::E
         view.copies_ready
     )];
     if let Some(status) = &view.autoscaling {
-        evidence.push(format!("autoscaling: {}", status.summary));
+        // The summary may end with the latest decision, which gets its own line with its time.
+        let summary = status.last_decision.and_then(|decision| status.summary.strip_suffix(&format!("; {decision}")));
+        evidence.push(format!("autoscaling: {}", summary.unwrap_or(&status.summary)));
         evidence.extend(status.last_decision.map(|decision| format!("latest autoscaling decision, at {}: {decision}", decision.at)));
     }
     if let Some(d) = &view.deployment {
