@@ -17,8 +17,10 @@ use crate::logs;
 use crate::network::ports;
 use crate::storage::volumes;
 
-/// Number of polls without dropped lines after which the log loss condition clears.
-const POLLS_TO_CLEAR_LOG_LOSS: u32 = 6;
+/// Polls between checks for dropped log lines, each of which wakes the runner.
+const POLLS_PER_LOG_LOSS_CHECK: u32 = 3;
+/// Number of checks without newly dropped lines after which the log loss condition clears.
+const CHECKS_TO_CLEAR_LOG_LOSS: u32 = 2;
 /// Polls between disk usage checks, each of which walks the run's files.
 const POLLS_PER_DISK_CHECK: u32 = 6;
 /// Interval between volume measurements, once an allocation has run for two minutes. The interval is always at least
@@ -38,17 +40,25 @@ pub(super) struct PollState {
     /// Time of the next volume usage measurement.
     next_volume_check_at: Duration,
     count: u32,
-    /// Log lines that the run had dropped at the last poll.
+    /// Log lines that the run had dropped at the last check.
     pub(super) dropped_lines: u64,
-    polls_without_drops: u32,
+    checks_without_drops: u32,
     /// The file that counts the OOM kills in the run's cgroup. It is kept because finding it costs more than reading it.
     pub(super) oom_file: Option<PathBuf>,
+}
+
+impl PollState {
+    /// Schedules the next poll. Its time is rounded down to a whole second, so that allocations share their wakeups:
+    /// waking an idle thread costs more than a poll does.
+    pub(super) fn schedule(&mut self, now: Duration) {
+        self.next_at = Duration::from_secs((now + POLL_INTERVAL).as_secs());
+    }
 }
 
 impl Worker {
     /// Checks for dropped log lines and driver-reported problems, and retries pending limit changes.
     pub(super) async fn poll_run(&mut self) {
-        self.polling.next_at = self.ctx.runtime.env.clock.monotonic() + POLL_INTERVAL;
+        self.polling.schedule(self.ctx.runtime.env.clock.monotonic());
         if self.resize_error.is_some() {
             self.apply_limits().await;
         }
@@ -67,11 +77,12 @@ impl Worker {
         self.check_listening_ports(Arc::clone(&run)).await;
         self.polling.count = self.polling.count.wrapping_add(1);
         let checks_limits = self.polling.count.is_multiple_of(POLLS_PER_LIMIT_CHECK);
+        let checks_log_loss = self.polling.count.is_multiple_of(POLLS_PER_LOG_LOSS_CHECK);
         let (polled, oom_file) = (Arc::clone(&run), self.polling.oom_file.clone());
-        // These share a blocking task, because waking a thread costs more than each of them.
+        // These checks share a blocking task, to wake only one thread.
         let inspect = move || {
             let kills = oom_file.and_then(|file| child_oom_kills(&*polled, &file));
-            (kills, checks_limits && is_outside_cgroup(&*polled), polled.dropped_lines())
+            (kills, checks_limits && is_outside_cgroup(&*polled), checks_log_loss.then(|| polled.dropped_lines()))
         };
         let Some((kills, has_left_cgroup, dropped_lines)) = run_blocking(inspect).await else { return };
         if kills.is_some() && self.final_state.is_none() {
@@ -99,21 +110,23 @@ impl Worker {
         if !self.spec.placement.volumes.is_empty() && self.ctx.runtime.env.clock.monotonic() >= self.polling.next_volume_check_at {
             self.check_volume_usage().await;
         }
-        self.report_log_loss(dropped_lines);
+        if let Some(dropped_lines) = dropped_lines {
+            self.report_log_loss(dropped_lines);
+        }
     }
 
     /// Reports that the run is dropping log lines, and clears that condition once the count has stopped growing.
     fn report_log_loss(&mut self, dropped_lines: u64) {
         if dropped_lines > self.polling.dropped_lines {
             self.polling.dropped_lines = dropped_lines;
-            self.polling.polls_without_drops = 0;
+            self.polling.checks_without_drops = 0;
             if self.health.running_reason.is_none() || matches!(self.health.running_reason, Some(Reason::LogDiskFull { .. })) {
                 let path = self.ctx.allocs_dir.display().to_string();
                 self.health.running_reason = Some(Reason::LogDiskFull { path, dropped_lines });
             }
         } else if matches!(self.health.running_reason, Some(Reason::LogDiskFull { .. })) {
-            self.polling.polls_without_drops += 1;
-            if self.polling.polls_without_drops >= POLLS_TO_CLEAR_LOG_LOSS {
+            self.polling.checks_without_drops += 1;
+            if self.polling.checks_without_drops >= CHECKS_TO_CLEAR_LOG_LOSS {
                 self.health.running_reason = None;
             }
         }
@@ -206,6 +219,16 @@ fn is_alive(run: &dyn Run) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn polls_within_a_second_are_rescheduled_together_and_do_not_drift() {
+        let next_poll = |millis: u64| {
+            let mut state = PollState::default();
+            state.schedule(Duration::from_millis(millis));
+            state.next_at.as_millis()
+        };
+        assert_eq!([7_000, 7_003, 7_999, 12_003].map(next_poll), [12_000, 12_000, 12_000, 17_000]);
+    }
 
     #[test]
     fn volumes_are_measured_more_often_after_the_start_unless_that_is_slow() {

@@ -9,7 +9,7 @@ use optimus_common::time::Span;
 use optimus_host::failpoint;
 use tokio_util::sync::CancellationToken;
 
-use super::{POLL_INTERVAL, StartFuture, Worker, run_blocking};
+use super::{StartFuture, Worker, run_blocking};
 use crate::alloc::lease::Leases;
 use crate::alloc::machine::{Action, Event, Goal, State};
 use crate::driver::environment::missing_secret;
@@ -170,7 +170,7 @@ impl Worker {
         let ready = ready || self.spec.health.readiness.is_none();
         self.health.running_reason = (!ready).then_some(Reason::Starting);
         self.set_ready(ready);
-        self.polling.next_at = self.ctx.runtime.env.clock.monotonic() + POLL_INTERVAL;
+        self.polling.schedule(self.ctx.runtime.env.clock.monotonic());
         self.health.probes = Some(self.start_probes(&run, ready));
         let group_files = run.group_files();
         self.polling.oom_file = group_files.as_ref().and_then(|files| files.oom.clone());
