@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
@@ -74,6 +75,12 @@ impl MockDriver {
     pub fn exit(&self, alloc: AllocId, code: i32) -> bool {
         self.lock().runs.get(&alloc).is_some_and(|run| run.end(Some(code), None))
     }
+    /// Makes the run of an allocation drop log lines, as on a full disk.
+    pub fn drop_log_lines(&self, alloc: AllocId, lines: u64) {
+        if let Some(run) = self.lock().runs.get(&alloc) {
+            run.dropped_lines.fetch_add(lines, Ordering::Relaxed);
+        }
+    }
     /// Returns the number of live runs.
     pub fn alive(&self) -> usize {
         self.lock().runs.values().filter(|r| r.ended.borrow().is_none()).count()
@@ -91,6 +98,7 @@ struct MockRun {
     /// Time to exit after a stop request. `None` if the run ignores it.
     stop: Option<Duration>,
     exec_log: Option<RecordedCommands>,
+    dropped_lines: AtomicU64,
     ended: watch::Sender<Option<RunEnd>>,
 }
 
@@ -146,6 +154,7 @@ impl Driver for MockDriver {
                 ignores_stop: state.ignores_stop,
                 stop: script.stop,
                 exec_log: state.exec_log.clone(),
+                dropped_lines: AtomicU64::new(0),
                 ended: watch::Sender::new(None),
                 env: this.env.clone(),
             });
@@ -238,7 +247,7 @@ impl Run for MockRun {
         None
     }
     fn dropped_lines(&self) -> u64 {
-        0
+        self.dropped_lines.load(Ordering::Relaxed)
     }
     fn extend_lease(&self, _until: Duration) -> BoxFuture<'_, Result<(), RunError>> {
         Box::pin(async { Ok(()) })

@@ -222,6 +222,27 @@ async fn agent_runs_for_a_day_without_a_server_and_reports_afterwards() {
 }
 
 #[tokio::test]
+async fn dropped_log_lines_are_reported_until_the_loss_stops() {
+    let clock = Arc::new(VirtualClock(tokio::time::Instant::now()));
+    let node = TestNode::with_env(Env { clock, ..test_env() }).await;
+    let alloc = desired(1, &spec(&["a"]));
+    node.accept(1, vec![alloc.clone()]).await;
+    node.running(alloc.id).await;
+    // The start needs real time, because it waits for the ledger's thread.
+    tokio::time::pause();
+    let mut reported = Vec::new();
+    for lines in [3, 4, 0, 0] {
+        node.mock.drop_log_lines(alloc.id, lines);
+        tokio::time::sleep(Duration::from_millis(15_100)).await;
+        reported.push(match node.status(alloc.id).unwrap().reason {
+            Some(Reason::LogDiskFull { dropped_lines, .. }) => Some(dropped_lines),
+            _ => None,
+        });
+    }
+    assert_eq!(reported, [Some(3), Some(7), Some(7), None]);
+}
+
+#[tokio::test]
 async fn lost_ledger_is_rebuilt_from_live_runs() {
     lost_ledger(|path| fs::write(path, vec![0xA5; 10_000])).await;
     lost_ledger(|path| fs::remove_file(path)).await;
