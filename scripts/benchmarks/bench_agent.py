@@ -120,6 +120,7 @@ def bench(optimus, engine, tools, args):
     agent = [optimus.agent.pid]
     runners = lambda: matching("optimus-runner.*" + optimus.dir)
     started, memory, rest = ({name: [] for name in ("ours", *PEERS)} for _ in range(3))
+    separate: list[float] = []
     with tempfile.TemporaryDirectory(prefix="agent-bench-pm2-") as dir:
         install_pm2(dir)
         for run in range(args.runs):
@@ -129,6 +130,14 @@ def bench(optimus, engine, tools, args):
             memory["ours"].append(pss(agent + runners()) / FEW)
             rest["ours"].append(idle_cpu(agent + runners(), 20))
             optimus.remove(name)
+            # Separate workloads start at different times, so their timers do not coincide as those of one workload's replicas do.
+            names = [f"separate-{run}-{n}" for n in range(FEW)]
+            for name in names:
+                optimus.create(name, 1)
+            time.sleep(SETTLE)
+            separate.append(idle_cpu(agent + runners(), 30))
+            for name in names:
+                optimus.remove(name)
             for name, make in zip(PEERS, (Supervisord, Pm2, lambda: Docker(engine))):
                 peer = make()
                 try:
@@ -146,6 +155,7 @@ def bench(optimus, engine, tools, args):
     yield row(f"start {FEW} workloads", "s", started)
     yield row("memory of the supervisor for each (PSS)", "MB", memory)
     yield row(f"CPU with {FEW} at rest, ours sampled every second (wanted: at most {CPU_MOST})", "% of a core", rest)
+    yield row(f"CPU with {FEW} separate workloads at rest (target: at most {CPU_MOST})", "% of a core", {"ours": separate})
     many = args.workloads
     yield f"start {many} workloads", "s", optimus.create("all", many), {}
     time.sleep(2 * SETTLE)
