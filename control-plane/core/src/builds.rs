@@ -21,7 +21,7 @@ use optimus_common::{BuildId, NodeId, Reason, Span, Timestamp};
 
 use crate::future_timestamps::wait_ends_at;
 use crate::scheduler;
-use crate::state::{Build, BuildStep, DEFAULT_POOL, Node, State};
+use crate::state::{Build, BuildStep, DEFAULT_POOL, Feature, Node, State};
 
 /// Maximum concurrent builds per node. Builds share the CPUs with the node's workloads.
 pub const PER_NODE_MAX: u32 = 2;
@@ -36,8 +36,6 @@ pub const QUEUE_TIMEOUT: Span = Span::secs(3600);
 pub const TIMEOUT_MARGIN: Span = Span::secs(1800);
 /// Maximum length of a tool version that an agent reports.
 const VERSION_LENGTH_MAX: usize = 64;
-/// The cluster version from which a Dockerfile build can have a target or arguments.
-const DOCKERFILE_OPTIONS_SINCE_VERSION: u32 = 6;
 /// Maximum number of nodes listed in the reason when none is eligible.
 const MAX_NODES_IN_REASON: usize = 10;
 
@@ -133,13 +131,9 @@ fn schedule_waiting_build(
 /// Returns the step that records the result of a successful build.
 pub fn success_step(state: &State, node: NodeId, product: BuildProduct) -> BuildStep {
     let BuildProduct { artifact, image, mut tools } = product;
-    let is_recorded = cluster_supports(state, toolchains::SINCE_VERSION);
+    let is_recorded = state.supports(Feature::Toolchains);
     tools.retain(|_, version| is_recorded && version.len() <= VERSION_LENGTH_MAX);
     BuildStep::Succeed { node, artifact, image, tools }
-}
-
-fn cluster_supports(state: &State, version: u32) -> bool {
-    state.cluster.as_ref().is_some_and(|cluster| cluster.version >= version)
 }
 
 /// Returns the programs that a node needs for a build.
@@ -231,7 +225,7 @@ fn check_eligible(state: &State, node: &Node, build: &Build) -> Result<(), Infea
     }
     // An older agent would ignore these options and build the wrong image.
     let has_options = build.plan.dockerfile.is_some() && (build.plan.target.is_some() || !build.plan.env.is_empty());
-    if has_options && cluster_supports(state, DOCKERFILE_OPTIONS_SINCE_VERSION) && !node.facts.attributes.contains_key(PROTOCOL_ATTRIBUTE) {
+    if has_options && state.supports(Feature::DockerfileOptions) && !node.facts.attributes.contains_key(PROTOCOL_ATTRIBUTE) {
         let rule = format!("{PROTOCOL_ATTRIBUTE} >= 8 (required by `build.target` and `build.args`)");
         return Err(InfeasibleReason::Constraint { rule, found: None });
     }

@@ -25,7 +25,7 @@ async fn set_domains(store: &Store) -> Result<(), String> {
     loop {
         let state = store.read().await.map_err(|error| error.to_string())?;
         let Some(command) = missing_domains(&state) else { return Ok(()) };
-        if state.cluster.as_ref().is_some_and(|cluster| cluster.version >= command.level()) {
+        if state.supports_command(&command) {
             return match store.propose(command).await.map_err(|error| error.to_string())? {
                 ApplyResult::Refused(refusal) => Err(refusal.to_string()),
                 _ => Ok(()),

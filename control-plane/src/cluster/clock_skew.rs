@@ -48,7 +48,7 @@ async fn measure<M: Machine>(store: &Store, admin: &RaftAdmin<M>, me: u64, skew:
     skew.sample(rtt, leader_time.0.saturating_add(rtt / 2).saturating_add(rtt / 2), clock.now().0);
     let Some(skew_ms) = skew.significant_change(row.clock_skew_ms) else { return };
     let command = Command::MemberClock { member: ClusterMember::Server(me), skew_ms };
-    if state.cluster.as_ref().is_none_or(|c| c.version < command.level()) {
+    if !state.supports_command(&command) {
         return;
     }
     match skew_ms {

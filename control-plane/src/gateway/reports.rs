@@ -15,7 +15,7 @@ use std::time::Duration;
 use futures_util::StreamExt as _;
 use optimus_common::protocol::{AllocStatus, LAST_LINES_MAX, Report, STATUS_MAX, TEXT_MAX};
 use optimus_common::{AllocId, NodeId};
-use optimus_core::state::{ApplyResult, Command, State};
+use optimus_core::state::{ApplyResult, Command, Feature, State};
 use tokio::sync::Notify;
 
 use super::Shared;
@@ -74,7 +74,7 @@ impl ReportQueue {
                 malformed += 1;
                 continue;
             };
-            if state.cluster.as_ref().is_none_or(|cluster| cluster.version < optimus_core::state::EVENT_REPEATS_SINCE_VERSION) {
+            if !state.supports(Feature::EventRepeats) {
                 status.child_oom_kills = None; // an older server does not know this field
             }
             match state.allocs.get(&status.id) {

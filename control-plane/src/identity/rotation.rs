@@ -150,7 +150,7 @@ impl Identity {
         let (trusted, signer) = self.ca_numbers();
         let Some(row) = state.servers.get(&self.server) else { return true };
         let command = Command::MemberCa { member: ClusterMember::Server(self.server), trusted, signer };
-        if (row.ca_trusted, row.ca_signer) == (trusted, signer) || state.cluster.as_ref().is_none_or(|c| c.version < command.level()) {
+        if (row.ca_trusted, row.ca_signer) == (trusted, signer) || !state.supports_command(&command) {
             return true;
         }
         let proposed = tokio::select! {

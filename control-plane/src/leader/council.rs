@@ -9,7 +9,7 @@ use optimus_common::api::council::{CouncilSubject, RecommendationStatus};
 use optimus_common::{DeploymentId, WorkloadKey};
 use optimus_core::council::{self, Sources, healing};
 use optimus_core::diagnosis::{Suspicion, suspicion};
-use optimus_core::state::{Actor, Applicant, ApplyResult, COUNCIL_NAME, COUNCIL_SINCE_VERSION, Command, CouncilChange, Proposal, State};
+use optimus_core::state::{Actor, Applicant, ApplyResult, COUNCIL_NAME, Command, CouncilChange, Feature, Proposal, State};
 
 use super::driver::{LeaderTask, NextPass, Wake};
 use crate::agent_calls::AgentCalls;
@@ -41,7 +41,7 @@ impl LeaderTask for CouncilTask {
 
     fn is_active(&self, store: &Store) -> bool {
         let state = store.state();
-        let is_supported = state.cluster.as_ref().is_some_and(|cluster| cluster.version >= COUNCIL_SINCE_VERSION);
+        let is_supported = state.supports(Feature::Council);
         store.status().is_leader && is_supported && !state.is_in_recovery_hold()
     }
 

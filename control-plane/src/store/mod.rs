@@ -15,7 +15,7 @@ use std::time::Duration;
 use optimus_common::env::Env;
 use optimus_common::ids::RequestId;
 use optimus_common::{Bytes, Span};
-use optimus_core::state::{Actor, ApplyResult, Command, Proposal, State};
+use optimus_core::state::{Actor, ApplyResult, Command, Feature, Proposal, State};
 use tokio::sync::watch;
 
 pub use optimus_raft::Traffic;
@@ -162,9 +162,7 @@ impl Store {
     fn with_actor(&self, command: Command) -> Command {
         let Ok(context) = AUDIT_CONTEXT.try_with(Arc::clone) else { return command };
         let acted = |by| Command::Acted { by: Box::new(by), command: Box::new(command.clone()) };
-        if !command.is_auditable()
-            || self.state().cluster.as_ref().is_none_or(|c| c.version < optimus_core::state::command::AUDIT_SINCE_VERSION)
-        {
+        if !command.is_auditable() || !self.state().supports(Feature::Audit) {
             return command;
         }
         context.proposed.store(true, Ordering::Relaxed);

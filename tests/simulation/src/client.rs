@@ -8,8 +8,7 @@ use optimus_common::ids::RequestId;
 use optimus_common::spec::*;
 use optimus_common::{Bytes, DeploymentId, Millicores, Name, Span, TokenId, WorkloadKey};
 use optimus_control_plane::store::AuditContext;
-use optimus_core::state::command::AUDIT_SINCE_VERSION;
-use optimus_core::state::{Actor, ApplyResult, Command, DeployItem, SecretKey, State, WrappedDataKey};
+use optimus_core::state::{Actor, ApplyResult, Command, DeployItem, Feature, SecretKey, State, WrappedDataKey};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::entropy::Rng;
@@ -47,7 +46,7 @@ fn secret_name(workload: &str) -> String {
 
 /// Returns whether the cluster version in `state` supports the audit log.
 pub fn has_audit_log(state: &State) -> bool {
-    state.cluster.as_ref().is_some_and(|c| c.version >= AUDIT_SINCE_VERSION)
+    state.supports(Feature::Audit)
 }
 
 /// Builds a spec that carries `value`. Registers have no replicas. `db` has a fixed port, so its old replica must stop

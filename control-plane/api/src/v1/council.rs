@@ -5,7 +5,7 @@ use optimus_common::api::council::{CouncilRound, CouncilStatus, HealingPolicy, H
 use optimus_common::{NodeId, Span};
 use optimus_control_plane::council::{all_subjects, read_sources, run_round};
 use optimus_core::council::outlook;
-use optimus_core::state::{COUNCIL_SINCE_VERSION, Command, CommandError, CouncilChange, EnvironmentKey, State};
+use optimus_core::state::{Command, CommandError, CouncilChange, EnvironmentKey, Feature, State};
 use tokio::sync::Mutex;
 
 use super::actions::read_empty_body;
@@ -67,9 +67,8 @@ pub(crate) async fn run_council(mut ctx: Ctx) -> Result<Response, ApiError> {
     read_empty_body(&mut ctx).await?;
     let _turn = LARGE_READ.lock().await;
     let state = ctx.read(Freshness::default()).await?;
-    let cluster = state.cluster.as_ref().map_or(0, |cluster| cluster.version);
-    if cluster < COUNCIL_SINCE_VERSION {
-        return Err(CommandError::NotYet { cluster, needed: COUNCIL_SINCE_VERSION }.into());
+    if !state.supports(Feature::Council) {
+        return Err(CommandError::NotYet { cluster: state.cluster_version(), needed: Feature::Council.level() }.into());
     }
     let subjects = all_subjects(&state).into_iter().filter(|subject| is_visible(&ctx, subject)).collect();
     let deps = &ctx.shared.deps;

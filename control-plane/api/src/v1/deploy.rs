@@ -10,7 +10,7 @@ use optimus_common::reason::{Code, code};
 use optimus_common::spec::{self, FieldError, InheritedFields, ProjectSpec, WorkloadSpec};
 use optimus_common::{DeploymentId, Name, WorkloadKey};
 use optimus_core::state::command::DeployItem;
-use optimus_core::state::{ApplyResult, Command, Deployment, EnvironmentKey, SecretKey, SecretScope, State, VolumeKey};
+use optimus_core::state::{ApplyResult, Command, Deployment, EnvironmentKey, Feature, SecretKey, SecretScope, State, VolumeKey};
 use optimus_core::view::{self, OperationRow};
 use serde::{Deserialize, Serialize};
 
@@ -60,7 +60,7 @@ pub(crate) async fn deploy(mut ctx: Ctx) -> Result<Response, ApiError> {
             revision = Some(revision.map_or(state.index, |requested| requested.min(state.index)));
         }
         // Older servers cannot record the file, and a deploy must not wait for their upgrade.
-        let file = declared.file.clone().filter(|_| state.cluster.as_ref().is_some_and(|cluster| cluster.version >= 6));
+        let file = declared.file.clone().filter(|_| state.supports(Feature::ProjectFiles));
         let ProjectSpec { project, environment, workloads } = spec;
         let items = workloads.into_iter().map(|(workload, spec)| DeployItem {
             key: WorkloadKey { project: project.clone(), environment: environment.clone(), workload },

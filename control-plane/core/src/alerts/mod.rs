@@ -25,7 +25,7 @@ pub use self::rules::{all_rules, rule_error};
 use crate::future_timestamps::wait_ends_at;
 use crate::observation::Observation;
 use crate::state::audit::truncate_utf8;
-use crate::state::{ACTIVE_ALERTS_MAX, ALERTS_SINCE_VERSION, AlertChange, AlertKey, AlertStep, AlertSubject, State};
+use crate::state::{ACTIVE_ALERTS_MAX, AlertChange, AlertKey, AlertStep, AlertSubject, Feature, State};
 
 /// Maximum number of steps in one command. The next evaluation finds the rest again.
 pub const STEPS_MAX: usize = 500;
@@ -49,7 +49,7 @@ pub struct AlertEvaluator {
 impl AlertEvaluator {
     /// Checks every rule. Returns the change to commit, if there is any.
     pub fn evaluate(&mut self, state: &State, observation: Option<&Observation>, now: Timestamp) -> Option<AlertChange> {
-        if state.cluster.as_ref()?.version < ALERTS_SINCE_VERSION {
+        if !state.supports(Feature::Alerts) {
             return None;
         }
         let checker = Checker::new(state, observation, now);

@@ -3,7 +3,6 @@
 use optimus_common::BuildId;
 use optimus_common::api::v1::BuildPhase;
 use optimus_common::spec::WorkloadSpec;
-use optimus_common::spec::build::toolchains;
 
 use super::*;
 use crate::state::{BUILDS_KEPT, BUILDS_LIVE_MAX, Build, BuildOutputRecord, BuildStep, is_unbuilt, plan_digest};
@@ -106,7 +105,7 @@ impl Applier<'_> {
                 }
                 let facts = self.state.nodes.get(&node).map(|node| &node.facts);
                 let version = |tool: &optimus_common::spec::build::Tool| {
-                    let version = match used.is_empty() || !self.cluster_supports(toolchains::SINCE_VERSION) {
+                    let version = match used.is_empty() || !self.state.supports(Feature::Toolchains) {
                         true => facts?.attributes.get(&format!("toolchain.{}", tool.name))?,
                         false => used.get(&tool.name)?,
                     };

@@ -84,7 +84,7 @@ impl Applier<'_> {
         cluster.authorities.steps += 1;
         // A CA prepared earlier has its key encrypted with the old root key and would be unusable, so its number is
         // skipped. Older servers skip none and would number the next CA differently.
-        if cluster.version >= 4 {
+        if cluster.version >= Feature::RootKeyChecks.level() {
             cluster.authorities.newest = cluster.authorities.newest.saturating_add(1);
         }
         self.event(EventKind::CaRotation, "cluster", EventDetail::RootKeyReplaced, None);

@@ -108,7 +108,7 @@ impl Applier<'_> {
     }
 
     fn records_phase_history(&self) -> bool {
-        self.cluster_supports(4)
+        self.state.supports(Feature::PhaseHistory)
     }
 
     pub(super) fn end_deployment(&mut self, id: DeploymentId, phase: DeploymentPhase, reason: Option<Reason>) {

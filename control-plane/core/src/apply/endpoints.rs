@@ -54,7 +54,7 @@ impl Applier<'_> {
         let generation = generation.min(self.index);
         let previous = self.state.routers.get(&router).copied();
         // From level 5, the proxies' routers have their own limit, so that external routers cannot crowd them out.
-        let separate_limits = self.cluster_supports(5);
+        let separate_limits = self.state.supports(Feature::ProxyRouters);
         let is_proxy = |name: &str| separate_limits && name.starts_with(PROXY_ROUTER_PREFIX);
         if previous.is_none() && self.state.routers.keys().filter(|name| is_proxy(name) == is_proxy(&router)).count() >= ROUTERS_MAX {
             return too_many("routers", ROUTERS_MAX as u64);

@@ -10,15 +10,12 @@ use super::deployments::DeploymentParams;
 use super::*;
 use crate::state::{Approval, ENVIRONMENTS_MAX, Environment, EnvironmentKey, ObjectRef, SecretKey};
 
-/// The cluster version from which all servers store environment rows.
-pub(super) const ENVIRONMENTS_SINCE: u32 = 4;
-
 impl Applier<'_> {
     /// Creates the row for a workload's environment if it does not exist.
     pub(super) fn ensure_environment(&mut self, key: &WorkloadKey) {
         let key = EnvironmentKey::for_workload(key);
-        let version = self.state.cluster.as_ref().map_or(LEVEL, |cluster| cluster.version);
-        if version < ENVIRONMENTS_SINCE || self.state.environments.contains_key(&key) {
+        let is_stored = self.state.cluster.is_none() || self.state.supports(Feature::Environments);
+        if !is_stored || self.state.environments.contains_key(&key) {
             return;
         }
         let row = Environment { created_at: self.at, revision: self.index, rules: EnvironmentRules::default() };

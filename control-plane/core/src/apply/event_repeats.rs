@@ -11,7 +11,7 @@ impl Applier<'_> {
             self.state.event_series.remove(&id);
         }
         let is_failure = matches!(kind, EventKind::CopyExited | EventKind::CopyNotReady | EventKind::CopyOomKill);
-        if is_failure && self.cluster_supports(EVENT_REPEATS_SINCE_VERSION) && !self.state.event_series.contains_key(&id) {
+        if is_failure && self.state.supports(Feature::EventRepeats) && !self.state.event_series.contains_key(&id) {
             self.state.event_series.insert(id, Arc::new(EventSeries::new(subject, self.at)));
         }
         let event = RepeatedEvent { kind, detail, reason, at: self.at, count: 1 };

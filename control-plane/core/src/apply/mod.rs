@@ -212,11 +212,6 @@ impl Applier<'_> {
         ApplyResult::Unchanged { index: self.index }
     }
 
-    /// Returns whether every server supports `level`, and therefore stores the same data.
-    fn cluster_supports(&self, level: u32) -> bool {
-        self.state.cluster.as_ref().is_some_and(|cluster| cluster.version >= level)
-    }
-
     /// Records an event and evicts the oldest events over the limit.
     fn event(&mut self, kind: EventKind, subject: &str, what: impl Into<EventDetail>, reason: Option<Reason>) {
         let n = match self.state.events.get_max() {
@@ -225,7 +220,7 @@ impl Applier<'_> {
         };
         let (subject, what) = (subject.to_owned(), Some(what.into()));
         let mut event = Event { index: self.index, n, at: self.at, kind, subject, message: String::new(), reason, what };
-        if !self.cluster_supports(4) {
+        if !self.state.supports(Feature::StructuredEvents) {
             (event.message, event.what) = (event.render_message(), None);
         }
         self.state.events.insert((self.index, n), Arc::new(event));

@@ -6,7 +6,7 @@ use crate::deployments::watch::{self, CRASH_LOOP_CRASHES};
 impl Applier<'_> {
     /// Handles a replica's change of status from `old` to `new`.
     pub(super) fn watch_release(&mut self, old: Option<&AllocStatus>, new: &AllocStatus) {
-        let Some(cause) = watch::new_crash(old, new).filter(|_| self.cluster_supports(6)) else { return };
+        let Some(cause) = watch::new_crash(old, new).filter(|_| self.state.supports(Feature::ReleaseWatch)) else { return };
         let Some(alloc) = self.state.allocs.get(&new.id).filter(|a| a.run && !a.is_release_step()).cloned() else { return };
         let Some(workload) = self.state.workload(&alloc.key).map(|w| Workload::clone(w)) else { return };
         let watched = watch::watched_deployment(self.state, &workload, self.at).filter(|d| d.release == alloc.release);

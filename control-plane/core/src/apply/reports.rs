@@ -43,7 +43,7 @@ impl Applier<'_> {
             return false;
         }
         // An older server does not know this field, and all servers must store the same status.
-        new.child_oom_kills = new.child_oom_kills.filter(|_| self.cluster_supports(EVENT_REPEATS_SINCE_VERSION));
+        new.child_oom_kills = new.child_oom_kills.filter(|_| self.state.supports(Feature::EventRepeats));
         new.ready_since = new.ready.then(|| ready_since(old.as_deref(), &new, self.at));
         let (subject, slot, release) = (alloc.subject(), (alloc.key.clone(), alloc.index), alloc.release);
         let (was_ready, routable) = (alloc.is_ready(), alloc.run && crate::endpoints::has_ports(self.state, alloc));

@@ -31,8 +31,8 @@ impl Applier<'_> {
     pub(super) fn ensure_data_key(&mut self, at: &SecretScope, vault: WrappedDataKey) -> Result<(), ApplyResult> {
         // A data key encrypted with a replaced root key could never be decrypted. Older servers do not check this.
         let current_root_key = self.state.cluster.as_ref().map(|cluster| &cluster.authorities.root_key);
-        let is_decryptable =
-            current_root_key.is_none_or(|current_root_key| *current_root_key == vault.root_key) || !self.cluster_supports(4);
+        let is_decryptable = current_root_key.is_none_or(|current_root_key| *current_root_key == vault.root_key)
+            || !self.state.supports(Feature::RootKeyChecks);
         match self.state.vaults.get(at) {
             Some(existing) if existing.id == vault.id => {}
             None if is_decryptable => drop(self.state.vaults.insert(at.clone(), Arc::new(WrappedDataKey { root_key: vec![], ..vault }))),

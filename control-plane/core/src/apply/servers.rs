@@ -15,7 +15,7 @@ impl Applier<'_> {
         if self.state.servers.values().any(|s| s.key_fingerprint == key_fingerprint) {
             return self.unchanged();
         }
-        let cluster = self.state.cluster.as_ref().map_or(0, |c| c.version);
+        let cluster = self.state.cluster_version();
         let checked = match token {
             _ if server.level < cluster => Err(CommandError::TooOld { cluster, server: server.level }),
             _ if self.state.servers.len() >= SERVERS_MAX => {

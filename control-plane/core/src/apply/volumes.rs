@@ -25,7 +25,7 @@ impl Applier<'_> {
     /// Returns whether a volume may be created again although workloads refer to it: its node was removed, and an
     /// operator has stopped them all.
     fn is_abandoned(&self, volume: &Volume) -> bool {
-        self.cluster_supports(VOLUME_MOVES_SINCE_VERSION)
+        self.state.supports(Feature::VolumeMoves)
             && !self.state.nodes.contains_key(&volume.node)
             && self.state.locking_move(&volume.key).is_none()
             && self.state.volume_workloads(&volume.key).all(|row| row.stopped)

@@ -4,7 +4,7 @@ use optimus_common::backup::WalBacklog;
 use optimus_common::{Span, Timestamp, WorkloadKey};
 
 use super::policy;
-use crate::state::{BACKUP_MESSAGE_MAX, BackupRow, BackupStep, State, WAL_STATUS_SINCE_VERSION, WalLag, WalStatus};
+use crate::state::{BACKUP_MESSAGE_MAX, BackupRow, BackupStep, Feature, State, WalLag, WalStatus};
 
 /// A change reaches a healthy destination within this time.
 const SHIPPING_DELAY: Span = Span::secs(10);
@@ -21,7 +21,7 @@ pub struct WalTarget {
 /// Returns the primary and secondary destinations of a workload's WAL. Empty if its backups are not continuous, or if
 /// the cluster is too old to record their status.
 pub fn wal_targets(state: &State, key: &WorkloadKey, row: &BackupRow) -> Vec<WalTarget> {
-    let is_recorded = state.cluster.as_ref().is_none_or(|cluster| cluster.version >= WAL_STATUS_SINCE_VERSION);
+    let is_recorded = state.cluster.is_none() || state.supports(Feature::WalStatus);
     let Some((_, policy)) = policy(state, key).filter(|(_, policy)| is_recorded && policy.continuous.is_some()) else { return vec![] };
     let target = |to: Option<String>| {
         let base_backup = row.points.iter().filter(|point| point.continuous && point.to == to).map(|point| point.at).max();

@@ -6,10 +6,7 @@ use optimus_common::reason::InfeasibleReason;
 use optimus_common::spec::{Driver, WorkloadSpec};
 
 use super::report::Report;
-use crate::state::{Node, State};
-
-/// The first cluster version in which node faults affect placement.
-const SINCE_VERSION: u32 = 6;
+use crate::state::{Feature, Node, State};
 
 /// Lower-case parts of the system and engine errors that describe the host and not the workload.
 const HOST_ERRORS: [&str; 8] = [
@@ -25,7 +22,7 @@ const HOST_ERRORS: [&str; 8] = [
 
 /// Returns whether every server takes node faults into account. Until then, all must apply plans without them.
 pub(crate) fn avoids_node_faults(state: &State) -> bool {
-    state.cluster.as_ref().is_some_and(|cluster| cluster.version >= SINCE_VERSION)
+    state.supports(Feature::NodeFaults)
 }
 
 fn has_condition(state: &State, node: &Node, kind: &str) -> bool {

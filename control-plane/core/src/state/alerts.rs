@@ -8,8 +8,6 @@ use optimus_common::api::alerts::{Alert, AlertScope, AlertState, Silence};
 use optimus_common::{Name, NodeId, Timestamp, WorkloadKey};
 use serde::{Deserialize, Serialize};
 
-/// The cluster version from which alerts exist.
-pub const ALERTS_SINCE_VERSION: u32 = 6;
 /// Maximum number of rules set through the API.
 pub const ALERT_RULES_MAX: usize = 5000;
 pub const ALERT_RULES_PER_SCOPE_MAX: usize = 50;

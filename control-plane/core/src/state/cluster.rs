@@ -70,7 +70,7 @@ impl State {
     /// # Errors
     /// Fails if the cluster version is newer than this build.
     pub fn check_version(&self) -> Result<(), ClusterVersionTooNew> {
-        let cluster = self.cluster.as_ref().map_or(0, |cluster| cluster.version);
+        let cluster = self.cluster_version();
         if cluster > LEVEL { Err(ClusterVersionTooNew { cluster }) } else { Ok(()) }
     }
 }

@@ -13,7 +13,6 @@ use serde::{Deserialize, Serialize};
 
 use super::EnvironmentKey;
 
-pub const COUNCIL_SINCE_VERSION: u32 = 6;
 /// Maximum number of open, dismissed and watched recommendations. Further ones are not recorded.
 pub const RECOMMENDATIONS_MAX: usize = 3000;
 /// The part of [`RECOMMENDATIONS_MAX`] that only urgent recommendations may use.

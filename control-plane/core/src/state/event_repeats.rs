@@ -11,8 +11,6 @@ use serde::{Deserialize, Serialize};
 use super::{EventDetail, EventKind};
 use crate::future_timestamps::zero_if_future;
 
-/// The cluster version from which repeated events are coalesced and OOM kills of child processes are recorded.
-pub const EVENT_REPEATS_SINCE_VERSION: u32 = 6;
 /// Number of events of a series that are recorded individually: about five restarts.
 pub const EVENT_BURST: u32 = 15;
 /// A series ends after this time without an event.

@@ -9,8 +9,6 @@ use serde::{Deserialize, Serialize};
 use super::{SecretKey, SecretScope, SecretVersion, WrappedDataKey};
 
 pub const RECEIVERS_MAX: usize = 50;
-/// The cluster version from which receivers are stored and dropped messages are counted.
-pub const NOTIFICATIONS_SINCE_VERSION: u32 = 6;
 
 /// A destination for alert notifications.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

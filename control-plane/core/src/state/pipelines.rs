@@ -14,8 +14,6 @@ use serde::{Deserialize, Serialize};
 
 use super::{SecretKey, SecretScope, SecretVersion, State};
 
-/// The cluster version from which all servers store pipelines.
-pub const PIPELINES_SINCE_VERSION: u32 = 6;
 pub const CONNECTIONS_MAX: usize = 1000;
 /// Maximum number of unfinished runs per project. Pull requests have a separate allowance of the same size, so that
 /// they cannot block pushes.

@@ -5,10 +5,7 @@ use std::sync::Arc;
 use optimus_common::spec::WorkloadSpec;
 use optimus_common::{NodeId, Reason, WorkloadKey};
 
-use super::{State, VOLUMES_MAX, VolumeKey, VolumeMove};
-
-/// The cluster version from which volumes are created on first use and can be moved.
-pub const VOLUME_MOVES_SINCE_VERSION: u32 = 6;
+use super::{Feature, State, VOLUMES_MAX, VolumeKey, VolumeMove};
 
 /// Where a replica can use a volume.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -25,7 +22,7 @@ pub enum VolumeLocation {
 
 impl State {
     pub fn creates_volumes_on_use(&self) -> bool {
-        self.cluster.as_ref().is_some_and(|cluster| cluster.version >= VOLUME_MOVES_SINCE_VERSION) && self.volumes.len() < VOLUMES_MAX
+        self.supports(Feature::VolumeMoves) && self.volumes.len() < VOLUMES_MAX
     }
 
     /// Returns the move that keeps replicas off a volume, if any.

@@ -4,9 +4,6 @@
 use optimus_common::Timestamp;
 use serde::{Deserialize, Serialize};
 
-/// The cluster version from which the status is recorded.
-pub const WAL_STATUS_SINCE_VERSION: u32 = 6;
-
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WalStatus {
     /// The destination, as written in the policy. `None` is the agent's default directory.

@@ -13,14 +13,11 @@ use optimus_common::routing::Traffic;
 use optimus_common::{AllocId, Span, WorkloadKey};
 use optimus_core::endpoints::{PROXY_ROUTER_PREFIX, ROUTER_TIMEOUT};
 use optimus_core::routing_table::awaited_generation;
-use optimus_core::state::{ApplyResult, Command, Sample, State};
+use optimus_core::state::{ApplyResult, Command, Feature, Sample, State};
 use tokio::sync::Notify;
 
 use crate::gateway::Shared;
-use crate::gateway::handshake::cluster_version;
 
-/// The first cluster version with proxy routers.
-const SINCE_VERSION: u32 = 5;
 /// Minimum time between two proposals.
 const PROPOSAL_INTERVAL: Duration = Duration::from_millis(100);
 /// Minimum time between two passes, so that the acknowledgements of many proxies are handled together.
@@ -170,7 +167,7 @@ impl Router {
         let served = lock(&acks.generations).values().min().copied();
         let row = state.routers.get(&self.name).map(|row| (row.generation, clock.now().since(row.heard_at)));
         let row = row.filter(|(_, age)| *age < ROUTER_TIMEOUT);
-        if cluster_version(&state) < SINCE_VERSION || state.is_in_recovery_hold() || (served.is_none() && row.is_none()) {
+        if !state.supports(Feature::ProxyRouters) || state.is_in_recovery_hold() || (served.is_none() && row.is_none()) {
             lock(&acks.samples).clear();
             (self.seen, self.awaited) = (None, 0);
             return None;

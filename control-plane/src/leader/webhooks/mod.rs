@@ -14,7 +14,7 @@ use std::time::Duration;
 use optimus_common::Name;
 use optimus_common::api::v1::Event;
 use optimus_common::api::webhooks::WebhookFormat;
-use optimus_core::state::{Command, EVENTS_KEPT, NOTIFICATIONS_SINCE_VERSION, State, Webhook, WebhookChange};
+use optimus_core::state::{Command, EVENTS_KEPT, Feature, State, Webhook, WebhookChange};
 use optimus_core::view;
 use tokio::task::{JoinError, JoinSet};
 
@@ -230,7 +230,7 @@ async fn finish_attempt(store: &Store, breakers: &Breakers, delivery: &mut BTree
 }
 
 async fn commit_drop(store: &Store, name: &Name, revision: u64, cursor: EventCursor, reason: String) {
-    if store.state().cluster.as_ref().is_none_or(|cluster| cluster.version < NOTIFICATIONS_SINCE_VERSION) {
+    if !store.state().supports(Feature::Notifications) {
         // Older servers cannot count dropped events.
         return commit_progress(store, name, revision, cursor, None, false).await;
     }

@@ -2,7 +2,7 @@
 //! of the records is intact.
 
 use optimus_common::ids::RequestId;
-use optimus_core::state::command::AUDIT_SINCE_VERSION;
+use optimus_core::state::Feature;
 
 use super::{Event, Invariant};
 use crate::model::Model;
@@ -25,7 +25,7 @@ impl Invariant for Audited {
             Event::Applied { index, n, proposal, before, after, .. } if (index, n) > self.checked => {
                 self.checked = (index, n);
                 // Clusters below this version have no audit log.
-                let has_audit_log = before.cluster.as_ref().is_some_and(|c| c.version >= AUDIT_SINCE_VERSION);
+                let has_audit_log = before.supports(Feature::Audit);
                 let fresh = |id: &RequestId| has_audit_log && !before.requests.contains_key(id) && after.requests.contains_key(id);
                 let request = proposal.request.as_ref().map(|(id, _)| *id).filter(fresh);
                 self.answered.extend(request);

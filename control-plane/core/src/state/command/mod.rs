@@ -24,7 +24,7 @@ use serde::{Deserialize, Serialize};
 
 use super::ca_rotation::{ClusterMember, RotationPhase};
 use super::{
-    AccessChange, Actor, ArtifactChange, AuditEntry, BackupStep, BuildStep, EnvironmentKey, IngressChange, ObjectRef, Pool, Quota,
+    AccessChange, Actor, ArtifactChange, AuditEntry, BackupStep, BuildStep, EnvironmentKey, Feature, IngressChange, ObjectRef, Pool, Quota,
     QuotaKey, ReleaseOriginRecord, Rewrap, Sample, SecretKey, SecretScope, Volume, VolumeKey, VolumeMoveStep, WebhookChange,
     WrappedDataKey,
 };
@@ -385,8 +385,6 @@ pub enum Command {
 
 /// The highest [`Cluster::version`](super::Cluster::version) that this build supports.
 pub const LEVEL: u32 = 6;
-/// The cluster version from which commands carry their actor.
-pub const AUDIT_SINCE_VERSION: u32 = 4;
 
 impl Command {
     /// Returns whether the command is a user action that belongs in the audit log, rather than internal bookkeeping.
@@ -431,15 +429,15 @@ impl Command {
             {
                 6
             }
-            Command::Backup { step: super::BackupStep::WalStatus { .. }, .. } => super::WAL_STATUS_SINCE_VERSION,
+            Command::Backup { step: super::BackupStep::WalStatus { .. }, .. } => Feature::WalStatus.level(),
             Command::MoveVolume { .. } | Command::ChangeNode { change: NodeChange::DrainWithVolumes { .. }, .. } => 6,
-            Command::FlushEvents { .. } => super::EVENT_REPEATS_SINCE_VERSION,
-            Command::Alerts(_) => super::ALERTS_SINCE_VERSION,
+            Command::FlushEvents { .. } => Feature::EventRepeats.level(),
+            Command::Alerts(_) => Feature::Alerts.level(),
             Command::Autoscale(_) => 6,
-            Command::Receiver(_) | Command::Webhook(WebhookChange::Dropped { .. }) => super::NOTIFICATIONS_SINCE_VERSION,
+            Command::Receiver(_) | Command::Webhook(WebhookChange::Dropped { .. }) => Feature::Notifications.level(),
             Command::Otlp(_) => 6,
-            Command::Pipeline { .. } => super::PIPELINES_SINCE_VERSION,
-            Command::Council(_) => super::COUNCIL_SINCE_VERSION,
+            Command::Pipeline { .. } => Feature::Pipelines.level(),
+            Command::Council(_) => Feature::Council.level(),
             Command::Ingress(_) => 5,
             // An older server would drop the network settings.
             Command::Deploy { items } | Command::DeployIf { items, .. } | Command::Promote { items, .. }
@@ -463,7 +461,7 @@ impl Command {
             Command::SetEnvironment { .. } | Command::RemoveEnvironment { .. } | Command::Promote { .. } => 4,
             Command::Steer { act: DeploymentAction::Approve { .. }, .. } => 4,
             Command::Access(_) | Command::Audit(_) | Command::TakeSecrets { .. } | Command::Build { .. } | Command::Webhook(_) => 4,
-            Command::Acted { command, .. } => command.level().max(AUDIT_SINCE_VERSION),
+            Command::Acted { command, .. } => command.level().max(Feature::Audit.level()),
             Command::Resize { .. } | Command::CountTraffic { .. } => 3,
             Command::Steer { .. } | Command::AckEndpoints { .. } | Command::DeployIf { .. } => 3,
             Command::Plan(plan) => plan.level(),

@@ -1,0 +1,74 @@
+//! Behaviour that starts at a cluster version, because older servers would store or decide something else.
+
+use optimus_common::spec::build::toolchains;
+
+use super::{Command, State};
+
+/// A capability that every server must have before any server uses it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Feature {
+    /// Commands carry their actor.
+    Audit,
+    /// Environments are stored as rows.
+    Environments,
+    /// Deployments record their phase changes.
+    PhaseHistory,
+    /// Replacing the root key invalidates prepared keys that the old one encrypted.
+    RootKeyChecks,
+    /// Events store their details instead of a rendered message.
+    StructuredEvents,
+    /// Proxies are reported as routers, with a limit of their own.
+    ProxyRouters,
+    Alerts,
+    Council,
+    /// A Dockerfile build can have a target or arguments.
+    DockerfileOptions,
+    /// Repeated events are coalesced, and OOM kills of child processes are recorded.
+    EventRepeats,
+    /// Node faults affect placement.
+    NodeFaults,
+    /// Receivers are stored, and dropped messages are counted.
+    Notifications,
+    Pipelines,
+    /// Workloads record the project file that deployed them.
+    ProjectFiles,
+    /// Crashes after a deployment count against its release.
+    ReleaseWatch,
+    /// Nodes report all their toolchain versions, and builds record the ones they used.
+    Toolchains,
+    /// Volumes are created on first use and can be moved.
+    VolumeMoves,
+    /// The status of WAL archiving is recorded.
+    WalStatus,
+}
+
+impl Feature {
+    /// Returns the first cluster version with this feature. A released value never changes.
+    pub const fn level(self) -> u32 {
+        use Feature::*;
+        match self {
+            Audit | Environments | PhaseHistory | RootKeyChecks | StructuredEvents => 4,
+            ProxyRouters => 5,
+            Alerts | Council | DockerfileOptions | EventRepeats | NodeFaults | Notifications | Pipelines | ProjectFiles | ReleaseWatch
+            | VolumeMoves | WalStatus => 6,
+            Toolchains => toolchains::SINCE_VERSION,
+        }
+    }
+}
+
+impl State {
+    /// Returns the cluster version, or 0 before the cluster is created.
+    pub fn cluster_version(&self) -> u32 {
+        self.cluster.as_ref().map_or(0, |cluster| cluster.version)
+    }
+
+    /// Returns whether every server has `feature`.
+    pub fn supports(&self, feature: Feature) -> bool {
+        self.cluster_version() >= feature.level()
+    }
+
+    /// Returns whether every server can decode `command`, so that it may be proposed.
+    pub fn supports_command(&self, command: &Command) -> bool {
+        self.cluster_version() >= command.level()
+    }
+}
