@@ -8,9 +8,9 @@
 //! A module imports only modules in the rows below it:
 //!
 //! ```text
-//! server                  connections, the request pipeline and dispatch
+//! server                  connections, the middleware chain and dispatch
 //! openapi                 the document, generated from the route table
-//! routes, pipelines       the route table; the leader tasks that run pipelines through the API
+//! routes, local_api       the route table; the in-process client of pipelines
 //! v1                      the handlers, one file per resource
 //! request                 the context of a request, authorization and the write path
 //! limits, listing         server limits; filtering, sorting and pages
@@ -27,9 +27,9 @@ mod console;
 mod json;
 pub mod limits;
 mod listing;
+mod local_api;
 mod middleware;
 pub mod openapi;
-mod pipelines;
 pub mod problem;
 mod request;
 pub mod routes;
@@ -45,4 +45,4 @@ pub use request::ingress_keys::IngressKeys;
 pub use request::route::{Route, ScopeSource, TimeoutClass};
 pub use request::state::ApiDeps;
 pub use request::watch::WAIT_MAX;
-pub use server::{ApiConfig, RootSocket, SOCKET_FILE, serve};
+pub use server::{Api, ApiConfig, RootSocket, SOCKET_FILE};

@@ -3,10 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use optimus_api::{ApiConfig, ApiDeps, RootSocket};
+use optimus_api::{Api, ApiConfig, ApiDeps, RootSocket};
 use optimus_control_plane::identity::Identity;
 use optimus_host::telemetry::ErrorChain;
 use optimus_host::tls::CustomCertificate;
+use optimus_pipelines::PipelineDeps;
 use rustls::server::ResolvesServerCert;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
@@ -49,12 +50,19 @@ impl HttpEndpoint {
         Ok(HttpEndpoint { config, certificate })
     }
 
-    /// Starts serving.
-    pub fn spawn(self, deps: ApiDeps, tasks: &mut Tasks) {
-        tasks.spawn_essential("API", |end| serve(self.config, deps, end));
+    /// Starts serving, and returns the dependencies of the pipeline tasks. If the API cannot start, it returns `None` and
+    /// the server stops.
+    pub fn spawn(self, deps: ApiDeps, tasks: &mut Tasks) -> Option<PipelineDeps> {
+        let mut pipelines = None;
+        tasks.spawn_essential("API", |end| {
+            let api = Api::new(self.config, deps, end);
+            pipelines = api.as_ref().ok().map(Api::pipeline_deps);
+            serve(api)
+        });
         if let Some(certificate) = self.certificate {
             tasks.spawn_supervised("API certificate", certificate, reload_certificate);
         }
+        pipelines
     }
 }
 
@@ -73,8 +81,12 @@ async fn reload_certificate(certificate: Arc<CustomCertificate>, shutdown: Cance
     }
 }
 
-async fn serve(config: ApiConfig, deps: ApiDeps, shutdown: CancellationToken) {
-    if let Err(error) = optimus_api::serve(config, deps, shutdown).await {
+async fn serve(api: std::io::Result<Api>) {
+    let result = match api {
+        Ok(api) => api.serve().await,
+        Err(error) => Err(error),
+    };
+    if let Err(error) = result {
         tracing::error!(%error, "the API server failed");
     }
 }

@@ -16,6 +16,7 @@ use optimus_control_plane::cluster::rate_limit_sync::RateLimitSync;
 use optimus_control_plane::cluster::self_registration::{self, ServerRegistration};
 use optimus_control_plane::cluster::{announce, clock_skew};
 use optimus_control_plane::gateway::{Gateway, GatewayConfig};
+use optimus_control_plane::git::remove_abandoned_temp_dirs;
 use optimus_control_plane::identity::admin_token::{self, AdminToken};
 use optimus_control_plane::identity::{Identity, ServerNames};
 use optimus_control_plane::leader::backups::BackupKeys;
@@ -139,10 +140,12 @@ impl Services {
         let mut tasks = Tasks::new(self.raft.clone(), self.store.env.clock.clone());
         let webhooks = WebhookSender::new(self.identity.clone(), config.http.local_webhooks);
         self.spawn_server_tasks(&mut tasks, left);
-        for task in leader::loops(&self.leader_deps(webhooks.clone())) {
+        let pipelines = http.spawn(self.api_deps(config, webhooks.clone()), &mut tasks);
+        let mut leader_loops = leader::loops(&self.leader_deps(webhooks));
+        leader_loops.extend(pipelines.iter().flat_map(optimus_pipelines::loops));
+        for task in leader_loops {
             tasks.spawn_supervised(task.name, task, |task, end| task.run(end));
         }
-        http.spawn(self.api_deps(config, webhooks), &mut tasks);
         if let Some(archive) = self.recovery.archive.clone() {
             let deps = (self.raft.clone(), self.store.clone(), archive);
             tasks.spawn_supervised("archive", deps, |(raft, store, (options, disk, metrics)), end| {
@@ -159,6 +162,11 @@ impl Services {
         tasks.spawn_supervised("identity", deps, |(identity, store), end| async move { identity.run(store, end).await });
         tasks.spawn_essential("gateway", |end| async move { gateway.run(end).await });
         tasks.spawn_supervised("artifacts", self.artifacts.clone(), artifacts::reconciler::run);
+        tasks.spawn_supervised("git cleanup", (), |(), _| async {
+            if let Err(error) = tokio::task::spawn_blocking(remove_abandoned_temp_dirs).await {
+                tracing::error!(%error, "failed to remove abandoned git directories");
+            }
+        });
         tasks.spawn_supervised("clock", (store.clone(), self.raft.clone()), |(store, raft), end| {
             let me = raft.id();
             clock_skew::run(store, RaftAdmin(raft), me, end)

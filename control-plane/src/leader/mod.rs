@@ -57,7 +57,7 @@ pub struct LeaderLoop {
 
 type StartLoop = dyn Fn(CancellationToken) -> BoxFuture<'static, ()> + Send + Sync;
 
-/// Returns the loop of every leader task.
+/// Returns the loop of every leader task in this crate.
 pub fn loops(deps: &LeaderDeps) -> Vec<LeaderLoop> {
     let mut loops = vec![
         LeaderLoop::new(deps, |d| reconcile::ReconcileTask::new(d.store.clone(), Some(d.agents.clone()))),
@@ -80,7 +80,12 @@ pub fn loops(deps: &LeaderDeps) -> Vec<LeaderLoop> {
 impl LeaderLoop {
     fn new<T: LeaderTask>(deps: &LeaderDeps, create: impl Fn(&LeaderDeps) -> T + Send + Sync + 'static) -> Self {
         let deps = deps.clone();
-        LeaderLoop { name: T::NAME, start: Arc::new(move |shutdown| Box::pin(driver::run(deps.store.clone(), create(&deps), shutdown))) }
+        Self::from_fn(deps.store.clone(), move || create(&deps))
+    }
+
+    /// Creates the loop of a task. `create` is called at each start of the loop.
+    pub fn from_fn<T: LeaderTask>(store: Store, create: impl Fn() -> T + Send + Sync + 'static) -> Self {
+        LeaderLoop { name: T::NAME, start: Arc::new(move |shutdown| Box::pin(driver::run(store.clone(), create(), shutdown))) }
     }
 
     /// Runs a new instance of the task until `shutdown`. Call it again to restart the task after a panic.

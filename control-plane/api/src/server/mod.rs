@@ -6,7 +6,7 @@
 mod audit_head;
 mod dispatch;
 mod error_pages;
-mod pipeline;
+mod middleware_chain;
 
 use std::fs::{self, File, Permissions};
 use std::io;
@@ -27,9 +27,9 @@ use hyper_util::server::conn::auto;
 use optimus_common::Cidr;
 use optimus_common::cidr::client_prefix;
 use optimus_control_plane::cluster::rate_limit_sync;
-use optimus_control_plane::git::remove_abandoned_temp_dirs;
 use optimus_control_plane::leader::driver::{self, LeaderTask};
 use optimus_host::spawn::restart_on_panic;
+use optimus_pipelines::PipelineDeps;
 use rustls::ServerConfig;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
@@ -38,16 +38,12 @@ use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 
 use self::audit_head::AuditHeadTask;
-use self::pipeline::Peer;
+use self::middleware_chain::Peer;
 use crate::auth::Principal;
 use crate::limits::Limits;
+use crate::local_api::LocalApi;
 use crate::middleware::allowed_hosts::AllowedHosts;
 use crate::middleware::concurrency_limit::{ConcurrencyLimiter, Permit};
-use crate::pipelines::client::LocalApi;
-use crate::pipelines::poller::PollTask;
-use crate::pipelines::previews::PreviewTask;
-use crate::pipelines::reporter::ReportTask;
-use crate::pipelines::runner::RunTask;
 use crate::request::state::{ApiDeps, ApiState};
 use crate::{openapi, routes};
 
@@ -132,20 +128,50 @@ impl Listener {
     }
 }
 
-/// Serves the API until `shutdown`. Returns once every connection has ended, after [`GRACE`] at the latest.
-pub fn serve(config: ApiConfig, deps: ApiDeps, shutdown: CancellationToken) -> BoxFuture<'static, io::Result<()>> {
-    // Boxed, so that the HTTP server is compiled in this crate and not in each caller.
-    Box::pin(run(config, deps, shutdown))
+/// An API server that does not accept connections yet.
+pub struct Api {
+    config: ApiConfig,
+    shared: Arc<ApiState>,
+    router: Router,
 }
 
-async fn run(config: ApiConfig, deps: ApiDeps, shutdown: CancellationToken) -> io::Result<()> {
-    let ApiConfig { listeners, root, tls, allowed_hosts, trusted_proxies, limits } = config;
-    let addresses = listeners.iter().map(TcpListener::local_addr).collect::<io::Result<Vec<SocketAddr>>>()?;
-    let hosts = AllowedHosts::new(&addresses, &allowed_hosts);
-    let shared = ApiState::new(deps, hosts, trusted_proxies, limits, routes::table(), openapi::cached_document, shutdown.clone())
-        .map_err(io::Error::other)?;
-    let shared = Arc::new(shared);
-    let router = dispatch::router(shared.clone());
+impl Api {
+    /// Builds the router and the state that requests share.
+    ///
+    /// # Errors
+    /// Fails if a listener has no address, or if the API's metrics are already registered.
+    pub fn new(config: ApiConfig, deps: ApiDeps, shutdown: CancellationToken) -> io::Result<Self> {
+        let addresses = config.listeners.iter().map(TcpListener::local_addr).collect::<io::Result<Vec<SocketAddr>>>()?;
+        let hosts = AllowedHosts::new(&addresses, &config.allowed_hosts);
+        let proxies = config.trusted_proxies.clone();
+        let shared = ApiState::new(deps, hosts, proxies, config.limits, routes::table(), openapi::cached_document, shutdown);
+        let shared = Arc::new(shared.map_err(io::Error::other)?);
+        let router = dispatch::router(shared.clone());
+        Ok(Api { config, shared, router })
+    }
+
+    /// Returns the dependencies of the pipeline tasks, which call this API in-process and share its circuit breakers.
+    pub fn pipeline_deps(&self) -> PipelineDeps {
+        let deps = &self.shared.deps;
+        PipelineDeps {
+            api: Arc::new(LocalApi::new(deps.store.env.clone(), self.router.clone())),
+            store: deps.store.clone(),
+            secrets: deps.secrets.clone(),
+            artifacts: deps.artifacts.clone(),
+            allow_loopback: deps.webhooks.allows_loopback(),
+        }
+    }
+
+    /// Serves the API until shutdown. Returns once every connection has ended, after [`GRACE`] at the latest.
+    pub fn serve(self) -> BoxFuture<'static, io::Result<()>> {
+        // Boxed, so that the HTTP server is compiled in this crate and not in each caller.
+        Box::pin(run(self.config, self.shared, self.router))
+    }
+}
+
+async fn run(config: ApiConfig, shared: Arc<ApiState>, router: Router) -> io::Result<()> {
+    let ApiConfig { listeners, root, tls, limits, .. } = config;
+    let shutdown = shared.shutdown.clone();
     let mut tls = ServerConfig::clone(&tls);
     tls.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
     let acceptor = TlsAcceptor::from(Arc::new(tls));
@@ -156,12 +182,6 @@ async fn run(config: ApiConfig, deps: ApiDeps, shutdown: CancellationToken) -> i
     loops.spawn(supervise(AuditHeadTask::NAME, shared.clone(), shutdown.clone(), |shared, stop| {
         driver::run(shared.deps.store.clone(), AuditHeadTask::new(&shared.deps), stop)
     }));
-    loops.spawn_blocking(remove_abandoned_temp_dirs);
-    let api = LocalApi::new(shared.clone(), router.clone());
-    loops.spawn(supervise_pipeline_task(RunTask::new, api.clone(), shutdown.clone()));
-    loops.spawn(supervise_pipeline_task(PreviewTask::new, api.clone(), shutdown.clone()));
-    loops.spawn(supervise_pipeline_task(PollTask::new, api.clone(), shutdown.clone()));
-    loops.spawn(supervise_pipeline_task(ReportTask::new, api, shutdown.clone()));
     for listener in listeners {
         let listener = Listener::Network(listener, acceptor.clone());
         loops.spawn(accept_loop(listener, limiter.clone(), shared.clone(), router.clone(), shutdown.clone()));
@@ -190,13 +210,6 @@ async fn supervise<F: Future<Output = ()>>(
 ) {
     let clock = shared.deps.store.env.clock.clone();
     restart_on_panic(name, &*clock, &shutdown, || run(shared.clone(), shutdown.clone())).await;
-}
-
-/// Runs one of the leader tasks of pipelines under supervision.
-async fn supervise_pipeline_task<T: LeaderTask>(new: fn(LocalApi) -> T, api: LocalApi, shutdown: CancellationToken) {
-    let shared = api.shared.clone();
-    supervise(T::NAME, shared, shutdown, move |shared, stop| Box::pin(driver::run(shared.deps.store.clone(), new(api.clone()), stop)))
-        .await;
 }
 
 /// Periodically reports this server's busiest clients and receives their usage on the other servers.
@@ -323,7 +336,7 @@ async fn serve_http(
     let service_peer = peer.clone();
     let service = hyper::service::service_fn(move |request: hyper::Request<Incoming>| {
         let (shared, router, peer) = (shared.clone(), router.clone(), service_peer.clone());
-        async move { Ok::<_, std::convert::Infallible>(pipeline::handle_request(shared, router, peer, request.map(Body::new)).await) }
+        async move { Ok::<_, std::convert::Infallible>(middleware_chain::handle_request(shared, router, peer, request.map(Body::new)).await) }
     });
     let builder = builder(h2, header_timeout);
     let mut connection = pin!(builder.serve_connection_with_upgrades(TokioIo::new(stream), service));

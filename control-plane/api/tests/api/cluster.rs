@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use optimus_api::auth::Auth;
-use optimus_api::{ApiConfig, ApiDeps, Limits, serve};
+use optimus_api::{ApiConfig, ApiDeps, Limits};
 use optimus_common::ClusterId;
 use optimus_common::disk::sim::MemDisk;
 use optimus_control_plane::breakers::Breakers;
@@ -96,7 +96,7 @@ impl Cluster {
                 trusted_proxies: vec![],
                 limits: Limits::default(),
             };
-            let task = tokio::spawn(serve(config, deps, shutdown.clone()));
+            let task = tokio::spawn(crate::support::serve(config, deps, shutdown.clone()));
             let client = reqwest::Client::builder().tls_backend_preconfigured(client_tls).read_timeout(DEADLINE).build().unwrap();
             api_servers.push(ApiServer {
                 address,

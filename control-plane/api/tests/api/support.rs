@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use optimus_api::auth::Auth;
 use optimus_api::auth::join_secret::{JoinSecret, JoinSecrets};
-use optimus_api::{ApiConfig, ApiDeps, IngressKeys, Limits, RootSocket, SOCKET_FILE, serve};
+use optimus_api::{Api, ApiConfig, ApiDeps, IngressKeys, Limits, RootSocket, SOCKET_FILE};
 use optimus_common::api::v1::JoinTokenResponse;
 use optimus_common::backup::{BackupEvent, BackupRequest};
 use optimus_common::env::{Clock, Entropy, Env, Spawn};
@@ -621,4 +621,16 @@ impl TokenBox for ReversingCipher {
     fn derive(&self, purpose: &str, input: &[u8]) -> [u8; 32] {
         *blake3::hash(&[purpose.as_bytes(), input].concat()).as_bytes()
     }
+}
+
+/// Runs the API and the pipeline tasks until `shutdown`, as a server does.
+pub async fn serve(config: ApiConfig, deps: ApiDeps, shutdown: CancellationToken) -> std::io::Result<()> {
+    let api = Api::new(config, deps, shutdown.clone())?;
+    let mut pipelines = tokio::task::JoinSet::new();
+    for task in optimus_pipelines::loops(&api.pipeline_deps()) {
+        pipelines.spawn(task.run(shutdown.clone()));
+    }
+    api.serve().await?;
+    pipelines.join_all().await;
+    Ok(())
 }

@@ -3,20 +3,19 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use http::Method;
 use optimus_common::api::pipelines::{JOB_LABEL, StageBuild, StageJob, StageKind};
-use optimus_common::api::v1::{DeployRequest, RunPhase, RunRequest, RunResponse};
+use optimus_common::api::v1::{DeployRequest, RunPhase};
 use optimus_common::spec::{InheritedFields, WorkloadSpec};
 use optimus_common::{Name, WorkloadKey};
+use optimus_core::access::{Permission, Scope};
 use optimus_core::pipelines::runs_with_expired_jobs;
 use optimus_core::state::{PipelineChange, PipelineRun, SecretKey, StageRecord, StageStep, State, Workload, is_unbuilt};
 use optimus_core::{endpoints, ingress, view};
-use serde::de::IgnoredAny;
 
 use super::context::{self, Stage, StageError, StageResult, job_environment};
 use super::{deploy, job_spec, source};
-use crate::auth::{Permission, Scope};
-use crate::pipelines::client::{Client, LocalApi, workload_path};
+use crate::api::Caller;
+use crate::deps::PipelineDeps;
 
 /// The action that deploys a stage's jobs.
 const CREATE: &str = "create";
@@ -61,8 +60,8 @@ pub(super) async fn advance_command(stage: &Stage) -> StageResult {
     if held.is_some() {
         return Ok(());
     }
-    let started: RunResponse = stage.post("run", &format!("{}:run", workload_path(key)), &RunRequest::default()).await?;
-    let jobs = vec![StageJob { key: key.clone(), run: Some(started.run.number) }];
+    let number = stage.deps.api.run_job(stage.idempotent_caller("run"), key).await?;
+    let jobs = vec![StageJob { key: key.clone(), run: Some(number) }];
     stage.add(StageRecord { notes: vec![format!("Started job {key}")], jobs, ..StageRecord::default() }).await
 }
 
@@ -140,7 +139,7 @@ async fn create(stage: &Stage, mut request: DeployRequest, jobs: Vec<NewJob>, no
     if stage.record().jobs.is_empty() {
         stage.add(record).await?;
     }
-    stage.post::<IgnoredAny>(CREATE, "/v1/deploy", &request).await.map(drop)
+    Ok(stage.deps.api.deploy(stage.idempotent_caller(CREATE), &request).await?)
 }
 
 /// Records the builds of the stage's jobs. Returns whether all jobs are built.
@@ -202,34 +201,31 @@ fn jobs_of(state: &State, run: &PipelineRun) -> Vec<Arc<Workload>> {
     state.workloads_in(&run.project, &environment).filter(|job| job.file.as_deref() == Some(&*marker) && !job.removing).cloned().collect()
 }
 
-/// Returns a client that can stop and remove a run's jobs, even if the connection's role cannot or no longer exists.
-fn cleanup_client(api: &LocalApi, run: &PipelineRun) -> Client {
+/// Returns a caller that can stop and remove a run's jobs, even if the connection's role cannot or no longer exists.
+fn cleanup_caller(run: &PipelineRun) -> Caller {
     let scope = Scope::Environment(run.project.clone(), job_environment(run));
-    api.client(&run.project, [Permission::Stop, Permission::Remove].into_iter().collect(), vec![scope])
+    Caller::new(&run.project, [Permission::Stop, Permission::Remove].into_iter().collect(), vec![scope])
 }
 
 /// Stops the stage's jobs that are building or running. They and their logs remain.
 pub(super) async fn stop(stage: &Stage) -> StageResult {
-    let client = cleanup_client(&stage.api, &stage.run);
     for job in jobs_of(&stage.state, &stage.run) {
         let is_busy = job.held.is_some() || stage.state.live_runs(&job.key).next().is_some();
         if is_busy && stage.record().jobs.iter().any(|own| own.key == job.key) {
-            let (path, body) = (format!("{}:stop", workload_path(&job.key)), serde_json::Map::new());
-            client.call::<IgnoredAny>(Method::POST, &path, None, &body).await?;
+            stage.deps.api.stop_workload(cleanup_caller(&stage.run), &job.key).await?;
         }
     }
     Ok(())
 }
 
 /// Removes the jobs of a project's runs that are too old to keep their logs.
-pub(crate) async fn remove_expired_jobs(api: &LocalApi, project: &Name) -> Result<(), StageError> {
-    let state = api.store().state();
+pub(crate) async fn remove_expired_jobs(deps: &PipelineDeps, project: &Name) -> Result<(), StageError> {
+    let state = deps.store.state();
     for run in runs_with_expired_jobs(&state, project) {
-        let client = cleanup_client(api, run);
         for job in jobs_of(&state, run) {
-            client.delete(&workload_path(&job.key)).await?;
+            deps.api.remove_workload(cleanup_caller(run), &job.key).await?;
         }
-        context::propose(api.store(), project, PipelineChange::JobsRemoved { run: run.number }).await?;
+        context::propose(&deps.store, project, PipelineChange::JobsRemoved { run: run.number }).await?;
     }
     Ok(())
 }

@@ -15,19 +15,19 @@ use optimus_core::notifications::text::one_line;
 use optimus_core::state::{ApplyResult, Command, PIPELINE_TEXT_MAX, PipelineChange, PipelineRun, Repository, State};
 use tokio::task::{JoinError, JoinSet};
 
-use super::client::LocalApi;
-use super::host_jobs::{HostJobs, JobEnd};
+use crate::deps::PipelineDeps;
+use crate::host_jobs::{HostJobs, JobEnd};
 
 /// Runs one job for each status that is being sent.
 pub(crate) struct ReportTask {
-    api: LocalApi,
+    deps: PipelineDeps,
     git: Git,
     jobs: HostJobs,
 }
 
 impl ReportTask {
-    pub fn new(api: LocalApi) -> Self {
-        ReportTask { git: Git::new(api.shared.deps.webhooks.allows_loopback()), api, jobs: HostJobs::default() }
+    pub fn new(deps: PipelineDeps) -> Self {
+        ReportTask { git: Git::new(deps.allow_loopback), deps, jobs: HostJobs::default() }
     }
 }
 
@@ -40,7 +40,7 @@ impl LeaderTask for ReportTask {
     async fn pass(&mut self, store: &Store) -> NextPass {
         let state = store.state();
         let interval = |row: &Repository| (row.reports_statuses() && next_run(&state, row).is_some()).then_some(Duration::ZERO);
-        let job = |repository| report_next(self.api.clone(), self.git.clone(), repository);
+        let job = |repository| report_next(self.deps.clone(), self.git.clone(), repository);
         let next = self.jobs.start_due(&state, store.env.clock.monotonic(), interval, job);
         NextPass::within(next.unwrap_or(Self::PERIOD).min(Self::PERIOD))
     }
@@ -64,10 +64,10 @@ fn next_run<'s>(state: &'s State, repository: &Repository) -> Option<&'s Arc<Pip
 }
 
 /// Sends one status and records the outcome. Returns false if it must be sent again.
-async fn report_next(api: LocalApi, git: Git, repository: Arc<Repository>) -> bool {
-    let state = api.store().state();
+async fn report_next(deps: PipelineDeps, git: Git, repository: Arc<Repository>) -> bool {
+    let state = deps.store.state();
     let Some(run) = next_run(&state, &repository).cloned() else { return true };
-    let sent = send(&api, &git, &state, &repository, &run).await;
+    let sent = send(&deps, &git, &state, &repository, &run).await;
     let blocks_others = state.pipeline_runs(&run.project).any(|later| later.number > run.number && later.needs_report());
     let is_settled = sent.as_ref().err().is_none_or(|error| !should_retry(error, blocks_others));
     let error = sent.err().map(|error| one_line(&error.to_string(), PIPELINE_TEXT_MAX));
@@ -79,7 +79,7 @@ async fn report_next(api: LocalApi, git: Git, repository: Arc<Repository>) -> bo
     }
     let version = if is_settled { run.status_version } else { run.reported_version };
     let change = PipelineChange::Reported { run: run.number, version, error };
-    let recorded = api.store().propose_as_leader(Command::Pipeline { project: run.project.clone(), change }).await;
+    let recorded = deps.store.propose_as_leader(Command::Pipeline { project: run.project.clone(), change }).await;
     is_settled && matches!(recorded, Ok(ApplyResult::Done { .. }))
 }
 
@@ -93,8 +93,8 @@ fn should_retry(error: &GitError, blocks_others: bool) -> bool {
     }
 }
 
-async fn send(api: &LocalApi, git: &Git, state: &State, repository: &Repository, run: &PipelineRun) -> Result<(), GitError> {
-    let host = git.host_api(&Remote::open(&*api.shared.deps.secrets, state, repository)?);
+async fn send(deps: &PipelineDeps, git: &Git, state: &State, repository: &Repository, run: &PipelineRun) -> Result<(), GitError> {
+    let host = git.host_api(&Remote::open(&*deps.secrets, state, repository)?);
     let (Some(host), Some(sha)) = (host, run.sha()) else { return Ok(()) };
     // An interrupted run can end after a later run of the same commit has sent its status.
     let is_replaced = |later: &Arc<PipelineRun>| {

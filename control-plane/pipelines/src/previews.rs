@@ -6,48 +6,53 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use http::{Method, StatusCode};
+use http::StatusCode;
 use optimus_common::api::pipelines::{GitRef, PREVIEW_TEMPLATE_ENVIRONMENT};
 use optimus_common::api::v1::{ReadFileRequest, ReadFileResponse, SecretRequest};
 use optimus_common::artifact::Digest;
 use optimus_common::{Name, Timestamp};
 use optimus_control_plane::leader::driver::{LeaderTask, NextPass, Wake};
 use optimus_control_plane::store::Store;
+use optimus_core::access::{Permission, Scope};
 use optimus_core::previews::{PreviewTarget, confine};
 use optimus_core::state::{
     ApplyResult, Command, CommandError, PipelineChange, PipelineError, PipelineRun, Preview, SecretKey, SecretScope, State, Volume,
 };
-use serde::de::IgnoredAny;
 
-use super::client::{CallError, Client, LocalApi, workload_path};
-use crate::auth::{Permission, Scope};
+use crate::api::{CallError, Caller};
+use crate::deps::PipelineDeps;
 
 /// Pause after a pass in which a step failed.
 const RETRY_DELAY: Duration = Duration::from_secs(2);
 
 /// Creates the preview environment of a pull request's run, or extends its expiry, and returns its name. Call it before
 /// the run's first write to that environment. It can be repeated.
-pub(crate) async fn prepare(api: &LocalApi, run: &PipelineRun) -> Result<Name, CallError> {
+pub(crate) async fn prepare(deps: &PipelineDeps, run: &PipelineRun) -> Result<Name, CallError> {
     let PreviewTarget { project, environment, fork } = target_of(run)?;
     // The state machine leaves a fork without a preview until its commit is approved.
-    propose_change(api.store(), &project, PipelineChange::OpenPreview { run: run.number }).await?;
+    propose_change(&deps.store, &project, PipelineChange::OpenPreview { run: run.number }).await?;
     if !fork {
-        copy_secrets(api, &SecretScope { project, environment: environment.clone() }).await?;
+        copy_secrets(deps, &SecretScope { project, environment: environment.clone() }).await?;
     }
     Ok(environment)
 }
 
-/// Parses a pull request's project file, in place of `POST /v1/project-files:read`. `source` is the file's text, or
+/// Parses a pull request's project file, in place of `PipelineApi::read_project_file`. `source` is the file's text, or
 /// empty for detection.
 ///
 /// The result targets the preview environment. It has the `[env.preview]` overlay, and lacks the settings that could
 /// reach another environment, which its `warnings` name. Build and test jobs must be derived from it too.
-pub(crate) async fn read_project(api: &LocalApi, run: &PipelineRun, source: String, files: Digest) -> Result<ReadFileResponse, CallError> {
+pub(crate) async fn read_project(
+    deps: &PipelineDeps,
+    run: &PipelineRun,
+    source: String,
+    files: Digest,
+) -> Result<ReadFileResponse, CallError> {
     let (preview, template) = (target_of(run)?, template_scope(&run.project));
-    // Parsing requires `deploy` in the overlay's environment, but deploys nothing. This client makes no other call.
-    let reader = client_in(api, &template, &[Permission::Deploy]);
+    // Parsing requires `deploy` in the overlay's environment, but deploys nothing. This caller makes no other call.
+    let reader = caller_in(&template, &[Permission::Deploy]);
     let request = ReadFileRequest { source, project: template.project, environment: template.environment, files: Some(files) };
-    let mut response: ReadFileResponse = reader.call(Method::POST, "/v1/project-files:read", None, &request).await?;
+    let mut response = deps.api.read_project_file(reader, &request).await?;
     response.warnings.extend(confine(&mut response.request.spec, &preview).map_err(conflict)?);
     Ok(response)
 }
@@ -60,9 +65,9 @@ fn target_of(run: &PipelineRun) -> Result<PreviewTarget, CallError> {
 
 /// Copies the secrets of the environment `preview`. A value that a user has set in the preview itself stays until the
 /// original changes.
-async fn copy_secrets(api: &LocalApi, to: &SecretScope) -> Result<(), CallError> {
-    let (state, from) = (api.store().state(), template_scope(&to.project));
-    let client = client_in(api, to, &[Permission::Secrets]);
+async fn copy_secrets(deps: &PipelineDeps, to: &SecretScope) -> Result<(), CallError> {
+    let (state, from) = (deps.store.state(), template_scope(&to.project));
+    let caller = caller_in(to, &[Permission::Secrets]);
     let key = |vault: &SecretScope, name: &str| SecretKey { vault: vault.clone(), name: name.to_owned() };
     let originals: Vec<_> = state.secrets_in(&from).filter_map(|(name, row)| Some((name.clone(), row.versions.last()?.clone()))).collect();
     for (name, original) in originals {
@@ -70,27 +75,26 @@ async fn copy_secrets(api: &LocalApi, to: &SecretScope) -> Result<(), CallError>
         if copy.is_some_and(|copy| copy.created_at > original.created_at) {
             continue;
         }
-        let value = api.shared.deps.secrets.open(&state, &key(&from, &name), &original);
+        let value = deps.secrets.open(&state, &key(&from, &name), &original);
         let value = value.map_err(|error| conflict(format!("failed to decrypt secret {name} of {from}: {error}")))?;
-        let path = format!("{}/secrets/{name}", environment_path(to));
-        client.call::<IgnoredAny>(Method::PUT, &path, None, &SecretRequest { value, restart: false }).await?;
+        deps.api.set_secret(caller.clone(), &to.environment, &name, &SecretRequest { value, restart: false }).await?;
     }
     Ok(())
 }
 
 /// Removes the previews that are closed or have expired.
 pub(crate) struct PreviewTask {
-    api: LocalApi,
+    deps: PipelineDeps,
 }
 
 impl PreviewTask {
-    pub fn new(api: LocalApi) -> Self {
-        PreviewTask { api }
+    pub fn new(deps: PipelineDeps) -> Self {
+        PreviewTask { deps }
     }
 
     /// Takes the next step in a preview's removal, if one is due. The resulting state change triggers the next pass.
     async fn advance(&self, preview: &Preview, now: Timestamp) -> Result<(), CallError> {
-        let (store, scope, number) = (self.api.store(), scope_of(preview), preview.pull_request.number);
+        let (store, scope, number) = (&self.deps.store, scope_of(preview), preview.pull_request.number);
         let state = store.state();
         // The pass may have spent a while on other previews.
         let Some(preview) = state.preview(&preview.project, number) else { return Ok(()) };
@@ -106,11 +110,11 @@ impl PreviewTask {
         if has_run(|run| run.aborting.is_some()) {
             return Ok(());
         }
-        let client = client_in(&self.api, &scope, &[Permission::Remove, Permission::Volumes]);
+        let caller = caller_in(&scope, &[Permission::Remove, Permission::Volumes]);
         let workloads: Vec<_> = state.workloads_in(&scope.project, &scope.environment).cloned().collect();
         for workload in &workloads {
             if !workload.removing {
-                client.delete(&workload_path(&workload.key)).await?;
+                self.deps.api.remove_workload(caller.clone(), &workload.key).await?;
             }
         }
         if !workloads.is_empty() {
@@ -121,8 +125,7 @@ impl PreviewTask {
             // Wait for a node that is down, so that no files are left behind. A removed node will not return.
             let node_is_up = state.nodes.get(&volume.node).map(|node| node.up);
             if node_is_up != Some(false) {
-                let path = format!("{}/volumes/{}?files={}", environment_path(&scope), volume.key.name, node_is_up.is_some());
-                client.delete(&path).await?;
+                self.deps.api.remove_volume(caller.clone(), &volume.key, node_is_up.is_some()).await?;
             }
         }
         if !volumes.is_empty() {
@@ -174,9 +177,9 @@ fn conflict(message: String) -> CallError {
     CallError { status: StatusCode::CONFLICT, message, retryable: false }
 }
 
-fn client_in(api: &LocalApi, scope: &SecretScope, permissions: &[Permission]) -> Client {
+fn caller_in(scope: &SecretScope, permissions: &[Permission]) -> Caller {
     let scopes = vec![Scope::Environment(scope.project.clone(), scope.environment.clone())];
-    api.client(&scope.project, permissions.iter().copied().collect(), scopes)
+    Caller::new(&scope.project, permissions.iter().copied().collect(), scopes)
 }
 
 fn scope_of(preview: &Preview) -> SecretScope {
@@ -185,8 +188,4 @@ fn scope_of(preview: &Preview) -> SecretScope {
 
 fn template_scope(project: &Name) -> SecretScope {
     SecretScope { project: project.clone(), environment: Name::new(PREVIEW_TEMPLATE_ENVIRONMENT).expect("the literal is a valid name") }
-}
-
-fn environment_path(scope: &SecretScope) -> String {
-    format!("/v1/projects/{}/envs/{}", scope.project, scope.environment)
 }

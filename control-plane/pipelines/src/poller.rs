@@ -16,23 +16,23 @@ use optimus_core::notifications::text::one_line;
 use optimus_core::state::{ApplyResult, Command, NewPipelineRun, PIPELINE_TEXT_MAX, POLLED_REFS_MAX, PipelineChange, Repository};
 use tokio::task::{JoinError, JoinSet};
 
-use super::client::LocalApi;
-use super::host_jobs::{HostJobs, JobEnd};
-use super::poll_cursor::{self, BRANCHES, Heads, PULL_REQUESTS, PollPlan, TAGS};
+use crate::deps::PipelineDeps;
+use crate::host_jobs::{HostJobs, JobEnd};
+use crate::poll_cursor::{self, BRANCHES, Heads, PULL_REQUESTS, PollPlan, TAGS};
 
 /// Maximum number of pull requests whose closure one poll confirms with the host.
 const CLOSURES_MAX: usize = 20;
 
 /// Runs one job for each poll in progress.
 pub(crate) struct PollTask {
-    api: LocalApi,
+    deps: PipelineDeps,
     git: Git,
     jobs: HostJobs,
 }
 
 impl PollTask {
-    pub fn new(api: LocalApi) -> Self {
-        PollTask { git: Git::new(api.shared.deps.webhooks.allows_loopback()), api, jobs: HostJobs::default() }
+    pub fn new(deps: PipelineDeps) -> Self {
+        PollTask { git: Git::new(deps.allow_loopback), deps, jobs: HostJobs::default() }
     }
 }
 
@@ -44,7 +44,7 @@ impl LeaderTask for PollTask {
 
     async fn pass(&mut self, store: &Store) -> NextPass {
         let interval = |row: &Repository| row.settings.poll_interval.filter(|_| !row.disconnecting).map(|span| span.as_duration());
-        let job = |repository| Poll { api: self.api.clone(), git: self.git.clone(), repository }.run();
+        let job = |repository| Poll { deps: self.deps.clone(), git: self.git.clone(), repository }.run();
         let next = self.jobs.start_due(&store.state(), store.env.clock.monotonic(), interval, job);
         NextPass::within(next.unwrap_or(Self::PERIOD).min(Self::PERIOD))
     }
@@ -64,7 +64,7 @@ impl LeaderTask for PollTask {
 
 /// One poll of one repository.
 struct Poll {
-    api: LocalApi,
+    deps: PipelineDeps,
     git: Git,
     /// The connection as it was before the poll.
     repository: Arc<Repository>,
@@ -89,7 +89,7 @@ impl Poll {
     /// Starts the runs that are due and advances the cursor. Returns the problem that affected only some refs, if any.
     async fn poll(&self) -> Result<Option<String>, String> {
         let Repository { settings, heads, poll_failure, revision, .. } = &*self.repository;
-        let remote = Remote::open(&*self.api.shared.deps.secrets, &self.api.store().state(), &self.repository);
+        let remote = Remote::open(&*self.deps.secrets, &self.deps.store.state(), &self.repository);
         let remote = remote.map_err(|error| error.to_string())?;
         let mut current = self.git.list_refs(&remote).await.map_err(|error| error.to_string())?.refs;
         let previous: Arc<Heads> = heads.clone().unwrap_or_default();
@@ -133,7 +133,7 @@ impl Poll {
     async fn poll_pull_requests(&self, host: &HostApi) -> Result<Vec<PullRequest>, String> {
         let open = host.open_pull_requests().await.map_err(|error| error.to_string())?;
         let missing: BTreeSet<u64> = {
-            let (state, project) = (self.api.store().state(), &self.repository.project);
+            let (state, project) = (self.deps.store.state(), &self.repository.project);
             let previews = state.previews(project).filter(|row| row.removing.is_none()).map(|row| &row.pull_request);
             let runs = state.pipeline_runs(project).filter(|run| !run.status.is_final()).filter_map(|run| run.pull_request.as_ref());
             previews.chain(runs).map(|request| request.number).filter(|number| open.iter().all(|open| open.number != *number)).collect()
@@ -176,13 +176,13 @@ impl Poll {
 
     /// Returns the connection's latest row, unless it has been replaced or removed.
     fn current(&self) -> Option<Arc<Repository>> {
-        self.api.store().state().repository(&self.repository.project).filter(|row| row.revision == self.repository.revision).cloned()
+        self.deps.store.state().repository(&self.repository.project).filter(|row| row.revision == self.repository.revision).cloned()
     }
 
     async fn propose(&self, change: PipelineChange) -> Result<(), String> {
         // The results may be those of another repository.
         self.current().ok_or("the connection has changed")?;
-        match self.api.store().propose_as_leader(Command::Pipeline { project: self.repository.project.clone(), change }).await {
+        match self.deps.store.propose_as_leader(Command::Pipeline { project: self.repository.project.clone(), change }).await {
             Ok(ApplyResult::Refused(error)) => Err(error.to_string()),
             Ok(_) => Ok(()),
             Err(error) => Err(error.to_string()),

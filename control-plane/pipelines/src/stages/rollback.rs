@@ -5,10 +5,8 @@ use std::collections::BTreeMap;
 use optimus_common::Name;
 use optimus_common::api::pipelines::PipelineStage;
 use optimus_common::api::v1::DeploymentActionRequest;
-use serde::de::IgnoredAny;
 
 use super::context::{Stage, StageError, StageResult};
-use crate::pipelines::client::workload_path;
 
 /// The checkpoint that is set once all rollbacks have been requested.
 const REQUESTED: &str = "rollback requested";
@@ -65,25 +63,25 @@ pub(super) async fn advance(stage: &Stage) -> StageResult<Option<String>> {
 /// Requests the rollback of one workload, and returns a note about it. A workload that the run started is stopped.
 async fn request(stage: &Stage, environment: &Name, workload: &Name, change: Change) -> StageResult<String> {
     let key = stage.workload_key(environment, workload);
-    let (action, path) = (format!("roll back {workload}"), workload_path(&key));
+    let caller = stage.idempotent_caller(&format!("roll back {workload}"));
     let current = stage.state.workload(&key).map(|row| row.release);
     if current.is_none() || current != Some(change.to) && current != change.from {
         return Ok(format!("Not rolling back {workload}, because it was changed outside this run"));
     }
     let (note, result) = match change.from {
-        Some(to) if current == Some(to) => (format!("{workload} is back at release {to}"), Ok(IgnoredAny)),
+        Some(to) if current == Some(to) => (format!("{workload} is back at release {to}"), Ok(())),
         Some(to) => {
             let reason = Some(format!("the check of pipeline run {} failed", stage.run.number));
-            let result = stage.post(&action, &format!("{path}:rollback"), &DeploymentActionRequest { reason, to: Some(to) }).await;
+            let result = stage.deps.api.roll_back(caller, &key, &DeploymentActionRequest { reason, to: Some(to) }).await;
             (format!("Rolling {workload} back to release {to}"), result)
         }
         None => {
-            let result = stage.post(&action, &format!("{path}:stop"), &serde_json::Map::new()).await;
+            let result = stage.deps.api.stop_workload(caller, &key).await;
             (format!("Stopping {workload}, which did not run before"), result)
         }
     };
-    match result {
-        Ok(IgnoredAny) => Ok(note),
+    match result.map_err(StageError::from) {
+        Ok(()) => Ok(note),
         Err(StageError::Failed(error)) => Ok(format!("Failed to roll back {workload}: {error}")),
         Err(error) => Err(error),
     }

@@ -1,20 +1,18 @@
-//! The context of one step: the run's current stage, its API client, and the ways to record progress.
+//! The context of one step: the run's current stage, its API identity, and the ways to record progress.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use http::Method;
 use optimus_common::api::pipelines::{CI_ENVIRONMENT, PipelineStage, StageStatus};
 use optimus_common::{Name, Timestamp, WorkloadKey};
 use optimus_control_plane::store::Store;
+use optimus_core::access::Scope;
 use optimus_core::state::{
     ApplyResult, Command, PipelineChange, PipelineRun, Repository, StageRecord, StageStep, State, idempotent_request_id,
 };
-use serde::Serialize;
-use serde::de::DeserializeOwned;
 
-use crate::auth::Scope;
-use crate::pipelines::client::{CallError, Client, LocalApi};
+use crate::api::{CallError, Caller};
+use crate::deps::PipelineDeps;
 
 /// Maximum length in bytes of a text that is compared with its stored form. It is below the limit of the state, which
 /// therefore stores it unchanged.
@@ -42,7 +40,7 @@ impl From<CallError> for StageError {
 
 /// A run's current or interrupted stage, in one snapshot of the state.
 pub(crate) struct Stage {
-    pub(super) api: LocalApi,
+    pub(super) deps: PipelineDeps,
     pub(super) state: Arc<State>,
     pub(super) repository: Arc<Repository>,
     pub(super) run: Arc<PipelineRun>,
@@ -51,11 +49,11 @@ pub(crate) struct Stage {
 
 impl Stage {
     /// Returns the stage that needs work, or `None` if the run is over.
-    pub fn current(api: &LocalApi, project: &Name, number: u64) -> Option<Self> {
-        let state = api.store().state();
+    pub fn current(deps: &PipelineDeps, project: &Name, number: u64) -> Option<Self> {
+        let state = deps.store.state();
         let (repository, run) = (state.pipelines.repositories.get(project)?.clone(), state.pipeline_run(project, number)?.clone());
         let position = run.aborting.or_else(|| run.current_stage().map(|(position, _)| position))?;
-        Some(Stage { api: api.clone(), state, repository, run, position })
+        Some(Stage { deps: deps.clone(), state, repository, run, position })
     }
 
     pub(super) fn record(&self) -> &PipelineStage {
@@ -67,7 +65,7 @@ impl Stage {
     }
 
     pub(super) fn now(&self) -> Timestamp {
-        self.api.store().env.clock.now()
+        self.deps.store.env.clock.now()
     }
 
     pub(super) fn is_overdue(&self) -> bool {
@@ -83,8 +81,8 @@ impl Stage {
         WorkloadKey { project: self.run.project.clone(), environment: environment.clone(), workload: workload.clone() }
     }
 
-    /// Returns a client with the connection's role, in the environments that the run may use.
-    pub(super) fn client(&self) -> Client {
+    /// Returns a caller with the connection's role, in the environments that the run may use.
+    pub(super) fn caller(&self) -> Caller {
         let (project, settings) = (&self.run.project, &self.repository.settings);
         let scope = |environment: &Name| Scope::Environment(project.clone(), environment.clone());
         let scopes = match self.run.preview_environment() {
@@ -92,7 +90,7 @@ impl Stage {
             None if settings.environments.is_empty() => vec![Scope::Project(project.clone())],
             None => settings.environments.iter().chain([&job_environment(&self.run)]).map(scope).collect(),
         };
-        self.api.client(project, self.state.access.permissions(&settings.role), scopes)
+        Caller::new(project, self.state.access.permissions(&settings.role), scopes)
     }
 
     /// Run numbers start again when a repository is reconnected, so the key uses the index of the run's creation.
@@ -100,10 +98,9 @@ impl Stage {
         format!("{}/{}/{}/{action}", self.run.created_index, self.run.attempt, self.position)
     }
 
-    /// Sends a POST request that takes effect once for each `action` of this attempt at the stage.
-    pub(super) async fn post<T: DeserializeOwned>(&self, action: &str, path: &str, body: &(impl Serialize + Sync)) -> StageResult<T> {
-        let (client, key) = (self.client(), self.idempotency_key(action));
-        Ok(client.call(Method::POST, path, Some(&key), body).await?)
+    /// Returns a caller whose call takes effect once for each `action` of this attempt at the stage.
+    pub(super) fn idempotent_caller(&self, action: &str) -> Caller {
+        Caller { idempotency_key: Some(self.idempotency_key(action)), ..self.caller() }
     }
 
     /// Returns the result of `action` if it was committed, possibly by a previous leader that could not record it.
@@ -117,7 +114,7 @@ impl Stage {
 
     pub(super) async fn propose(&self, step: StageStep) -> StageResult {
         let change = PipelineChange::Stage { run: self.run.number, attempt: self.run.attempt, stage: self.position, step };
-        propose(self.api.store(), &self.run.project, change).await
+        propose(&self.deps.store, &self.run.project, change).await
     }
 
     pub(super) async fn add(&self, record: StageRecord) -> StageResult {

@@ -6,24 +6,14 @@ use optimus_common::api::v1::{DeploymentActionRequest, DeploymentPhase};
 use optimus_common::{Name, WorkloadKey};
 use optimus_core::ingress;
 use optimus_core::state::{ApplyResult, Deployment, Release, SecretKey, StageRecord, StageStep, State};
-use serde::Deserialize;
-use serde::de::IgnoredAny;
 
 use super::context::{Stage, StageError, StageResult};
 use super::{job_spec, source};
-use crate::pipelines::client::workload_path;
 
 /// The action that starts a stage's deployments.
 const START: &str = "deploy";
 /// Maximum number of warnings in a stage's log.
 const WARNINGS_MAX: usize = 8;
-
-/// The part of a promotion's response that is not in the state.
-#[derive(Deserialize)]
-struct PromoteWarnings {
-    #[serde(default)]
-    warnings: Vec<String>,
-}
 
 /// The progress of one workload.
 enum Rollout {
@@ -42,7 +32,7 @@ pub(super) async fn advance(stage: &Stage) -> StageResult {
         (None, StageKind::Promote) => Box::pin(promote(stage)).await?,
         (None, _) => Box::pin(deploy(stage)).await?,
     };
-    let releases = started_releases(stage, &stage.api.store().state())?;
+    let releases = started_releases(stage, &stage.deps.store.state())?;
     if releases.is_empty() {
         return Err(StageError::Failed("the stage's workloads were removed".into()));
     }
@@ -68,7 +58,7 @@ async fn deploy(stage: &Stage) -> StageResult<Vec<String>> {
             parsed.warnings.push(format!("{name}: not set, because a fork receives no secrets: {}", removed.join(", ")));
         }
     }
-    stage.post::<IgnoredAny>(START, "/v1/deploy", &parsed.request).await?;
+    stage.deps.api.deploy(stage.idempotent_caller(START), &parsed.request).await?;
     Ok(parsed.warnings)
 }
 
@@ -87,8 +77,8 @@ async fn promote(stage: &Stage) -> StageResult<Vec<String>> {
     }
     let releases = deployed.iter().map(|release| (release.workload.clone(), release.release)).collect();
     let request = PromoteRequest { from, workloads: vec![], release: None, releases, if_plan: None };
-    let path = format!("/v1/projects/{}/envs/{}:promote", stage.run.project, stage.environment()?);
-    Ok(stage.post::<PromoteWarnings>(START, &path, &request).await?.warnings)
+    let to = stage.environment()?;
+    Ok(stage.deps.api.promote(stage.idempotent_caller(START), to, &request).await?)
 }
 
 /// Returns the releases that the stage's request created or found in place. It is empty if no request was committed.
@@ -209,10 +199,10 @@ pub(super) async fn abort(stage: &Stage) -> StageResult {
         // An abort applies to the workload's newest deployment, which may be a user's by now.
         let is_newest = stage.state.workload(&row.key).is_some_and(|workload| workload.held.or(workload.deployment) == Some(row.id));
         if is_newest && row.phase.is_forward() {
-            let (action, path) = (format!("abort {}", release.workload), format!("{}:abort", workload_path(&row.key)));
-            match stage.post::<IgnoredAny>(&action, &path, &request).await {
+            let caller = stage.idempotent_caller(&format!("abort {}", release.workload));
+            match stage.deps.api.abort_deployment(caller, &row.key, &request).await.map_err(StageError::from) {
                 Err(StageError::Failed(error)) => stage.note(format!("Failed to abort the deployment of {}: {error}", row.key)).await?,
-                result => result.map(drop)?,
+                result => result?,
             }
         }
     }

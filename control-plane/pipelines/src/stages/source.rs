@@ -4,10 +4,10 @@ use std::io::Read as _;
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::{Method, StatusCode};
+use http::StatusCode;
 use optimus_common::Name;
 use optimus_common::api::pipelines::{CommitInfo, GitHostKind, GitRef, StageKind};
-use optimus_common::api::v1::{Artifact, ReadFileRequest, ReadFileResponse, UPLOAD_PART_MAX};
+use optimus_common::api::v1::{ReadFileRequest, ReadFileResponse, UPLOAD_PART_MAX};
 use optimus_common::artifact::Digest;
 use optimus_common::spec::pipeline::PipelineSpec;
 use optimus_common::spec::{SpecError, SpecErrors, read_pipeline};
@@ -18,8 +18,8 @@ use optimus_core::state::{PipelineRun, StageRecord, StageStep};
 use sha2::{Digest as _, Sha256};
 
 use super::context::{Stage, StageError, StageResult, job_environment};
-use crate::pipelines::client::CallError;
-use crate::pipelines::previews;
+use crate::api::CallError;
+use crate::previews;
 
 /// The checkpoint that holds the digest of the project file. A source bundle does not contain that file, so it is
 /// stored as an artifact of its own.
@@ -53,8 +53,8 @@ pub(super) async fn advance(stage: &Stage, git: &Git, failures: u32) -> StageRes
 /// Resolves when the stage has ended or is overdue.
 async fn interrupted(stage: &Stage) {
     let is_current = |now: Stage| now.run.aborting.is_none() && (now.run.attempt, now.position) == (stage.run.attempt, stage.position);
-    while !stage.is_overdue() && Stage::current(&stage.api, &stage.run.project, stage.run.number).is_some_and(is_current) {
-        stage.api.store().env.clock.sleep(INTERRUPT_POLL).await;
+    while !stage.is_overdue() && Stage::current(&stage.deps, &stage.run.project, stage.run.number).is_some_and(is_current) {
+        stage.deps.store.env.clock.sleep(INTERRUPT_POLL).await;
     }
 }
 
@@ -64,7 +64,7 @@ async fn fetch_and_store(stage: &Stage, git: &Git, failures: u32) -> StageResult
         let message = format!("failed to fetch {}: {error}", run.git_ref);
         if error.is_transient() && failures < FETCH_RETRIES_MAX { StageError::Transient(message) } else { StageError::Failed(message) }
     };
-    let remote = Remote::open(&*stage.api.shared.deps.secrets, &stage.state, &stage.repository).map_err(git_error)?;
+    let remote = Remote::open(&*stage.deps.secrets, &stage.state, &stage.repository).map_err(git_error)?;
     let (revision, directory) = (revision(run, settings.host), settings.directory.as_deref().unwrap_or_default());
     let checkout = Box::pin(git.fetch(&remote, &revision, directory)).await.map_err(git_error)?;
     let fetched = checkout.commit.clone();
@@ -130,11 +130,10 @@ async fn changed_paths(stage: &Stage, spec: &PipelineSpec, checkout: &Checkout) 
 
 /// Stores an artifact, and waits until a majority of the servers has it.
 async fn upload(stage: &Stage, digest: Digest, bytes: Vec<u8>) -> StageResult {
-    let (client, bytes) = (stage.client(), Bytes::from(bytes));
+    let bytes = Bytes::from(bytes);
     for offset in (0..bytes.len()).step_by(UPLOAD_PART_MAX) {
-        let path = format!("/v1/artifacts/{digest}?offset={offset}&size={}", bytes.len());
         let part = bytes.slice(offset..bytes.len().min(offset + UPLOAD_PART_MAX));
-        match client.put_bytes::<Artifact>(&path, part).await {
+        match stage.deps.api.upload_artifact_part(stage.caller(), digest, offset, bytes.len(), part).await {
             Ok(artifact) if artifact.received.0 >= bytes.len() as u64 => break,
             Ok(_) => {}
             // Another run is uploading the same files.
@@ -142,7 +141,7 @@ async fn upload(stage: &Stage, digest: Digest, bytes: Vec<u8>) -> StageResult {
             Err(error) => return Err(error.into()),
         }
     }
-    stage.api.shared.deps.artifacts.wait_until_stored(digest).await.map_err(|error| StageError::Transient(error.to_string()))
+    stage.deps.artifacts.wait_until_stored(digest).await.map_err(|error| StageError::Transient(error.to_string()))
 }
 
 async fn read_all(mut file: std::fs::File) -> StageResult<Vec<u8>> {
@@ -162,14 +161,14 @@ pub(super) async fn read_project(stage: &Stage, environment: &Name) -> StageResu
     let file: Option<Digest> = (0..stage.position).find_map(|position| run.checkpoint(position, PROJECT_FILE)?.parse().ok());
     let mut text = String::new();
     if let Some(digest) = file {
-        let (file, _) = Box::pin(stage.api.shared.deps.artifacts.obtain(digest)).await.map_err(|error| match error {
+        let (file, _) = Box::pin(stage.deps.artifacts.obtain(digest)).await.map_err(|error| match error {
             ObtainError::Unknown(_) => expired(),
             error => StageError::Transient(error.to_string()),
         })?;
         text = String::from_utf8_lossy(&read_all(file).await?).into_owned();
     }
     if run.pull_request.is_some() {
-        Box::pin(previews::prepare(&stage.api, run)).await?;
+        Box::pin(previews::prepare(&stage.deps, run)).await?;
     }
     Box::pin(parse(stage, environment, text, source)).await
 }
@@ -177,10 +176,10 @@ pub(super) async fn read_project(stage: &Stage, environment: &Name) -> StageResu
 async fn parse(stage: &Stage, environment: &Name, text: String, files: Digest) -> StageResult<ReadFileResponse> {
     let (project, has_file) = (&stage.run.project, !text.trim().is_empty());
     let result = if stage.run.pull_request.is_some() {
-        previews::read_project(&stage.api, &stage.run, text, files).await
+        previews::read_project(&stage.deps, &stage.run, text, files).await
     } else {
         let request = ReadFileRequest { source: text, project: project.clone(), environment: environment.clone(), files: Some(files) };
-        stage.client().call(Method::POST, "/v1/project-files:read", None, &request).await
+        stage.deps.api.read_project_file(stage.caller(), &request).await
     };
     result.map_err(|error| explain_parse_error(error, project, has_file))
 }

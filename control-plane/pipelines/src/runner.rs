@@ -13,8 +13,8 @@ use optimus_control_plane::store::Store;
 use optimus_core::pipelines::runs_with_expired_jobs;
 use tokio::task::{AbortHandle, JoinError, JoinSet};
 
-use super::client::LocalApi;
-use super::stages::{self, Stage};
+use crate::deps::PipelineDeps;
+use crate::stages::{self, Stage};
 
 /// Time for which state changes are collected before they are acted on.
 const COALESCE: Duration = Duration::from_millis(20);
@@ -33,7 +33,7 @@ enum Work {
 
 /// Starts a worker for each live run, and removes the jobs of old runs.
 pub(crate) struct RunTask {
-    api: LocalApi,
+    deps: PipelineDeps,
     git: Git,
     jobs: JoinSet<()>,
     /// Bounded by the limit on live runs per project.
@@ -41,15 +41,15 @@ pub(crate) struct RunTask {
 }
 
 impl RunTask {
-    pub fn new(api: LocalApi) -> Self {
-        let git = Git::new(api.shared.deps.webhooks.allows_loopback());
-        RunTask { api, git, jobs: JoinSet::new(), working: BTreeMap::new() }
+    pub fn new(deps: PipelineDeps) -> Self {
+        let git = Git::new(deps.allow_loopback);
+        RunTask { deps, git, jobs: JoinSet::new(), working: BTreeMap::new() }
     }
 
     fn ensure_started(&mut self, work: Work) {
         self.working.entry(work).or_insert_with_key(|work| match work.clone() {
-            Work::Run(project, number) => self.jobs.spawn(drive_run(self.api.clone(), self.git.clone(), project, number)),
-            Work::RemoveJobs(project) => self.jobs.spawn(remove_jobs(self.api.clone(), project)),
+            Work::Run(project, number) => self.jobs.spawn(drive_run(self.deps.clone(), self.git.clone(), project, number)),
+            Work::RemoveJobs(project) => self.jobs.spawn(remove_jobs(self.deps.clone(), project)),
         });
     }
 }
@@ -90,8 +90,8 @@ impl LeaderTask for RunTask {
 }
 
 /// Advances a run until it has ended and its interrupted work has been aborted.
-async fn drive_run(api: LocalApi, git: Git, project: Name, number: u64) {
-    let (store, clock) = (api.store(), &api.store().env.clock);
+async fn drive_run(deps: PipelineDeps, git: Git, project: Name, number: u64) {
+    let (store, clock) = (&deps.store, &deps.store.env.clock);
     // A new leader may not have applied the previous leader's last changes yet.
     if store.read_barrier().await.is_err() {
         return clock.sleep(RETRY_DELAY).await;
@@ -100,7 +100,7 @@ async fn drive_run(api: LocalApi, git: Git, project: Name, number: u64) {
     let mut failures = 0;
     loop {
         applied.mark_unchanged();
-        let Some(stage) = Stage::current(&api, &project, number) else { return };
+        let Some(stage) = Stage::current(&deps, &project, number) else { return };
         let result = Box::pin(stages::step(&stage, &git, failures)).await;
         drop(stage);
         if let Err(error) = result {
@@ -117,9 +117,9 @@ async fn drive_run(api: LocalApi, git: Git, project: Name, number: u64) {
     }
 }
 
-async fn remove_jobs(api: LocalApi, project: Name) {
-    if let Err(error) = Box::pin(stages::remove_expired_jobs(&api, &project)).await {
+async fn remove_jobs(deps: PipelineDeps, project: Name) {
+    if let Err(error) = Box::pin(stages::remove_expired_jobs(&deps, &project)).await {
         tracing::warn!(%project, %error, "failed to remove the jobs of old pipeline runs; retrying");
-        api.store().env.clock.sleep(RETRY_DELAY_MAX).await;
+        deps.store.env.clock.sleep(RETRY_DELAY_MAX).await;
     }
 }

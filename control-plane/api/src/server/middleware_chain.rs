@@ -1,4 +1,4 @@
-//! The pipeline that every request passes: request id, in-flight limit, host check, panic recovery, logging, metrics and
+//! The middleware that every request passes: request id, in-flight limit, host check, panic recovery, logging, metrics and
 //! security headers.
 
 use std::net::{IpAddr, Ipv4Addr};
