@@ -33,7 +33,8 @@ fn contract_lines(document: &Value) -> BTreeSet<String> {
                 }
             }
             for (status, response) in operation["responses"].as_object().unwrap_or(&empty) {
-                for (kind, content) in response["content"].as_object().unwrap_or(&empty) {
+                let shared = response["$ref"].as_str().and_then(|reference| document.pointer(reference.trim_start_matches('#')));
+                for (kind, content) in shared.unwrap_or(response)["content"].as_object().unwrap_or(&empty) {
                     if status.starts_with('2') {
                         lines.insert(format!("{name} answers {status} {kind} {}", type_name(&content["schema"])));
                     }

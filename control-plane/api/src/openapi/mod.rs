@@ -3,6 +3,7 @@
 #[cfg(test)]
 mod contract;
 
+use std::collections::btree_map::Entry;
 use std::sync::OnceLock;
 
 use bytes::Bytes;
@@ -45,7 +46,7 @@ pub fn document(version: u8) -> OpenApi {
         (route.schemas)(&mut schemas);
         components.schemas.extend(schemas.drain(..));
         let Some(path) = route.path_in(version) else { continue };
-        paths.add_path_operation(path, vec![http_method(route)], complete_operation(route, version));
+        paths.add_path_operation(path, vec![http_method(route)], complete_operation(route, version, &mut components));
     }
     components.schemas.insert(Problem::name().into_owned(), Problem::schema());
     components.schemas.insert(FieldError::name().into_owned(), FieldError::schema());
@@ -128,8 +129,9 @@ fn http_method(route: &Route) -> HttpMethod {
     }
 }
 
-/// Adds the parameters, responses and headers common to all operations, so that no handler can omit them.
-fn complete_operation(route: &Route, version: u8) -> Operation {
+/// Adds the parameters, responses and headers common to all operations, so that no handler can omit them. The common
+/// responses are defined once, in `components`.
+fn complete_operation(route: &Route, version: u8, components: &mut Components) -> Operation {
     let mut operation = route.operation.clone();
     operation.extensions = Some(ExtensionsBuilder::new().add("x-permission", route.permission.as_str()).build());
     operation.security = Some(match route.permission {
@@ -182,18 +184,25 @@ fn complete_operation(route: &Route, version: u8) -> Operation {
     if route.successor().is_some() {
         operation.deprecated = Some(utoipa::openapi::Deprecated::True);
     }
-    for (status, response) in error_responses(route, version) {
-        operation.responses.responses.entry(status.to_owned()).or_insert(RefOr::T(response));
-    }
     for response in operation.responses.responses.values_mut() {
         if let RefOr::T(response) = response {
-            let id = HeaderBuilder::new()
-                .schema(Some(ObjectBuilder::new().schema_type(Type::String)))
-                .description(Some("The request ID, which also appears in the server's log."));
-            response.headers.insert("X-Request-Id".into(), RefOr::T(id.build()));
+            add_request_id(response);
+        }
+    }
+    for (status, name, description) in shared_responses(route, version) {
+        if let Entry::Vacant(entry) = operation.responses.responses.entry(status.to_owned()) {
+            entry.insert(RefOr::Ref(Ref::from_response_name(name)));
+            components.responses.entry(name.to_owned()).or_insert_with(|| RefOr::T(shared_response(status, description)));
         }
     }
     operation
+}
+
+fn add_request_id(response: &mut Response) {
+    let id = HeaderBuilder::new()
+        .schema(Some(ObjectBuilder::new().schema_type(Type::String)))
+        .description(Some("The request ID, which also appears in the server's log."));
+    response.headers.insert("X-Request-Id".into(), RefOr::T(id.build()));
 }
 
 /// Parameters that every list accepts.
@@ -239,48 +248,51 @@ fn path_parameters(path: &str) -> Vec<&str> {
     split_verb(path).0.split('/').filter_map(|segment| segment.strip_prefix('{')?.strip_suffix('}')).collect()
 }
 
-fn error_responses(route: &Route, version: u8) -> Vec<(&'static str, Response)> {
+/// Returns the status, component name and description of each shared response that a route can return.
+fn shared_responses(route: &Route, version: u8) -> Vec<(&'static str, &'static str, &'static str)> {
     let mut errors = vec![
-        ("400", "The request is malformed."),
-        ("403", "The host or origin is not allowed, or the credential lacks permission."),
-        ("405", "The method is not allowed; `Allow` lists the supported methods."),
-        ("500", "Internal server error."),
-        ("503", "There is no leader, or the server is overloaded; `Retry-After` indicates when to retry."),
-        ("504", "The request timed out. A write may have taken effect."),
+        ("400", "BadRequest", "The request is malformed."),
+        ("403", "Forbidden", "The host or origin is not allowed, or the credential lacks permission."),
+        ("405", "MethodNotAllowed", "The method is not allowed; `Allow` lists the supported methods."),
+        ("500", "InternalServerError", "Internal server error."),
+        ("503", "ServiceUnavailable", "There is no leader, or the server is overloaded; `Retry-After` indicates when to retry."),
+        ("504", "GatewayTimeout", "The request timed out. A write may have taken effect."),
     ];
-    errors.push(("429", "Too many requests or failed authentication attempts; `Retry-After` indicates when to retry."));
+    errors.push(("429", "TooManyRequests", "Too many requests or failed authentication attempts; `Retry-After` indicates when to retry."));
     if route.permission != Permission::Public
         || route.path == git_hooks::PATH
         || ["/v1/sessions", "/v1/tokens", join_secret::PATH, "/v1/identity-providers/{provider}:begin", "/.well-known/openid-configuration"]
             .contains(&route.path)
     {
-        errors.push(("401", "The credential is missing or invalid."));
-        errors.push(("404", "The object was not found."));
+        errors.push(("401", "Unauthorized", "The credential is missing or invalid."));
+        errors.push(("404", "NotFound", "The object was not found."));
     }
     if route.method == http::Method::GET && route.permission != Permission::Public {
-        errors.push(("304", ""));
+        errors.push(("304", "NotModified", "Not modified: the ETag matches `If-None-Match`."));
     }
     if route.path == "/v1/events" {
-        errors.push(("410", "Events after `since` are no longer retained."));
+        errors.push(("410", "Gone", "Events after `since` are no longer retained."));
     }
     if route.method != http::Method::GET {
-        errors.push(("409", "The request conflicts with the current state."));
-        errors.push(("412", "The object does not match `If-Match`."));
+        errors.push(("409", "Conflict", "The request conflicts with the current state."));
+        errors.push(("412", "PreconditionFailed", "The object does not match `If-Match`."));
         if version >= 2 && modifies_existing(route) {
-            errors.push(("428", "An `If-Match` or `If-None-Match` header is required."));
+            errors.push(("428", "PreconditionRequired", "An `If-Match` or `If-None-Match` header is required."));
         }
-        errors.push(("413", "The body is too large."));
-        errors.push(("415", "The body is not JSON."));
-        errors.push(("422", "The body failed validation, or the Idempotency-Key was used for another request."));
+        errors.push(("413", "ContentTooLarge", "The body is too large."));
+        errors.push(("415", "UnsupportedMediaType", "The body is not JSON."));
+        errors.push(("422", "UnprocessableContent", "The body failed validation, or the Idempotency-Key was used for another request."));
     }
     errors
-        .into_iter()
-        .map(|(status, description)| (status, if description.is_empty() { not_modified_response() } else { problem_response(description) }))
-        .collect()
 }
 
-fn not_modified_response() -> Response {
-    ResponseBuilder::new().description("Not modified: the ETag matches `If-None-Match`.").build()
+fn shared_response(status: &str, description: &str) -> Response {
+    let mut response = match status {
+        "304" => ResponseBuilder::new().description(description).build(),
+        _ => problem_response(description),
+    };
+    add_request_id(&mut response);
+    response
 }
 
 fn problem_response(text: &str) -> Response {
@@ -352,7 +364,19 @@ mod tests {
                 _ => {}
             }
         }
-        let document: serde_json::Value = serde_json::from_slice(&document_json(1)).unwrap();
-        walk(&document, &document);
+        for version in 1..=LATEST_VERSION {
+            let document: serde_json::Value = serde_json::from_slice(&document_json(version)).unwrap();
+            walk(&document, &document);
+        }
+    }
+
+    #[test]
+    fn error_responses_are_shared() {
+        let document: Value = serde_json::from_slice(&document_json(1)).unwrap();
+        assert_eq!(document["paths"]["/v1/deploy"]["post"]["responses"]["500"]["$ref"], "#/components/responses/InternalServerError");
+        let shared = &document["components"]["responses"];
+        assert_eq!(shared["InternalServerError"]["content"][PROBLEM_JSON]["schema"]["$ref"], "#/components/schemas/Problem");
+        assert!(shared["NotModified"]["content"].is_null());
+        assert!(shared.as_object().unwrap().values().all(|response| response["headers"]["X-Request-Id"].is_object()));
     }
 }
