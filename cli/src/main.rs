@@ -1,17 +1,22 @@
 //! The `optimus` binary: server, agent, dev mode and all client commands.
 //!
 //! This crate parses the command line, calls the API and prints the response. It makes no decisions about workloads;
-//! the server and agent live in their own crates.
+//! the server and agent live in their own crates, which only the default `host` feature links.
 
 #![allow(clippy::result_large_err, reason = "a command fails at most once, so the size of its error does not matter")]
 
+#[cfg(feature = "host")]
 mod bootstrap;
 mod client;
 mod commands;
+#[cfg(feature = "host")]
 mod daemon;
 mod dirs;
 mod flags;
+#[cfg(feature = "host")]
+mod host;
 mod project;
+#[cfg(feature = "host")]
 #[cfg(test)]
 mod reference;
 mod ui;
@@ -20,23 +25,25 @@ use std::process::ExitCode;
 
 use rustix::process::{Resource, Rlimit, setrlimit};
 
-use commands::args::{Cli, Command};
-use commands::config_file;
+use commands::args::Command;
 use commands::rollout::RolloutAction;
 use flags::GlobalArgs;
 use ui::error::{Exit, Failure};
-use ui::output::{ColorChoice, Terminal};
+use ui::output::Terminal;
 
 fn main() -> ExitCode {
     // Disable core dumps: this process handles keys and secrets. Lowering a limit always succeeds.
     let none = Rlimit { current: Some(0), maximum: Some(0) };
     let lowered = setrlimit(Resource::Core, none);
     debug_assert!(lowered.is_ok(), "lowering a limit needs no privilege");
-    let mut words = std::env::args_os().collect();
-    let settings = match config_file::apply(&mut words) {
+    let words: Vec<_> = std::env::args_os().collect();
+    #[cfg(feature = "host")]
+    let mut words = words;
+    #[cfg(feature = "host")]
+    let settings = match commands::config_file::apply(&mut words) {
         Ok(settings) => settings,
         Err(failure) => {
-            failure.print(&Terminal::detect(ColorChoice::Auto, false));
+            failure.print(&Terminal::detect(ui::output::ColorChoice::Auto, false));
             return ExitCode::from(failure.status());
         }
     };
@@ -49,7 +56,11 @@ fn main() -> ExitCode {
     if !cli.global.quiet {
         ui::wait::enable_notices(terminal);
     }
-    let exit = match run(cli, terminal).map_err(|failure| config_file::add_origins(failure, &settings)) {
+    #[cfg(feature = "host")]
+    let result = host::run(cli.global, cli.verb, terminal).map_err(|failure| commands::config_file::add_origins(failure, &settings));
+    #[cfg(not(feature = "host"))]
+    let result = run_client(cli.global, cli.verb, terminal);
+    let exit = match result {
         Ok(()) => Exit::Ok as u8,
         Err(failure) => {
             failure.print(&terminal);
@@ -59,17 +70,9 @@ fn main() -> ExitCode {
     ExitCode::from(exit)
 }
 
-fn run(cli: Cli, terminal: Terminal) -> Result<(), Failure> {
-    let Cli { global, verb: command } = cli;
+/// Dispatches the commands that every build has.
+fn run_client(global: GlobalArgs, command: Command, terminal: Terminal) -> Result<(), Failure> {
     match command {
-        Command::Dev(args) => block_on_daemon(daemon::dev(args.config(terminal)?)),
-        Command::Server(args) => block_on_daemon(daemon::server(args.config()?)),
-        Command::Cluster(args) => match commands::cluster::server_to_join(args) {
-            Ok(server) => block_on_daemon(daemon::server(server.config()?)),
-            Err(args) => block_on(commands::cluster::run(args, &global, terminal)),
-        },
-        Command::Agent(args) => block_on_daemon(daemon::agent(args.config()?)),
-        Command::Proxy(args) => block_on_daemon(daemon::proxy(args)),
         Command::Init(args) => commands::init::run(&args, &terminal),
         Command::Import(args) => commands::import::run(&args, &terminal),
         Command::Validate(args) => commands::validate::run(&args, &terminal),
@@ -79,20 +82,12 @@ fn run(cli: Cli, terminal: Terminal) -> Result<(), Failure> {
         Command::Serve(args) => block_on(commands::serve::run(args, terminal)),
         Command::Context(args) => commands::context::run(&args, &terminal),
         Command::Help(args) => commands::help::run(&args, &terminal),
-        Command::Wal(args) => commands::wal::run(&args),
-        Command::BackupWorker { thaw: Some(switches), .. } => Ok(optimus_backup_engine::worker::thaw(&switches)?),
-        Command::BackupWorker { keep: Some(directory), .. } => Ok(optimus_backup_engine::worker::serve_repository(&directory)?),
-        Command::BackupWorker { follow: true, .. } => Ok(optimus_backup_engine::worker::follow()?),
-        Command::BackupWorker { thaw: None, keep: None, follow: false } => match optimus_backup_engine::worker::run() {
-            true => Ok(()),
-            false => Err(Failure::quiet(Exit::Failed)), // the worker already reported the error to the agent
-        },
-        command => block_on(run_client_command(global, command, terminal)),
+        command => block_on(run_async(global, command, terminal)),
     }
 }
 
 /// Dispatches the commands that may call a server.
-async fn run_client_command(global: GlobalArgs, command: Command, terminal: Terminal) -> Result<(), Failure> {
+async fn run_async(global: GlobalArgs, command: Command, terminal: Terminal) -> Result<(), Failure> {
     match command {
         Command::Deploy(args) => commands::deploy::run(&args, &global, terminal).await,
         Command::Plan(args) => commands::plan::run(&args, &global, terminal).await,
@@ -152,27 +147,28 @@ async fn run_client_command(global: GlobalArgs, command: Command, terminal: Term
         Command::Api(args) => commands::api::run(&args, &global, terminal).await,
         Command::Console(args) => commands::console::run(&args, &global, terminal).await,
         Command::Version(args) => commands::version::run(&args, &global, terminal).await,
-        Command::Setup(args) => commands::setup::run(&args, terminal).await,
-        Command::Doctor(args) => commands::doctor::run(&args, &global, terminal).await,
-        Command::Healthcheck(args) => commands::healthcheck::run(&args).await,
-        Command::Teardown(args) => commands::teardown::run(&args, terminal).await,
+        Command::Cluster(args) => commands::cluster::run(args, &global, terminal).await,
+        // With the `host` feature, `host::run` has handled these commands.
         Command::Dev(_)
         | Command::Server(_)
-        | Command::Cluster(_)
         | Command::Agent(_)
         | Command::Proxy(_)
-        | Command::Init(_)
+        | Command::Setup(_)
+        | Command::Doctor(_)
+        | Command::Healthcheck(_)
+        | Command::Teardown(_)
+        | Command::BackupWorker { .. }
+        | Command::Wal(_) => Err(Failure::client_only()),
+        Command::Init(_)
         | Command::Import(_)
         | Command::Validate(_)
         | Command::Completion(_)
         | Command::Manpages(_)
-        | Command::BackupWorker { .. }
-        | Command::Wal(_)
         | Command::PickJar(_)
         | Command::Serve(_)
         | Command::Context(_)
         | Command::Help(_) => {
-            unreachable!("run() handles the commands that need no server")
+            unreachable!("run_client() handles the commands that need no server")
         }
     }
 }
@@ -181,11 +177,4 @@ async fn run_client_command(global: GlobalArgs, command: Command, terminal: Term
 fn block_on<T>(work: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     runtime.map_err(|error| Failure::from(anyhow::Error::from(error)).context("cannot start"))?.block_on(work)
-}
-
-/// Runs the server or agent on a multi-threaded runtime.
-fn block_on_daemon(work: impl Future<Output = anyhow::Result<()>>) -> Result<(), Failure> {
-    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
-    let runtime = runtime.map_err(|error| Failure::from(anyhow::Error::from(error)).context("cannot start"))?;
-    Ok(runtime.block_on(work)?)
 }

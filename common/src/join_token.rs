@@ -16,6 +16,8 @@ use crate::time::Timestamp;
 
 /// The prefix of every join token. Secret scanners look for it.
 pub const PREFIX: &str = "opt_join_";
+/// The stored expiry of a reusable token, 9999-01-01. Every release can store and format this date.
+pub const NEVER: Timestamp = Timestamp(253_370_764_800_000);
 /// Maximum length of an encoded token.
 pub const TEXT_MAX: usize = 4096;
 /// Maximum number of server addresses in a token.

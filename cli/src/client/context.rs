@@ -19,10 +19,9 @@ use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 
-use optimus_api::SOCKET_FILE;
 use optimus_common::reason::code;
+use optimus_common::server::{SOCKET_FILE, TOKEN_FILE};
 use optimus_common::{Name, Timestamp, UserName};
-use optimus_control_plane::identity::admin_token::TOKEN_FILE;
 use serde::{Deserialize, Serialize};
 
 use crate::dirs::{absolute_env, data_dir, system_data_dir};
@@ -119,6 +118,7 @@ pub enum ContextError {
 ///
 /// # Errors
 /// Fails if the name is invalid, or the directory or file cannot be written.
+#[cfg(feature = "host")]
 pub fn write_context(name: &str, context: &Context) -> Result<PathBuf, ContextError> {
     let store = ContextStore::open()?;
     let path = store.write(name, context)?;
@@ -137,6 +137,7 @@ pub fn set_current(name: &str) -> Result<(), ContextError> {
 }
 
 /// Returns the name of the current context, if any.
+#[cfg(feature = "host")]
 pub fn current() -> Option<String> {
     ContextStore::open().ok()?.current().ok()?
 }

@@ -3,7 +3,6 @@
 use std::io::{Read, Write};
 
 use CliEquivalent::{ApiOnly, Command};
-use optimus_api::openapi;
 use reqwest::Method;
 use serde_json::Value;
 
@@ -22,7 +21,7 @@ pub const EXAMPLES: &str = "Examples:
   optimus api PUT /v2/pools/gpu @pool.json -H 'If-Match: *'";
 
 /// Maximum size of a request body.
-const BODY_MAX: u64 = optimus_api::BODY_MAX as u64;
+const BODY_MAX: u64 = optimus_common::server::REQUEST_BODY_MAX as u64;
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
@@ -319,7 +318,11 @@ struct Operation {
 }
 
 fn operations() -> Vec<Operation> {
-    let document: Value = serde_json::from_slice(&openapi::cached_document(1)).expect("the document is JSON");
+    #[cfg(feature = "host")]
+    let json = &optimus_api::openapi::cached_document(1);
+    #[cfg(not(feature = "host"))]
+    let json = include_bytes!("../../../docs/reference/openapi-v1.json");
+    let document: Value = serde_json::from_slice(json).expect("the document is JSON");
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
     let paths = document["paths"].as_object().into_iter().flatten();
     let all = paths

@@ -120,6 +120,7 @@ fn read_plan(path: &Path) -> Result<DeployRequest, Failure> {
 ///
 /// # Errors
 /// Returns the first failure. The remaining paths are not deployed.
+#[cfg(feature = "host")]
 pub async fn deploy_paths(session: &Session, paths: &[PathBuf], limit: Option<Duration>) -> Result<(), Failure> {
     for path in paths {
         let (mut request, sources) = build_request(path, &ScopeArgs::default(), Some(session), &session.terminal).await?;

@@ -1,8 +1,6 @@
 //! CLI commands. Each has a module with its flags, examples and `run` function, and a variant in [`args::Command`].
 
 pub mod access;
-mod address;
-pub mod agent;
 pub mod alerts;
 mod aliases;
 pub mod api;
@@ -13,17 +11,14 @@ pub mod builds;
 pub mod cluster;
 pub mod completion;
 pub mod config;
-pub mod config_file;
 pub mod console;
 pub mod context;
 pub mod council;
 pub mod cp;
 pub mod deploy;
 pub mod deployments;
-pub mod dev;
 pub mod device_login;
 pub mod diagnose;
-pub mod doctor;
 pub mod domains;
 pub mod env;
 pub mod events;
@@ -31,7 +26,6 @@ pub mod exec;
 pub mod explain;
 pub mod federated_login;
 pub mod forward;
-pub mod healthcheck;
 pub mod help;
 pub mod import;
 pub mod init;
@@ -52,7 +46,6 @@ pub mod pool;
 pub mod projects;
 pub mod promote;
 pub mod providers;
-pub mod proxy;
 mod prune;
 pub mod ps;
 pub mod quota;
@@ -68,18 +61,46 @@ pub mod scale;
 pub mod secret;
 mod secret_import;
 pub mod serve;
-pub mod server;
-pub mod setup;
 pub mod signal;
 pub mod status;
 pub mod stop;
 pub mod support_bundle;
-pub mod teardown;
-mod token_file;
 pub mod top;
 pub mod validate;
 pub mod version;
 pub mod volume;
 mod volume_move;
-pub mod wal;
 pub mod webhooks;
+
+#[cfg(feature = "host")]
+mod address;
+#[cfg(feature = "host")]
+pub mod agent;
+#[cfg(feature = "host")]
+pub mod config_file;
+#[cfg(feature = "host")]
+pub mod dev;
+#[cfg(feature = "host")]
+pub mod doctor;
+#[cfg(feature = "host")]
+pub mod healthcheck;
+#[cfg(feature = "host")]
+pub mod proxy;
+#[cfg(feature = "host")]
+pub mod server;
+#[cfg(feature = "host")]
+pub mod setup;
+#[cfg(feature = "host")]
+pub mod teardown;
+#[cfg(feature = "host")]
+mod token_file;
+#[cfg(feature = "host")]
+pub mod wal;
+
+#[cfg(not(feature = "host"))]
+mod unavailable;
+#[cfg(not(feature = "host"))]
+use self::{
+    unavailable as agent, unavailable as dev, unavailable as doctor, unavailable as healthcheck, unavailable as proxy,
+    unavailable as server, unavailable as setup, unavailable as teardown, unavailable as wal,
+};

@@ -13,7 +13,7 @@ use optimus_control_plane::recovery::{CryptError, EncryptionKey, RecoveryOptions
 use optimus_server::HttpOptions;
 
 use crate::commands::address::{parse_host, parse_host_port, parse_server};
-use crate::commands::cluster::keys::RootKeyArgs;
+use crate::commands::cluster::recovery::keys::RootKeyArgs;
 use crate::commands::config_file::CONFIG_ARG;
 use crate::commands::token_file;
 use crate::dirs::data_dir;

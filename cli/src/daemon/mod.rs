@@ -2,6 +2,7 @@
 //! asked to stop.
 
 mod dev;
+mod parent_dir;
 mod proxy;
 mod service;
 
@@ -58,7 +59,7 @@ pub async fn server(config: ServerConfig) -> anyhow::Result<()> {
     let mut signals = StopSignals::listen()?;
     let (data_dir, agent_listen, bootstrap) = (config.data_dir.clone(), config.agent_listen, config.bootstrap);
     let socket = std::path::absolute(data_dir.join(SOCKET_FILE)).context("failed to find the data directory")?;
-    dirs::create_parent(&data_dir)?;
+    parent_dir::create_parent(&data_dir)?;
     let advertised = config.advertise.as_ref().and_then(|address| address.parse::<SocketAddr>().ok());
     if let Some(advertised) = advertised.filter(|address| agent_listen.ip().is_loopback() && !address.ip().is_loopback()) {
         tracing::warn!("this server advertises {advertised} but listens only on {agent_listen}; set --agent-listen, or forward the port");
@@ -195,7 +196,7 @@ async fn stop_replicas(agent: Agent) {
 /// Creates the agent's data directory, which workloads running as other users must traverse, and its private identity
 /// directory.
 fn create_agent_dirs(dir: &Path) -> anyhow::Result<()> {
-    dirs::create_parent(dir)?;
+    parent_dir::create_parent(dir)?;
     let created = std::fs::DirBuilder::new().recursive(true).mode(0o711).create(dir);
     created
         .and_then(|()| optimus_host::files::create_private_dir(&dir.join("identity")))

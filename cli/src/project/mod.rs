@@ -4,6 +4,7 @@ pub mod compose;
 mod identity;
 pub mod remote_source;
 mod scope;
+#[cfg(feature = "host")]
 pub mod uploaded;
 
 pub use scope::Scope;

@@ -80,6 +80,12 @@ impl Failure {
         Failure::new(Exit::Usage, headline)
     }
 
+    /// Creates the failure of a command that needs the `host` feature.
+    pub fn client_only() -> Self {
+        Failure::usage("this command is not available in a client-only build of optimus")
+            .hint("run it on a host of the cluster, or build optimus with its default features")
+    }
+
     /// Exits with `exit` and prints nothing, because the outcome was already reported or the output is closed.
     pub fn quiet(exit: Exit) -> Self {
         Failure::new(exit, "")

@@ -6,6 +6,7 @@ use http::header::CONTENT_TYPE;
 use http_body_util::{BodyExt, LengthLimitError, Limited};
 use optimus_common::api::aliases::released_request_field;
 use optimus_common::reason::code;
+pub use optimus_common::server::REQUEST_BODY_MAX as BODY_MAX;
 use optimus_common::spec::FieldError;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -17,8 +18,6 @@ use crate::problem::ApiError;
 /// Content type of a JSON merge patch (RFC 7396).
 pub const MERGE_PATCH: &str = "application/merge-patch+json";
 
-/// Maximum size of a request body.
-pub const BODY_MAX: usize = 1024 * 1024;
 /// Maximum nesting depth of a request body.
 pub const DEPTH_MAX: usize = 64;
 const UNKNOWN_FIELD_MESSAGE: &str = "not a known field";

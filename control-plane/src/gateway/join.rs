@@ -10,6 +10,7 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use optimus_common::api::v1::JoinTokenResponse;
+pub use optimus_common::join_token::NEVER;
 use optimus_common::join_token::{JoinToken, Role, is_host_port};
 use optimus_common::protocol::{Blob, JoinRequest, JoinResponse, Message, PROTOCOL, PeerRejection, ServerJoinRequest, ServerJoinResponse};
 use optimus_common::reason::{Code, code};
@@ -33,8 +34,6 @@ pub const TTL_MAX: Span = Span(30 * 24 * 3_600_000);
 pub const USES_MAX: u32 = 10_000;
 /// The lifetime and number of uses that request a reusable token, which is valid until it is revoked.
 pub const REUSABLE: (Span, u32) = (Span(u64::MAX), u32::MAX);
-/// The stored expiry of a reusable token, 9999-01-01. Every release can store and format this date.
-pub const NEVER: Timestamp = Timestamp(253_370_764_800_000);
 const SECRET_BYTES: usize = 32;
 /// Maximum size of a join request.
 const REQUEST_MAX: usize = 16 << 10;

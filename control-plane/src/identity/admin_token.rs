@@ -11,12 +11,11 @@ use std::path::{Path, PathBuf};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use optimus_common::env::Entropy;
+pub use optimus_common::server::TOKEN_FILE;
 use sha2::{Digest, Sha256};
 use subtle::ConstantTimeEq;
 use zeroize::Zeroizing;
 
-/// File name of the admin token in a server's data directory.
-pub const TOKEN_FILE: &str = "admin.token";
 const PREFIX: &str = "optimus_admin_";
 const SECRET_BYTES: usize = 32;
 /// Read limit, larger than any valid token file.

@@ -6,6 +6,8 @@ mod format;
 mod get;
 mod keys;
 mod list;
+#[cfg(feature = "host")]
+mod recovery_key;
 mod restore;
 mod rm;
 mod usage;
@@ -21,7 +23,7 @@ use optimus_common::{Name, WorkloadKey};
 use self::args::{BackupCommand, KeysCommand, RestoreArgs};
 use self::cancel::cancel;
 use self::get::download;
-use self::keys::{create_key, rotate_key, show_recovery_key, verify_key};
+use self::keys::{rotate_key, show_recovery_key};
 use self::list::{list, list_files, list_recovery_points};
 use self::restore::restore;
 use self::rm::remove;
@@ -106,9 +108,15 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
             show_usage(&session, &key).await
         }
         Some(BackupCommand::Keys { what: None }) => show_recovery_key(&session).await,
-        Some(BackupCommand::Keys { what: Some(KeysCommand::Create { yes }) }) => create_key(&session, *yes).await,
+        #[cfg(feature = "host")]
+        Some(BackupCommand::Keys { what: Some(KeysCommand::Create { yes }) }) => recovery_key::create_key(&session, *yes).await,
         Some(BackupCommand::Keys { what: Some(KeysCommand::Rotate { environment, yes }) }) => rotate_key(&session, environment, *yes).await,
-        Some(BackupCommand::VerifyRecoveryKey) => verify_key(&session).await,
+        #[cfg(feature = "host")]
+        Some(BackupCommand::VerifyRecoveryKey) => recovery_key::verify_key(&session).await,
+        #[cfg(not(feature = "host"))]
+        Some(BackupCommand::Keys { what: Some(KeysCommand::Create { .. }) } | BackupCommand::VerifyRecoveryKey) => {
+            Err(Failure::client_only())
+        }
     }
 }
 

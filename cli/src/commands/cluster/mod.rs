@@ -1,24 +1,22 @@
 //! `optimus cluster`: control plane membership, snapshots and disaster recovery.
 
-mod archive;
-pub(crate) mod keys;
-mod recover;
-mod restore;
-mod root_key;
+#[cfg(feature = "host")]
+pub(crate) mod recovery;
 mod rotate_ca;
-mod server_dir;
 mod servers;
-mod snapshot;
 
 use optimus_common::Span;
 use optimus_common::api::v1::JoinTokenRequest;
 use optimus_common::join_token::Role;
-use optimus_host::telemetry::ErrorChain;
 
+#[cfg(feature = "host")]
+use self::recovery::{archive, recover, restore, root_key, snapshot};
+#[cfg(not(feature = "host"))]
+use super::{unavailable as archive, unavailable as recover, unavailable as restore, unavailable as root_key, unavailable as snapshot};
 use crate::client::Session;
 use crate::commands::nodes::join_tokens;
 use crate::flags::{GlobalArgs, ScopeArgs};
-use crate::ui::error::{Exit, Failure};
+use crate::ui::error::Failure;
 use crate::ui::output::Terminal;
 
 pub const EXAMPLES: &str = "Examples:
@@ -111,6 +109,7 @@ enum ClusterCommand {
 
 /// Returns the server arguments for `cluster join`, which runs a server. Returns `args` unchanged for any other
 /// subcommand.
+#[cfg(feature = "host")]
 pub fn server_to_join(args: Args) -> Result<super::server::Args, Args> {
     match args.what {
         Some(ClusterCommand::Join { token, server }) => Ok(server.with_join_token(token)),
@@ -126,27 +125,13 @@ pub async fn run(args: Args, global: &GlobalArgs, terminal: Terminal) -> Result<
         Some(ClusterCommand::JoinToken { ttl, uses }) => {
             join_tokens::create(&session()?, JoinTokenRequest { ttl, uses, role: Role::Server }, false).await
         }
-        Some(ClusterCommand::Join { .. }) => Err(Failure::usage("`cluster join` starts a server")),
         Some(ClusterCommand::Leave { server, yes }) => servers::leave(&session()?, server, yes).await,
         Some(ClusterCommand::TransferLeader { to }) => servers::transfer_leader(&session()?, to).await,
         Some(ClusterCommand::RotateCa(args)) => rotate_ca::run(&session()?, args).await,
-        Some(ClusterCommand::Snapshot(args)) => snapshot::run(args, global, terminal).await,
-        Some(ClusterCommand::Restore(args)) => restore::run(args, terminal),
         Some(ClusterCommand::Resume { yes }) => servers::resume(&session()?, yes).await,
-        Some(ClusterCommand::Recover(args)) => recover::run(args, terminal).await,
-        Some(ClusterCommand::Archive(args)) => archive::run(&args, terminal),
-        Some(ClusterCommand::RootKey(args)) => root_key::run(args, session, terminal).await,
+        #[cfg(feature = "host")]
+        Some(command) => recovery::run(command, global, terminal).await,
+        #[cfg(not(feature = "host"))]
+        Some(_) => Err(Failure::client_only()),
     }
-}
-
-/// Converts an error and its chain of causes to a [`Failure`].
-fn failure_from_error(headline: &str, error: &(dyn std::error::Error + 'static)) -> Failure {
-    let mut failure = Failure::new(Exit::Failed, headline).because(error.to_string());
-    let mut cause = error.source();
-    while let Some(error) = cause {
-        failure = failure.because(error.to_string());
-        cause = error.source();
-    }
-    tracing::debug!(error = %ErrorChain(error), "{headline}");
-    failure
 }

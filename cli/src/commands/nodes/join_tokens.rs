@@ -3,7 +3,7 @@
 use optimus_common::TokenId;
 use optimus_common::api::v1::{ActiveJoinToken, JoinTokenRequest, JoinTokenResponse, Page, RemoveResponse};
 use optimus_common::join_token::JoinToken;
-use optimus_control_plane::gateway::join::NEVER;
+use optimus_common::join_token::NEVER;
 
 use crate::client::Session;
 use crate::client::short_id::IdArg;

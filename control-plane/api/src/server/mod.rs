@@ -26,6 +26,7 @@ use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use optimus_common::Cidr;
 use optimus_common::cidr::client_prefix;
+pub use optimus_common::server::SOCKET_FILE;
 use optimus_control_plane::cluster::rate_limit_sync;
 use optimus_control_plane::leader::driver::{self, LeaderTask};
 use optimus_host::spawn::restart_on_panic;
@@ -63,8 +64,6 @@ const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 /// Maximum number of connections on the root socket. They are counted separately, so that root can connect when all
 /// others are taken.
 const ROOT_CONNECTIONS_MAX: usize = 64;
-/// File name of the root user's Unix socket in the server's data directory.
-pub const SOCKET_FILE: &str = "admin.sock";
 
 /// Listeners, TLS settings and limits of the API server.
 pub struct ApiConfig {
