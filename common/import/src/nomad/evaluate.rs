@@ -1,6 +1,7 @@
 //! Evaluates HCL2 variables, locals and expressions. Nomad's runtime variables remain as `${NAME}`.
 
 use std::collections::BTreeMap;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 
 use hcl::eval::{Context, Evaluate, FuncArgs, FuncDef, ParamType};
@@ -96,7 +97,11 @@ impl Evaluator<'_> {
     }
 
     fn expression(&self, expression: &Expression) -> Result<Value, String> {
-        let cause = match expression.evaluate(&self.context) {
+        // The HCL library does not check its arithmetic, and panics on an expression such as `1 % 0`.
+        let Ok(evaluated) = catch_unwind(AssertUnwindSafe(|| expression.evaluate(&self.context))) else {
+            return Err("it divides by zero or overflows".into());
+        };
+        let cause = match evaluated {
             Ok(value) if !matches!(expression, Expression::Object(_) | Expression::Array(_)) => return Ok(json!(value)),
             Ok(_) => String::new(),
             Err(error) => error.kind().to_string(),

@@ -158,3 +158,10 @@ fn template_source_outside_of_the_directory_is_not_read() {
     assert_eq!(read("./inside").as_deref(), Ok("text"));
     assert!(read("../outside").is_err() && read(dir.path().join("outside").to_str().unwrap()).is_err());
 }
+
+#[test]
+fn division_by_zero_is_reported() {
+    let (fields, warnings) = container("", "env {\nA = 1 % 0\nB = 7 % 4\n}", "");
+    assert_eq!(fields["env"], json!({ "B": "3" }));
+    assert!(warnings.contains("env.A: skipped") && warnings.contains("divides by zero"), "{warnings}");
+}
