@@ -7,6 +7,8 @@ use std::collections::BTreeMap;
 use serde_json::{Map, Value, json};
 use serde_saphyr::granit_parser::{Event, Parser, ScalarStyle};
 
+use crate::model::depth_of;
+
 /// The key under which a mapping lists its keys that replace, instead of extend, those of earlier files.
 pub(super) const REPLACED_KEYS: &str = "\0replaced";
 /// Maximum size of a file's data after aliases are expanded.
@@ -33,11 +35,6 @@ pub(super) fn parse(text: &str) -> Result<Vec<Value>, String> {
         documents.push(document);
     }
     Ok(documents)
-}
-
-fn depth_of(value: &Value) -> usize {
-    let items = value.as_array().into_iter().flatten().chain(value.as_object().into_iter().flat_map(Map::values));
-    items.map(|item| 1 + depth_of(item)).max().unwrap_or(0)
 }
 
 impl Reader<'_> {

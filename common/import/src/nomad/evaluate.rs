@@ -9,9 +9,9 @@ use hcl::template::Element;
 use hcl::{Body, Expression, ObjectKey, Structure, Template};
 use serde_json::{Map, Value, json};
 
-use super::syntax::decode_key;
+use super::syntax::{DEPTH_MAX, decode_key};
 use super::task::{location, read_file};
-use crate::model::{Imported, scalar};
+use crate::model::{Imported, depth_of, scalar};
 
 /// The longest chain of locals that refer to later ones.
 const PASSES_MAX: usize = 16;
@@ -60,9 +60,10 @@ impl Evaluator<'_> {
 
     fn declare_locals(&mut self, body: &Body) {
         let (mut pending, mut values) = (attributes(body, "locals").collect::<Vec<_>>(), BTreeMap::new());
+        let is_within_limits = |value: &Value| depth_of(value) <= DEPTH_MAX && value.to_string().len() <= LOCAL_MAX;
         for _ in 0..PASSES_MAX {
             pending.retain(|(name, expression)| {
-                let Some(value) = self.expression(expression).ok().filter(|value| value.to_string().len() <= LOCAL_MAX) else {
+                let Some(value) = self.expression(expression).ok().filter(is_within_limits) else {
                     return true;
                 };
                 values.insert(name.clone(), value);
@@ -77,6 +78,12 @@ impl Evaluator<'_> {
         for structure in body.iter() {
             match structure {
                 Structure::Block(block) if path.is_empty() && DEFINITIONS.contains(&block.identifier()) => {}
+                // Each label adds a level to the document.
+                Structure::Block(block) if path.len() + block.labels().len() >= DEPTH_MAX => {
+                    let key = [decode_key(block.identifier())];
+                    let why = format!("skipped, because it is nested more than {DEPTH_MAX} levels deep");
+                    imported.warn(location(&[path, &key].concat()), why);
+                }
                 Structure::Block(block) => {
                     let labels = block.labels().iter().map(|label| label.as_str().to_owned());
                     let keys: Vec<String> = std::iter::once(decode_key(block.identifier())).chain(labels).collect();

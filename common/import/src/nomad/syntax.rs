@@ -2,8 +2,8 @@
 
 use hcl::Body;
 
-/// The parser is recursive, so deeper nesting could overflow the stack.
-const DEPTH_MAX: usize = 64;
+/// Parsing and evaluation are recursive, so deeper nesting could overflow the stack.
+pub(super) const DEPTH_MAX: usize = 64;
 /// Starts an identifier that holds, in hexadecimal, a key that is not a valid HCL2 identifier.
 const ENCODED_KEY: &str = "hcl1_key_";
 const HINT: &str = "write one `name = value` or `block {` on each line, and `$${` for a literal `${`";

@@ -165,3 +165,20 @@ fn division_by_zero_is_reported() {
     assert_eq!(fields["env"], json!({ "B": "3" }));
     assert!(warnings.contains("env.A: skipped") && warnings.contains("divides by zero"), "{warnings}");
 }
+
+#[test]
+fn block_with_too_many_labels_is_reported() {
+    let (_, warnings) = container("", &format!("extra {}{{}}", "a ".repeat(20_000)), "");
+    assert!(warnings.contains("extra: skipped, because it is nested"), "{warnings}");
+}
+
+#[test]
+fn chain_of_locals_cannot_exceed_the_nesting_limit() {
+    let locals: Vec<String> = (1..=20).map(|n| format!("level{n} = [[[[local.level{}]]]]", n - 1)).collect();
+    let text = format!("locals {{\nlevel0 = 1\n{}\n}}\nshallow = local.level2\ndeep = local.level20\n", locals.join("\n"));
+    let body = super::syntax::parse(&text).unwrap();
+    let mut imported = Imported::default();
+    let document = super::evaluate::document(&body, Path::new("/nonexistent"), &mut imported);
+    assert!(document["shallow"].is_array() && document["deep"].is_null(), "{document}");
+    assert!(warnings(&imported).contains("cannot be evaluated"));
+}
