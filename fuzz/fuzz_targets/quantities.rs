@@ -1,6 +1,6 @@
 #![no_main]
 
-#[path = "../../tests/src/fuzz_targets.rs"]
+#[path = "../../tests/src/fuzz_targets/mod.rs"]
 #[allow(dead_code)] // each binary uses one of them
 mod targets;
 

@@ -19,4 +19,7 @@ mod tcp;
 mod upstream;
 mod workloads;
 
+// The parsers are public for the fuzz targets.
+#[doc(hidden)]
+pub use self::http::{framing, proxy_protocol};
 pub use process::run;

@@ -1,10 +1,10 @@
 //! The HTTP ingress: accepts client connections, terminates TLS and serves HTTP/1.1 and HTTP/2.
 
 mod forward;
-mod framing;
+pub mod framing;
 mod handler;
 mod headers;
-mod proxy_protocol;
+pub mod proxy_protocol;
 mod response;
 
 use std::io;

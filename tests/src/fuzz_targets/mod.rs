@@ -1,8 +1,13 @@
 //! The fuzz targets. A test also replays the corpus through them.
 //!
 //! A target panics if the code under test panics or breaks an invariant, such as a value that does not round-trip or an
-//! error without a source location. `fuzz/` includes this file by path, to build it with coverage but without the rest
-//! of the workspace. It may therefore use only the small crates.
+//! error without a source location. `fuzz/` includes this module by path, to build it with coverage. It may therefore
+//! use only the dependencies in `fuzz/Cargo.toml`, and nothing else from this crate.
+
+pub mod git;
+pub mod import;
+pub mod metrics;
+pub mod proxy;
 
 use optimus_common::codec::{self, DecodeError};
 use optimus_common::join_token::JoinToken;
@@ -27,6 +32,14 @@ pub const TARGETS: &[(&str, Target)] = &[
     ("stored", stored),
     ("join_token", join_token),
     ("runner_files", runner_files),
+    ("http_framing", proxy::http_framing),
+    ("proxy_protocol", proxy::proxy_protocol),
+    ("exposition", metrics::exposition),
+    ("compose", import::compose),
+    ("nomad", import::nomad),
+    ("procfile", import::procfile),
+    ("env_file", import::env_file),
+    ("git_webhook", git::git_webhook),
 ];
 
 /// Decodes a network frame.
