@@ -9,6 +9,8 @@ mod job_spec;
 mod jobs;
 mod rollback;
 mod source;
+#[cfg(test)]
+mod tests;
 
 use optimus_common::Span;
 use optimus_common::api::pipelines::{StageKind, StageStatus};
