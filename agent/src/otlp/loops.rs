@@ -10,6 +10,7 @@ use std::time::Duration;
 use optimus_common::api::otlp::{OtlpExport, OtlpProgress};
 use optimus_common::protocol::OtlpSettings;
 use optimus_common::{AllocId, Timestamp};
+use optimus_host::speedup::shorten;
 
 use super::client::{Client, Outcome};
 use super::encode::{MetricRequests, Request, resource};
@@ -183,6 +184,6 @@ async fn send_metrics(exporter: &Exporter, client: &Client, export: &OtlpExport)
         if round.any_delivered || round.retry_after.is_none() {
             baselines = next_baselines;
         }
-        clock.sleep(round.retry_after.unwrap_or_default().max(METRICS_INTERVAL)).await;
+        clock.sleep(round.retry_after.unwrap_or_default().max(shorten(METRICS_INTERVAL))).await;
     }
 }

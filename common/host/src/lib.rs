@@ -16,6 +16,7 @@ pub mod open_files;
 pub mod resolve;
 pub mod safe_tar;
 pub mod spawn;
+pub mod speedup;
 pub mod telemetry;
 pub mod tls;
 pub mod transport;

@@ -5,6 +5,7 @@ use std::time::Duration;
 use optimus_core::alerts::{AlertEvaluator, STEPS_MAX};
 use optimus_core::observation::OBSERVATION_INTERVAL;
 use optimus_core::state::{AlertChange, ApplyResult, Command};
+use optimus_host::speedup::shorten;
 
 use super::driver::{LeaderTask, NextPass, Wake};
 use crate::store::Store;
@@ -33,14 +34,14 @@ impl LeaderTask for AlertTask {
     async fn pass(&mut self, store: &Store) -> NextPass {
         let now = store.env.clock.now();
         let change = self.evaluator.evaluate(&store.state(), self.telemetry.latest(now).as_deref(), now);
-        let Some(change) = change else { return NextPass::after(Self::PERIOD) };
+        let Some(change) = change else { return NextPass::after(shorten(Self::PERIOD)) };
         let is_full = matches!(&change, AlertChange::Evaluated { steps, .. } if steps.len() == STEPS_MAX);
         match store.propose_as_leader(Command::Alerts(change)).await {
             Ok(ApplyResult::Done { .. }) if is_full => return NextPass::after(BACKLOG_PAUSE),
             Ok(_) => {}
             Err(error) => tracing::warn!(%error, "failed to record alert changes; the next evaluation will retry"),
         }
-        NextPass::after(Self::PERIOD)
+        NextPass::after(shorten(Self::PERIOD))
     }
 
     fn reset(&mut self) {

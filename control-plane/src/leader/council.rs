@@ -10,6 +10,7 @@ use optimus_common::{DeploymentId, WorkloadKey};
 use optimus_core::council::{self, Sources, healing};
 use optimus_core::diagnosis::{Suspicion, suspicion};
 use optimus_core::state::{Actor, Applicant, ApplyResult, COUNCIL_NAME, Command, CouncilChange, Feature, Proposal, State};
+use optimus_host::speedup::shorten;
 
 use super::driver::{LeaderTask, NextPass, Wake};
 use crate::agent_calls::AgentCalls;
@@ -49,7 +50,7 @@ impl LeaderTask for CouncilTask {
         if let Err(error) = self.try_pass(store).await {
             tracing::debug!(%error, "failed to commit the Council's changes; retrying");
         }
-        NextPass::after(Self::PERIOD)
+        NextPass::after(shorten(Self::PERIOD))
     }
 
     fn reset(&mut self) {
@@ -85,7 +86,7 @@ impl CouncilTask {
         self.visited.retain(|key, (_, release)| candidates.get(key).is_some_and(|(_, current)| current == release));
         let mut due = Vec::new();
         for (key, (urgency, release)) in candidates {
-            let interval = if urgency == Suspicion::Failing { FAILING_INTERVAL } else { FULL_ROUND_INTERVAL };
+            let interval = if urgency == Suspicion::Failing { shorten(FAILING_INTERVAL) } else { FULL_ROUND_INTERVAL };
             let at = self.visited.get(&key).map_or(Duration::ZERO, |(at, _)| *at + interval);
             due.extend((at <= now).then_some((at, Reverse(urgency), key, release)));
         }

@@ -1,0 +1,44 @@
+//! Lets end-to-end tests shorten the intervals of periodic work.
+//!
+//! With `OPTIMUS_TEST_SPEEDUP=5`, every interval that is passed to [`shorten`] lasts a fifth of its time. Timeouts,
+//! leases and the durations that users configure do not change. Like failpoints, this exists only in builds with debug
+//! assertions. A release build does not read the variable.
+
+use std::sync::LazyLock;
+use std::time::Duration;
+
+/// The environment variable that holds the factor.
+pub const SPEEDUP_ENV: &str = "OPTIMUS_TEST_SPEEDUP";
+/// A higher factor would repeat work more often than agents take samples.
+const FACTOR_MAX: u32 = 10;
+
+static FACTOR: LazyLock<u32> = LazyLock::new(|| {
+    let Some(text) = std::env::var_os(SPEEDUP_ENV) else { return 1 };
+    parse_factor(&text.to_string_lossy()).unwrap_or_else(|| {
+        eprintln!("{SPEEDUP_ENV}: {text:?} is not a whole number from 1 to {FACTOR_MAX}");
+        std::process::exit(2)
+    })
+});
+
+/// Divides an interval by the test's factor, if there is one. An invalid factor exits the process.
+pub fn shorten(interval: Duration) -> Duration {
+    if cfg!(debug_assertions) { interval / *FACTOR } else { interval }
+}
+
+fn parse_factor(text: &str) -> Option<u32> {
+    text.parse().ok().filter(|factor| (1..=FACTOR_MAX).contains(factor))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::parse_factor;
+
+    #[test]
+    fn factor_is_a_whole_number_from_one_to_ten() {
+        assert_eq!(parse_factor("1"), Some(1));
+        assert_eq!(parse_factor("10"), Some(10));
+        for invalid in ["", "0", "11", "-1", "2.5", "fast"] {
+            assert_eq!(parse_factor(invalid), None, "{invalid}");
+        }
+    }
+}
