@@ -10,11 +10,17 @@ use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::{Duration, Instant};
 
 use optimus_agent::testing::Ports;
+use optimus_host::speedup::SPEEDUP_ENV;
 use serde_json::Value;
 
 /// Default timeout for any condition. It is generous because the machine may be busy; a passing test never reaches it.
 pub const WAIT_TIMEOUT: Duration = Duration::from_secs(180);
 
+/// The range of the pause between two polls of a condition.
+const POLL_PAUSE_MIN: Duration = Duration::from_millis(20);
+const POLL_PAUSE_MAX: Duration = Duration::from_millis(500);
+/// The factor by which [`Sandbox::with_short_intervals`] shortens the intervals.
+const SPEEDUP: u32 = 5;
 /// Exit code of a command whose target does not exist.
 const NOT_FOUND: i32 = 3;
 /// Lines of a proxy's log shown when a test fails.
@@ -27,13 +33,17 @@ pub fn wait_for<T>(what: &str, condition: impl FnMut() -> Option<T>) -> T {
 
 /// Like [`wait_for`] with a custom timeout, for operations that are slow even on an idle machine.
 pub fn wait_for_within<T>(timeout: Duration, what: &str, mut condition: impl FnMut() -> Option<T>) -> T {
-    let end = Instant::now() + timeout;
+    let began = Instant::now();
     loop {
+        let poll_began = Instant::now();
         if let Some(value) = condition() {
             return value;
         }
-        assert!(Instant::now() < end, "timed out waiting for {what}");
-        std::thread::sleep(Duration::from_millis(20));
+        assert!(began.elapsed() < timeout, "timed out waiting for {what}");
+        // A condition that runs the CLI would keep a core busy during a long wait. Cheap conditions and short waits keep
+        // the shortest pause, so that they see brief states.
+        let pause = (poll_began.elapsed() * 10).min(began.elapsed() / 10);
+        std::thread::sleep(pause.clamp(POLL_PAUSE_MIN, POLL_PAUSE_MAX));
     }
 }
 
@@ -95,6 +105,7 @@ pub struct Sandbox {
     /// The first of [`Ports::COUNT`] workload ports, which no other test uses.
     pub workload_ports: u16,
     _ports: Ports,
+    speedup: Option<u32>,
     processes: Vec<Process>,
 }
 
@@ -174,8 +185,16 @@ impl Sandbox {
             agent_port: free_udp_port(),
             workload_ports: ports.first,
             _ports: ports,
+            speedup: None,
             processes: Vec::new(),
         }
+    }
+
+    /// Like [`new`](Self::new), but alert evaluations, the Council's passes and OTLP metric exports happen more often.
+    pub fn with_short_intervals() -> Self {
+        let mut sandbox = Self::new();
+        sandbox.speedup = Some(SPEEDUP);
+        sandbox
     }
 
     pub fn path(&self, name: &str) -> PathBuf {
@@ -209,6 +228,7 @@ impl Sandbox {
             .env("XDG_DATA_HOME", self.path("data"))
             .env("NO_COLOR", "1")
             .env("OPTIMUS_FETCH_TOOLCHAINS", "false")
+            .envs(self.speedup.map(|factor| (SPEEDUP_ENV, factor.to_string())))
             .stdin(Stdio::null());
         if matches!(args.first(), Some(&("agent" | "dev"))) {
             let is_given = |default: &String| args.iter().any(|arg| default.split('=').next() == arg.split('=').next());
