@@ -3,6 +3,7 @@
 use optimus_common::api::pipelines::{PipelineRun, PipelineStatus, StageStatus};
 use optimus_tests::harness::{kill_replicas, wait_for};
 
+use super::git_host::GitHost;
 use super::support::{APPROVE, CHECK, Fixture, PROMOTE, SERVICE, STAGING, TEST, stage};
 
 const VERSION: &str = "one";
@@ -52,25 +53,25 @@ fn assert_deployed_once(fixture: &Fixture, number: u64) {
         assert_eq!(deployments.len(), 1, "{deployments:?}");
         fixture.wait_for_version(environment, VERSION);
     }
-    fixture.gitea.wait_for_status(&run.commit.unwrap().sha, "success");
+    fixture.host.wait_for_status(&run.commit.unwrap().sha, "success");
 }
 
 #[test]
 fn leader_is_killed_in_every_stage() {
     let mut fixture = Fixture::start(3, 1);
     fixture.commit_app(VERSION, &[SERVICE, TEST, STAGING, CHECK, APPROVE, PROMOTE]);
-    fixture.gitea.push("main");
+    fixture.host.push("main");
     fixture.connect(&[]);
     for (_, gate) in GATES {
         fixture.close_gate(gate, VERSION);
     }
 
     // A frozen git host keeps the run in its source stage.
-    fixture.gitea.signal(libc::SIGSTOP);
+    fixture.host.signal(libc::SIGSTOP);
     let number = fixture.cli(&["pipelines", "run", "-p", "shop", "--no-wait", "--json"]).json()["number"].as_u64().unwrap();
     fixture.wait_for_run(number, "it fetches the source", |run| stage(run, "source").status == StageStatus::Running);
     kill_leader(&mut fixture);
-    fixture.gitea.signal(libc::SIGCONT);
+    fixture.host.signal(libc::SIGCONT);
 
     for (kind, gate) in GATES {
         if kind == "promote" {

@@ -10,11 +10,12 @@ use std::process::{Child, Command, Stdio};
 use optimus_tests::harness::{CliOutput, free_tcp_port, send_signal, wait_for};
 use serde_json::{Value, json};
 
+use super::git_host::GitHost;
+
 /// The UID and GID of `nobody`. Gitea does not run as root.
 const NOBODY: u32 = 65534;
 /// Lines of Gitea's log shown when a test fails.
 const LOG_TAIL: usize = 30;
-pub const AUTHOR: &str = "Test Author";
 
 /// A Gitea account.
 pub struct User {
@@ -134,31 +135,6 @@ impl Gitea {
         self.call(&self.owner, "GET", &format!("/repos/owner/shop{path}"), &Value::Null)
     }
 
-    /// Runs git in the working copy and returns its output.
-    pub fn git(&self, args: &[&str]) -> String {
-        let mut git = Command::new("git");
-        git.current_dir(self.dir.path().join("work")).env_clear().env("PATH", "/usr/bin:/bin").env("GIT_TERMINAL_PROMPT", "0");
-        git.args(["-c", &format!("user.name={AUTHOR}"), "-c", "user.email=author@example.test"]).args(args);
-        CliOutput::from_output(git.output().unwrap()).expect(0).stdout.trim().to_owned()
-    }
-
-    /// Writes files, commits them on the working copy's head, and returns the commit's hash.
-    pub fn commit(&self, message: &str, files: &[(&str, &str)]) -> String {
-        for (name, text) in files {
-            let path = self.dir.path().join("work").join(name);
-            fs::create_dir_all(path.parent().unwrap()).unwrap();
-            fs::write(path, text).unwrap();
-        }
-        self.git(&["add", "--all"]);
-        self.git(&["commit", "--quiet", "--message", message]);
-        self.git(&["rev-parse", "HEAD"])
-    }
-
-    /// Force-pushes the working copy's head to a branch of `owner/shop`.
-    pub fn push(&self, branch: &str) {
-        self.push_as(&self.owner, branch);
-    }
-
     /// Force-pushes the working copy's head to a branch of the user's own `shop`.
     pub fn push_as(&self, User { name, token }: &User, branch: &str) {
         let url = format!("http://{name}:{token}@{}/{name}/shop.git", self.address);
@@ -206,6 +182,16 @@ impl Gitea {
             }
             combined["statuses"].as_array().filter(|statuses| !statuses.is_empty() && combined["state"] == state).cloned()
         })
+    }
+}
+
+impl GitHost for Gitea {
+    fn working_copy(&self) -> PathBuf {
+        self.dir.path().join("work")
+    }
+
+    fn push(&self, branch: &str) {
+        self.push_as(&self.owner, branch);
     }
 }
 

@@ -1,7 +1,9 @@
-//! Pipelines and preview environments, with real servers and a real Gitea.
+//! Pipelines and preview environments, with real servers and a real git server or Gitea.
 
 mod deliveries;
 mod failover;
+mod git_host;
+mod git_server;
 mod gitea;
 mod previews;
 mod runs;

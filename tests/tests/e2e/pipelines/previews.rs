@@ -2,39 +2,81 @@
 
 use optimus_common::api::pipelines::{GitRef, PipelineStatus};
 use optimus_tests::harness::wait_for;
+use serde_json::json;
 
+use super::git_host::GitHost;
 use super::support::{Fixture, SERVICE, TEST, progress, url_of};
 
 /// A field of [`SERVICE`].
 const SECRETS: &str = "secrets = [\"API_KEY\"]\n";
 const DEPLOY: &str = "[[pipeline.stages]]\ndeploy = \"prod\"\n";
 
-/// Starts a cluster with secrets for production and for previews, and pushes the version `base` to `main`.
-fn start() -> Fixture {
-    let fixture = Fixture::start(1, 1);
+/// Sets secrets for production and for previews, and pushes the version `base` to `main`.
+fn prepare_project(fixture: &Fixture<impl GitHost>) {
     for environment in ["prod", "preview"] {
         let file = fixture.ingress.write("secret", &format!("key of {environment}"));
         fixture.cli(&["secret", "set", &format!("shop/{environment}/API_KEY"), "--file", &file]);
     }
     fixture.commit_app("base", &[SERVICE, SECRETS, TEST, DEPLOY]);
-    fixture.gitea.push("main");
+    fixture.host.push("main");
+}
+
+fn start() -> Fixture {
+    let fixture = Fixture::start(1, 1);
+    prepare_project(&fixture);
     fixture.connect_with_webhook(&["--previews"]);
     fixture
 }
 
-fn wait_for_removal(fixture: &Fixture, environment: &str) {
+fn wait_for_removal(fixture: &Fixture<impl GitHost>, environment: &str) {
     wait_for("the preview to be removed", || fixture.list("/v1/previews").is_empty().then_some(()));
     let environments = fixture.list("/v1/envs");
     assert!(environments.iter().all(|row| row["name"] != environment), "{environments:?}");
     wait_for("the preview's URL to stop working", || fixture.fetch(environment, "/version").is_none().then_some(()));
 }
 
+/// A plain git server has no pull requests, so the test creates the ref and sends the deliveries as Gitea would.
+#[test]
+fn deliveries_create_and_remove_a_preview() {
+    let fixture = Fixture::start_with_plain_git();
+    prepare_project(&fixture);
+    let connection = fixture.cli(&["repo", "connect", &fixture.host.url, "--host", "gitea", "--previews", "--json"]).json();
+    let secret = connection["webhook_secret"].as_str().unwrap();
+    let commit = fixture.commit_version("proposed");
+    fixture.host.push_ref("refs/pull/7/head");
+    let deliver = |action: &str, state: &str| {
+        let request = json!({
+            "number": 7,
+            "state": state,
+            "title": "Change the version",
+            "user": { "login": "owner" },
+            "head": { "ref": "feature", "sha": commit, "repo": { "id": 1 } },
+            "base": { "ref": "main", "repo": { "id": 1 } },
+        });
+        let payload = json!({ "action": action, "pull_request": request }).to_string();
+        let (status, response) = fixture.deliver(secret, "pull_request", &payload);
+        assert_eq!(status, 200, "{response}");
+    };
+
+    deliver("opened", "open");
+    let number = fixture.run_of(&GitRef::PullRequest { number: 7 }, &commit);
+    let run = fixture.wait_for_status(number, PipelineStatus::Succeeded);
+    assert_eq!(progress(&run), "source:succeeded build:succeeded test:succeeded deploy:succeeded");
+    assert_eq!(run.preview_url, Some(url_of("pr-7")));
+    fixture.wait_for_version("pr-7", "proposed");
+    assert_eq!(fixture.fetch("pr-7", "/key").as_deref(), Some("key of preview"));
+    assert!(fixture.deployments("prod").is_empty());
+
+    deliver("closed", "closed");
+    wait_for_removal(&fixture, "pr-7");
+}
+
 #[test]
 fn pull_request_gets_a_url_that_goes_away_on_merge() {
     let fixture = start();
     let commit = fixture.commit_version("proposed");
-    fixture.gitea.push("feature");
-    let number = fixture.gitea.open_pull_request(&fixture.gitea.owner, "feature");
+    fixture.host.push("feature");
+    let number = fixture.host.open_pull_request(&fixture.host.owner, "feature");
     let (git_ref, environment) = (GitRef::PullRequest { number }, format!("pr-{number}"));
 
     let run = fixture.wait_for_status(fixture.run_of(&git_ref, &commit), PipelineStatus::Succeeded);
@@ -45,16 +87,16 @@ fn pull_request_gets_a_url_that_goes_away_on_merge() {
     fixture.wait_for_version(&environment, "proposed");
     assert_eq!(fixture.fetch(&environment, "/key").as_deref(), Some("key of preview"));
     wait_for("the commit to link to the preview", || {
-        fixture.gitea.wait_for_status(&commit, "success").into_iter().find(|status| status["target_url"] == url)
+        fixture.host.wait_for_status(&commit, "success").into_iter().find(|status| status["target_url"] == url)
     });
     assert_ne!(fixture.fetch("prod", "/version").as_deref(), Some("proposed"));
 
     let commit = fixture.commit_version("revised");
-    fixture.gitea.push("feature");
+    fixture.host.push("feature");
     fixture.wait_for_status(fixture.run_of(&git_ref, &commit), PipelineStatus::Succeeded);
     fixture.wait_for_version(&environment, "revised");
 
-    fixture.gitea.merge(number);
+    fixture.host.merge(number);
     wait_for_removal(&fixture, &environment);
     fixture.wait_for_version("prod", "revised");
     assert_eq!(fixture.fetch("prod", "/key").as_deref(), Some("key of prod"));
@@ -63,10 +105,10 @@ fn pull_request_gets_a_url_that_goes_away_on_merge() {
 #[test]
 fn fork_needs_approval_for_each_commit_and_gets_no_secrets() {
     let fixture = start();
-    let guest = fixture.gitea.fork();
+    let guest = fixture.host.fork();
     let commit = fixture.commit_version("forked");
-    fixture.gitea.push_as(&guest, "patch");
-    let number = fixture.gitea.open_pull_request(&guest, "patch");
+    fixture.host.push_as(&guest, "patch");
+    let number = fixture.host.open_pull_request(&guest, "patch");
     let (git_ref, environment) = (GitRef::PullRequest { number }, format!("pr-{number}"));
 
     let run = fixture.wait_for_run(fixture.run_of(&git_ref, &commit), "it waits for approval", |run| run.pending_approval().is_some());
@@ -77,11 +119,11 @@ fn fork_needs_approval_for_each_commit_and_gets_no_secrets() {
     assert_eq!(fixture.fetch(&environment, "/key").as_deref(), Some("unset"));
 
     let commit = fixture.commit_version("unreviewed");
-    fixture.gitea.push_as(&guest, "patch");
+    fixture.host.push_as(&guest, "patch");
     let run = fixture.wait_for_run(fixture.run_of(&git_ref, &commit), "it waits for approval", |run| run.pending_approval().is_some());
     assert_eq!(fixture.fetch(&environment, "/version").as_deref(), Some("forked"));
 
-    fixture.gitea.close(number);
+    fixture.host.close(number);
     fixture.wait_for_status(run.number, PipelineStatus::Cancelled);
     wait_for_removal(&fixture, &environment);
 }

@@ -4,10 +4,10 @@ use optimus_common::api::pipelines::{PipelineRun, PipelineStatus};
 use optimus_tests::harness::wait_for;
 use serde_json::{Value, json};
 
-use super::gitea::AUTHOR;
+use super::git_host::{AUTHOR, GitHost};
 use super::support::{APPROVE, CHECK, Fixture, PROMOTE, SERVICE, STAGING, TEST, progress, stage};
 
-fn current_release(fixture: &Fixture, environment: &str) -> Value {
+fn current_release(fixture: &Fixture<impl GitHost>, environment: &str) -> Value {
     let releases = fixture.list(&format!("/v1/projects/shop/envs/{environment}/workloads/web/releases"));
     releases.into_iter().find(|release| release["current"] == true).unwrap()
 }
@@ -16,13 +16,11 @@ fn reason(run: &PipelineRun) -> &str {
     run.reason.as_deref().unwrap_or_default()
 }
 
-#[test]
-fn push_is_tested_staged_approved_and_promoted_with_one_artifact() {
-    let fixture = Fixture::start(1, 1);
-    fixture.connect_with_webhook(&[]);
+/// Pushes a commit, checks its run through every kind of stage, and returns its hash. `before_approval` gets the hash too.
+fn push_and_promote(fixture: &Fixture<impl GitHost>, before_approval: impl FnOnce(&str)) -> String {
     fixture.commit_app("draft", &[SERVICE, TEST, STAGING, CHECK, APPROVE, PROMOTE]);
     let message = "Fix $(false) in <b>cart</b>";
-    let commit = fixture.gitea.commit(message, &[("version", "one")]);
+    let commit = fixture.host.commit(message, &[("version", "one")]);
     let number = fixture.push(&commit);
     let id = format!("shop/{number}");
 
@@ -31,7 +29,7 @@ fn push_is_tested_staged_approved_and_promoted_with_one_artifact() {
     assert_eq!(progress(&waiting), expected);
     fixture.wait_for_version("staging", "one");
     assert!(fixture.deployments("prod").is_empty());
-    fixture.gitea.wait_for_status(&commit, "pending");
+    before_approval(&commit);
 
     let finished = fixture.cli(&["pipelines", "approve", &id, "--json"]).json();
     assert_eq!(finished["status"], "succeeded", "{finished}");
@@ -41,7 +39,7 @@ fn push_is_tested_staged_approved_and_promoted_with_one_artifact() {
     assert_eq!(fixture.list("/v1/builds").len(), 1);
     let built = stage(&waiting, "build").builds[0].artifact.unwrap().to_string();
     for environment in ["staging", "prod"] {
-        let release = current_release(&fixture, environment);
+        let release = current_release(fixture, environment);
         assert_eq!(release["spec"]["artifact"], built, "{release}");
         let deployment = fixture.deployments(environment).remove(0);
         assert_eq!(deployment["triggered_by"], "pipeline:shop", "{deployment}");
@@ -50,13 +48,33 @@ fn push_is_tested_staged_approved_and_promoted_with_one_artifact() {
         }
     }
 
-    let statuses = fixture.gitea.wait_for_status(&commit, "success");
-    assert!(statuses[0]["target_url"].as_str().unwrap().starts_with(&fixture.cluster_url()), "{statuses:?}");
     let logs = fixture.cli(&["pipelines", "logs", &id, "--stage", "test"]).stdout;
     assert!(logs.contains("testing version one"), "{logs}");
+    commit
+}
+
+#[test]
+fn push_to_a_plain_git_server_is_tested_staged_and_promoted() {
+    let fixture = Fixture::start_with_plain_git();
+    let response = fixture.cli(&["repo", "connect", &fixture.host.url, "--poll", "2s", "--json"]).json();
+    assert!(response["webhook_url"].is_null(), "a plain git server sends no webhooks: {response}");
+    push_and_promote(&fixture, |_| {});
+    assert_eq!(fixture.runs().len(), 1);
+}
+
+#[test]
+fn push_is_tested_staged_approved_and_promoted_with_one_artifact() {
+    let fixture = Fixture::start(1, 1);
+    fixture.connect_with_webhook(&[]);
+    let commit = push_and_promote(&fixture, |commit| {
+        fixture.host.wait_for_status(commit, "pending");
+    });
+
+    let statuses = fixture.host.wait_for_status(&commit, "success");
+    assert!(statuses[0]["target_url"].as_str().unwrap().starts_with(&fixture.cluster_url()), "{statuses:?}");
 
     fixture.cli(&["repo", "disconnect", "-p", "shop", "--yes"]);
-    assert_eq!(fixture.gitea.get("/hooks"), json!([]));
+    assert_eq!(fixture.host.get("/hooks"), json!([]));
     assert_eq!(fixture.fetch("prod", "/version").as_deref(), Some("one"));
 }
 
@@ -72,7 +90,7 @@ fn failing_test_stops_the_run_and_failing_check_rolls_back() {
     assert_eq!(progress(&run), "source:succeeded build:succeeded test:failed deploy:skipped check:skipped promote:skipped");
     assert!(reason(&run).contains("test failed"), "{}", reason(&run));
     assert_eq!(fixture.deployments("staging").len(), 1);
-    fixture.gitea.wait_for_status(&commit, "failure");
+    fixture.host.wait_for_status(&commit, "failure");
     let logs = fixture.cli(&["pipelines", "logs", &format!("shop/{}", run.number)]).stdout;
     assert!(logs.contains("testing version broken"), "{logs}");
     let job = stage(&run, "test").jobs[0].key.to_string();

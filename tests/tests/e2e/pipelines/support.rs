@@ -1,7 +1,8 @@
-//! A cluster and a Gitea on one isolated network, and the application `shop` that the pipelines deploy.
+//! A cluster and a git host on one isolated network, and the application `shop` that the pipelines deploy.
 
 use std::fs;
 use std::io::Write as _;
+use std::net::Ipv4Addr;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
@@ -11,6 +12,8 @@ use optimus_common::api::pipelines::{GitRef, PipelineRun, PipelineStage, Pipelin
 use optimus_tests::harness::{CliOutput, bin_dir, wait_for};
 use serde_json::Value;
 
+use super::git_host::GitHost;
+use super::git_server::GitServer;
 use super::gitea::Gitea;
 use crate::ingress::support::IngressCluster;
 
@@ -55,9 +58,9 @@ test "$(cat version)" != unhealthy
 "#;
 
 /// If the test fails, dropping this prints every run as JSON, and then the logs of the servers and of Gitea.
-pub struct Fixture {
+pub struct Fixture<H: GitHost = Gitea> {
     pub ingress: IngressCluster,
-    pub gitea: Gitea,
+    pub host: H,
     gates: tempfile::TempDir,
 }
 
@@ -80,25 +83,53 @@ pub fn url_of(environment: &str) -> String {
 }
 
 /// Runs a command to completion with `input` on its standard input.
-pub fn run_with_input(command: &mut Command, input: &str) -> CliOutput {
+fn run_with_input(command: &mut Command, input: &str) -> CliOutput {
     let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     // A command that exits without reading its input shows the cause in its output.
     let _ = child.stdin.take().unwrap().write_all(input.as_bytes());
     CliOutput::from_output(child.wait_with_output().unwrap())
 }
 
-impl Fixture {
+impl Fixture<Gitea> {
     pub fn start(servers: usize, nodes: usize) -> Self {
+        Self::start_with_host(servers, nodes, Gitea::start)
+    }
+
+    /// Connects the repository with the owner's token, and returns the response.
+    pub fn connect(&self, args: &[&str]) -> Value {
+        let mut command = Command::new(bin_dir().join("optimus"));
+        command.env_clear().env("XDG_CONFIG_HOME", config_dir(&self.ingress)).env("HOME", self.ingress.path("home"));
+        command.args(["repo", "connect", &self.host.url(), "--token-stdin", "--json"]).args(args);
+        run_with_input(&mut command, &format!("{}\n", self.host.owner.token)).expect(0).json()
+    }
+
+    /// Like [`connect`](Self::connect), and has the cluster register its webhook with Gitea.
+    pub fn connect_with_webhook(&self, args: &[&str]) {
+        let response = self.connect(&[&["--webhook-url", self.cluster_url().as_str()], args].concat());
+        assert_eq!(response["repository"]["webhook_registered"], true, "{response}");
+    }
+}
+
+impl Fixture<GitServer> {
+    /// Starts one server, one node and a plain git server.
+    pub fn start_with_plain_git() -> Self {
+        Self::start_with_host(1, 1, |ip, _| GitServer::start(ip))
+    }
+}
+
+impl<H: GitHost> Fixture<H> {
+    /// `start_host` gets the address to listen on and the cluster's CA certificate.
+    fn start_with_host(servers: usize, nodes: usize, start_host: impl FnOnce(Ipv4Addr, &str) -> H) -> Self {
         let ingress = IngressCluster::start(servers, nodes);
         ingress.cli_until_success(&["domains", "set", "--base-domain", BASE_DOMAIN]);
         let context: Value = serde_json::from_slice(&fs::read(config_dir(&ingress).join("optimus/contexts/server.json")).unwrap()).unwrap();
         let ca_pem = context["ca_pem"].as_str().unwrap();
         ingress.write("ca.pem", ca_pem);
-        let gitea = Gitea::start(ingress.network().client(), ca_pem);
+        let host = start_host(ingress.network().client(), ca_pem);
         // Builds run as other users, and do not see the host's /tmp.
         let gates = tempfile::Builder::new().prefix("optimus-test-").tempdir_in("/run").unwrap();
         fs::set_permissions(gates.path(), fs::Permissions::from_mode(0o755)).unwrap();
-        Fixture { ingress, gitea, gates }
+        Fixture { ingress, host, gates }
     }
 
     /// Runs `optimus ARGS`, which must succeed.
@@ -112,18 +143,17 @@ impl Fixture {
         format!("https://{}", self.ingress.cluster.api.address(0))
     }
 
-    /// Connects the repository with the owner's token, and returns the response.
-    pub fn connect(&self, args: &[&str]) -> Value {
-        let mut command = Command::new(bin_dir().join("optimus"));
-        command.env_clear().env("XDG_CONFIG_HOME", config_dir(&self.ingress)).env("HOME", self.ingress.path("home"));
-        command.args(["repo", "connect", &self.gitea.url(), "--token-stdin", "--json"]).args(args);
-        run_with_input(&mut command, &format!("{}\n", self.gitea.owner.token)).expect(0).json()
-    }
-
-    /// Like [`connect`](Self::connect), and has the cluster register its webhook with Gitea.
-    pub fn connect_with_webhook(&self, args: &[&str]) {
-        let response = self.connect(&[&["--webhook-url", self.cluster_url().as_str()], args].concat());
-        assert_eq!(response["repository"]["webhook_registered"], true, "{response}");
+    /// Sends a signed event as Gitea does, and returns the response's status and body.
+    pub fn deliver(&self, secret: &str, event: &str, payload: &str) -> (u16, Value) {
+        let digest = run_with_input(Command::new("openssl").args(["dgst", "-sha256", "-r", "-hmac", secret]), payload).expect(0).stdout;
+        let signature = format!("X-Gitea-Signature: {}", digest.split(' ').next().unwrap());
+        let mut curl = Command::new("curl");
+        curl.args(["--disable", "--silent", "--show-error", "--http1.1", "--noproxy", "*", "--max-time", "60"]);
+        curl.args(["--header", "Content-Type: application/json", "--header", &format!("X-Gitea-Event: {event}"), "--header", &signature]);
+        curl.args(["--data-binary", "@-", "--write-out", "\n%{http_code}", "--cacert"]).arg(self.ingress.path("ca.pem"));
+        let output = run_with_input(curl.arg(format!("{}/v1/git-hooks/shop", self.cluster_url())), payload).expect(0);
+        let (body, status) = output.stdout.rsplit_once('\n').unwrap();
+        (status.parse().unwrap(), serde_json::from_str(body).unwrap_or_else(|_| body.into()))
     }
 
     /// Commits the application with a project file made of `sections`, and returns the commit's hash.
@@ -131,12 +161,12 @@ impl Fixture {
         let (file, gates) = (sections.concat(), self.gates.path().display());
         let gate = format!("while [ -e \"{gates}/$1-$(cat version)\" ]; do sleep 0.2; done\n");
         let scripts = [("gate", gate.as_str()), ("serve", SERVE), ("unit-test", UNIT_TEST), ("smoke-test", SMOKE_TEST)];
-        self.gitea.commit(&format!("Release {version}"), &[&scripts[..], &[("optimus.toml", file.as_str()), ("version", version)]].concat())
+        self.host.commit(&format!("Release {version}"), &[&scripts[..], &[("optimus.toml", file.as_str()), ("version", version)]].concat())
     }
 
     /// Commits a change of the `version` file, and returns the commit's hash.
     pub fn commit_version(&self, version: &str) -> String {
-        self.gitea.commit(&format!("Release {version}"), &[("version", version)])
+        self.host.commit(&format!("Release {version}"), &[("version", version)])
     }
 
     /// Blocks one version of the application at `point`: in its `build`, `test` or `check`, or when it starts in the
@@ -188,7 +218,7 @@ impl Fixture {
 
     /// Pushes the working copy's head, which is `commit`, to `main`, and returns the number of its run.
     pub fn push(&self, commit: &str) -> u64 {
-        self.gitea.push("main");
+        self.host.push("main");
         self.run_of(&main_branch(), commit)
     }
 
@@ -244,7 +274,7 @@ fn config_dir(ingress: &IngressCluster) -> PathBuf {
     ingress.cluster.servers[0].data().with_file_name("config")
 }
 
-impl Drop for Fixture {
+impl<H: GitHost> Drop for Fixture<H> {
     fn drop(&mut self) {
         if !std::thread::panicking() {
             return;
