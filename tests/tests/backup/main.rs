@@ -8,5 +8,6 @@ mod destinations;
 #[path = "../../../agent/tests/agent/container/engine.rs"]
 mod engine;
 mod lifecycle;
+mod schedule;
 mod support;
 mod volume_moves;

@@ -15,6 +15,7 @@ mod environments;
 mod exclusive;
 mod hostile;
 mod images;
+mod import;
 mod ingress;
 mod logs;
 mod monitoring;

@@ -6,7 +6,7 @@ use optimus_tests::harness::free_tcp_port;
 
 use super::*;
 
-/// Installed by `scripts/setup languages`, outside `PATH`.
+/// Installed by `scripts/setup test`, outside `PATH`.
 const MISE: &str = "/opt/optimus-test/mise/bin/mise";
 const SERVER: &str = "require('http').createServer((_, reply) => reply.end(process.env.NODE_RELEASE)).listen(process.env.PORT)";
 
@@ -26,7 +26,7 @@ fn publish(mirror: &Path, version: &str) {
 
 /// Starts a mirror, and a cluster whose mise sends all its requests there.
 fn cluster_with_mirror(cache: &Path) -> Sandbox {
-    assert!(Path::new(MISE).exists(), "{MISE} is missing; run scripts/setup languages");
+    assert!(Path::new(MISE).exists(), "{MISE} is missing; run scripts/setup test");
     let mut sandbox = Sandbox::new();
     let (mirror, port) = (sandbox.path("mirror"), free_tcp_port());
     publish(&mirror, "96.2.0");

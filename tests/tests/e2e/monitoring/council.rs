@@ -5,12 +5,11 @@ use std::time::Duration;
 use optimus_tests::harness::{Sandbox, wait_for_within};
 use serde_json::Value;
 
-/// The Council examines a failing workload every 30 seconds, and a test needs several such passes.
+/// By default, the Council examines a failing workload every 30 seconds, and a test needs several such passes.
 const TIMEOUT: Duration = Duration::from_secs(240);
 
 /// Deploys a service with 32 MiB that allocates `mib` soon after each start, and lets the Council raise its limit.
-fn deploy_with_healing(mib: u32, watch: &str) -> Sandbox {
-    let mut sandbox = Sandbox::new();
+fn deploy_with_healing(mut sandbox: Sandbox, mib: u32, watch: &str) -> Sandbox {
     sandbox.server();
     sandbox.agent();
     let file = format!(
@@ -48,7 +47,7 @@ fn wait_for_limit(sandbox: &Sandbox, mib: u64) {
 
 #[test]
 fn workload_that_runs_out_of_memory_is_healed() {
-    let sandbox = deploy_with_healing(40, "12s");
+    let sandbox = deploy_with_healing(Sandbox::with_short_intervals(), 40, "12s");
     let healed = wait_for_outcome(&sandbox);
     assert!(healed["status"] == "succeeded" && healed["applied"]["automatic"] == true, "{healed:#}");
     wait_for_limit(&sandbox, 64);
@@ -66,7 +65,7 @@ fn workload_that_runs_out_of_memory_is_healed() {
 /// A higher limit only lets a runaway process take more of its node's memory.
 #[test]
 fn harmful_change_is_undone_and_not_retried() {
-    let sandbox = deploy_with_healing(400, "3m");
+    let sandbox = deploy_with_healing(Sandbox::new(), 400, "3m");
     let undone = wait_for_outcome(&sandbox);
     assert_eq!(undone["status"], "undone", "{undone:#}");
     wait_for_limit(&sandbox, 32);

@@ -59,6 +59,31 @@ fn print_scores(results: &BTreeMap<String, (String, String)>) {
 }
 
 #[test]
+fn workload_that_runs_out_of_memory_is_diagnosed_and_a_healthy_one_is_not() {
+    let mut sandbox = Sandbox::new();
+    sandbox.dev(&[]);
+    let file = r#"project = "shop"
+[service.idle]
+run = ["sleep", "1000"]
+cpu = 0.5
+[service.oom]
+run = ["/usr/bin/python3", "-S", "-c", "held = b'x' * (200 << 20)"]
+cpu = 0.5
+memory = "16M"
+"#;
+    let dir = sandbox.project("shop", &[("optimus.toml", file)]);
+    sandbox.run(&["deploy", dir.to_str().unwrap(), "--no-wait"]).expect(0);
+    sandbox.ready_replicas("idle", 1);
+    wait_for("an out-of-memory kill", || sandbox.replicas("oom").into_iter().find(|replica| replica["last_exit"]["oom"].is_object()));
+
+    let diagnosis = sandbox.run(&["diagnose", "oom", "--json"]).expect(1).json();
+    assert_eq!(diagnosis["findings"][0]["cause"], "out_of_memory", "{diagnosis:#}");
+    let text = sandbox.run(&["diagnose", "oom"]).expect(1).stdout;
+    assert!(text.contains("out of memory") && text.contains("Evidence:") && text.contains("--memory 32M"), "{text}");
+    sandbox.run(&["diagnose", "idle"]).expect(0);
+}
+
+#[test]
 fn injected_faults_get_the_right_first_cause_and_a_healthy_fleet_gets_none() {
     let ports = [Ports::claim(), Ports::claim(), Ports::claim()];
     let range = |node: usize| format!("{}-{}", ports[node].first, ports[node].first + 99);

@@ -1,4 +1,4 @@
-//! Tests that the alert of a dead node reaches a real Alertmanager and a real mail server, and survives a leader change.
+//! Tests that alerts and events reach a real Alertmanager, a real mail server and webhooks, also after a leader change.
 
 use std::fs;
 use std::net::IpAddr;
@@ -60,11 +60,14 @@ fn start_alertmanager(sandbox: &mut Sandbox) -> u16 {
 
 #[test]
 fn dead_node_fires_and_resolves_in_alertmanager_and_by_mail() {
-    let mut sandbox = Sandbox::new();
+    let mut sandbox = Sandbox::with_short_intervals();
     let (mail, [starttls, tls, plain]) = start_mail_server(&mut sandbox);
     let manager = start_alertmanager(&mut sandbox);
     start_server(&mut sandbox);
     let agent = sandbox.agent();
+    // A new cluster rejects rules until its leader has raised the cluster version.
+    let shorten_rule = ["alerts", "rules", "set", "node-down", "--nodes", "--for", "10s"];
+    wait_for("the cluster to accept the rule", || (sandbox.run(&shorten_rule).code == 0).then_some(()));
 
     let url_file = sandbox.path("url").display().to_string();
     let add = |name: &str, url: String, flags: &str| {
@@ -174,5 +177,27 @@ async fn notification_arrives_although_the_leader_dies_while_the_receiver_refuse
         let accepted = endpoint.accepted.lock().unwrap();
         let mut alerts = accepted.iter().flat_map(|body| body["alerts"].as_array().unwrap());
         alerts.any(|alert| alert["subject"] == "node/host-0" && alert["state"] == "firing").then_some(())
+    });
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn webhook_receives_the_end_of_a_deployment() {
+    let mut sandbox = Sandbox::new();
+    sandbox.dev(&[]);
+    let endpoint = Arc::new(Endpoint::default());
+    endpoint.is_open.store(true, Ordering::SeqCst);
+    let url = endpoint.clone().serve(IpAddr::from([127, 0, 0, 1])).await;
+    fs::write(sandbox.path("url"), format!("{url}\n")).unwrap();
+    wait_for("the cluster to accept the webhook", || {
+        let input = fs::File::open(sandbox.path("url")).unwrap();
+        sandbox.command(&["webhooks", "set", "pager"]).stdin(input).status().unwrap().success().then_some(())
+    });
+
+    let dir = sandbox.project("web", &[("optimus.toml", "name = \"web\"\nproject = \"shop\"\nrun = \"exec sleep 1000\"\n")]);
+    sandbox.run(&["deploy", dir.to_str().unwrap(), "--env", "prod"]).expect(0);
+    wait_for("the event to arrive", || {
+        let accepted = endpoint.accepted.lock().unwrap();
+        let mut events = accepted.iter().flat_map(|body| body["events"].as_array().unwrap());
+        events.any(|event| event["kind"] == "deployment_ended" && event["subject"] == "shop/prod/web").then_some(())
     });
 }
