@@ -1,0 +1,101 @@
+#!/usr/bin/env python3
+"""Prints the nextest filterset of the default tier, after checking the lists of tests against the built tests.
+
+Usage: cargo nextest list --message-format json | tiers.py [--partial]
+
+With --partial, only some test binaries are listed, and the entries of the others are not checked.
+"""
+
+import json
+import re
+import sys
+from pathlib import Path
+from typing import NamedTuple
+
+ROOT = Path(__file__).resolve().parents[2]
+EXTENDED = "tests/extended.txt"
+GUIDE = "docs/development/testing.md"
+FEATURES_HEADING = "## End-to-end tests by feature\n"
+
+# The names of the tests in each binary.
+Tests = dict[str, set[str]]
+
+
+class TierError(Exception):
+    """A list of tests is malformed or outdated."""
+
+
+class Entry(NamedTuple):
+    """One test of a binary, or a whole module if the name ends in `::`."""
+
+    binary: str
+    name: str
+
+    def __str__(self) -> str:
+        return f"{self.binary} {self.name}"
+
+    def pattern(self) -> str:
+        return f"^{self.name}" if self.name.endswith("::") else f"^{self.name}$"
+
+    def matches(self, binary: str, test: str) -> bool:
+        return binary == self.binary and re.search(self.pattern(), test) is not None
+
+
+def parse_entry(text: str, file: str) -> Entry:
+    if not re.fullmatch(r"[\w-]+ [\w:]+", text):
+        raise TierError(f"{file}: `{text}` is not BINARY TEST or BINARY MODULE::")
+    return Entry(*text.split())
+
+
+def parse_extended(text: str) -> list[Entry]:
+    return [parse_entry(line, EXTENDED) for line in text.splitlines() if line and not line.startswith("#")]
+
+
+def parse_features(guide: str) -> list[Entry]:
+    """Returns the tests in the last column of the guide's feature table."""
+    section = guide.partition(FEATURES_HEADING)[2].partition("\n## ")[0]
+    cells = [line.split("|")[-2] for line in section.splitlines() if line.startswith("|")]
+    entries = [parse_entry(text, GUIDE) for cell in cells for text in re.findall(r"`([^`]*)`", cell)]
+    if not entries:
+        raise TierError(f"{GUIDE}: no tests are listed under `{FEATURES_HEADING.strip()}`")
+    return entries
+
+
+def parse_listing(text: str) -> Tests:
+    tests: Tests = {}
+    for suite in json.loads(text)["rust-suites"].values():
+        tests.setdefault(suite["binary-name"], set()).update(suite["testcases"])
+    return tests
+
+
+def default_filterset(tests: Tests, extended: list[Entry], features: list[Entry], partial: bool) -> str:
+    """Fails if an entry matches no test, or if a feature's test is not in the default tier."""
+    if partial:
+        extended = [entry for entry in extended if entry.binary in tests]
+        features = [entry for entry in features if entry.binary in tests]
+    problems = []
+    for entry in extended:
+        if not any(entry.matches(entry.binary, test) for test in tests.get(entry.binary, ())):
+            problems.append(f"{EXTENDED}: `{entry}` matches no test; correct or remove the line")
+    for feature in features:
+        if feature.name not in tests.get(feature.binary, ()):
+            problems.append(f"{GUIDE}: `{feature}` is not a test; correct the feature table")
+        elif any(entry.matches(feature.binary, feature.name) for entry in extended):
+            problems.append(f"{GUIDE}: `{feature}` must run in the default tier; remove it from {EXTENDED}")
+    if problems:
+        raise TierError("\n".join(problems))
+    skipped = " | ".join(f"(binary(={entry.binary}) & test(/{entry.pattern()}/))" for entry in extended)
+    return f"not ({skipped})" if skipped else "all()"
+
+
+def main() -> None:
+    try:
+        extended = parse_extended((ROOT / EXTENDED).read_text())
+        features = parse_features((ROOT / GUIDE).read_text())
+        print(default_filterset(parse_listing(sys.stdin.read()), extended, features, partial="--partial" in sys.argv))
+    except TierError as error:
+        sys.exit(f"error: {error}")
+
+
+if __name__ == "__main__":
+    main()
