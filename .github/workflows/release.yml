@@ -12,6 +12,10 @@ jobs:
   test:
     uses: ./.github/workflows/test.yml
 
+  test-all:
+    uses: ./.github/workflows/test-all.yml
+
+  # This job uses no cache, so that the released binaries come from the sources alone.
   build:
     strategy:
       matrix:
@@ -60,7 +64,7 @@ jobs:
 
   # Only this job can write, and it runs no code from the repository or its dependencies.
   publish:
-    needs: [test, build]
+    needs: [test, test-all, build]
     runs-on: ubuntu-24.04
     timeout-minutes: 30
     permissions:

@@ -29,6 +29,9 @@ jobs:
         with:
           persist-credentials: false
       - uses: ./.github/actions/toolchains
+      - uses: ./.github/actions/cache
+        with:
+          save: ${{ github.ref == 'refs/heads/main' }}
       - name: Let git read the checkout, which another user owns
         run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: make test
