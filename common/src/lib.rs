@@ -1,11 +1,10 @@
-//! Types shared by all Optimus crates: IDs, units, the workload spec, the API types, the agent protocol and the codec.
+//! Types shared by all Optimus crates: IDs, units, the workload spec, the stored model, the agent protocol and the codec.
 //!
 //! This crate does no I/O: it reads no clock, draws no random numbers, and opens no files or sockets. `optimus-host`
 //! implements the traits in [`env`] and [`disk`] for a real host, and a simulator can supply its own.
 #![forbid(unsafe_code)]
 
 pub mod alert;
-pub mod api;
 pub mod artifact;
 pub mod attach;
 pub mod backup;
@@ -25,6 +24,7 @@ pub mod lease;
 pub mod log_cursor;
 pub mod log_pattern;
 pub mod metric;
+pub mod model;
 pub mod otlp;
 pub mod preview;
 pub mod protocol;

@@ -6,8 +6,8 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use futures_util::stream::{self, BoxStream};
-use optimus_common::api::otlp::OtlpProgress;
 use optimus_common::backup::{BackupEvent, BackupRequest};
+use optimus_common::model::otlp::OtlpProgress;
 use optimus_common::protocol::{
     Attach, BuildLogRequest, BuildRequest, BuildUpdate, LogChunk, LogRequest, Scrape, ScrapeRequest, VolumeDeleteRequest,
 };

@@ -6,8 +6,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use futures_util::future::join_all;
-use optimus_common::api::council::{CouncilRound, CouncilSubject};
+use optimus_api_types::council::CouncilRound;
 use optimus_common::gauge::Gauge;
+use optimus_common::model::council::CouncilSubject;
 use optimus_common::{Span, Timestamp, WorkloadKey};
 use optimus_core::council::{self, Changes, Sources};
 use optimus_core::diagnosis::is_suspect;

@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use optimus_common::api::diagnosis::{Diagnosis, Finding};
+use optimus_api_types::diagnosis::Diagnosis;
 use optimus_common::metric::Metric;
+use optimus_common::model::diagnosis::Finding;
 use optimus_common::protocol::{LogLine, LogRequest};
 use optimus_common::usage::HistoryRequest;
 use optimus_common::{AllocId, NodeId, Span, Timestamp, WorkloadKey};

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail};
 use futures_util::{SinkExt, StreamExt};
-use optimus_common::api::stream::{PROTOCOL, StreamServerMessage};
+use optimus_api_types::stream::{PROTOCOL, StreamServerMessage};
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, ServerName};
 use serde_json::{Value, json};

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 use optimus_common::AllocId;
-use optimus_common::api::v1::CheckResults;
 use optimus_common::attach::{AttachExit, AttachRequest, STREAM_CHUNK_MAX, channel};
+use optimus_common::model::checks::CheckResults;
 use optimus_common::protocol::StreamChunk;
 use tokio::sync::Semaphore;
 

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use optimus_common::api::otlp::OtlpProgress;
+use optimus_common::model::otlp::OtlpProgress;
 use optimus_common::protocol::{Blob, DesiredAlloc, OtlpSettingsFrame, Scrape};
 
 use crate::alloc::context::AllocContext;

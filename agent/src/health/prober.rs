@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use optimus_common::AllocId;
-use optimus_common::api::v1::CheckResult;
 use optimus_common::env::Clock;
+use optimus_common::model::checks::CheckResult;
 use optimus_common::spec::{Check, Probe};
 use tokio::sync::mpsc;
 

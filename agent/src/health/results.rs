@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Mutex, PoisonError};
 
 use optimus_common::AllocId;
-use optimus_common::api::v1::CheckResult;
+use optimus_common::model::checks::CheckResult;
 
 /// Number of results kept per allocation, across all its checks.
 pub const RESULTS_KEPT: usize = 50;

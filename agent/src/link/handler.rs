@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use optimus_common::AllocId;
-use optimus_common::api::otlp::OtlpProgress;
 use optimus_common::attach::{AttachExit, AttachRequest};
 use optimus_common::backup::{BackupEvent, BackupRequest};
+use optimus_common::model::otlp::OtlpProgress;
 use optimus_common::protocol::{
     BuildLogRequest, BuildRequest, BuildUpdate, DesiredAlloc, DesiredSetFrame, LogChunk, LogRequest, NodeFingerprint, OtlpSettingsFrame,
     Report, RepositoryServe, Scrape, ServiceList, VolumeDeleteRequest,

@@ -8,7 +8,7 @@ use flate2::write::GzEncoder;
 use http::header::{CONTENT_ENCODING, CONTENT_TYPE, RETRY_AFTER};
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use optimus_common::Timestamp;
-use optimus_common::api::otlp::OtlpSignalStatus;
+use optimus_common::model::otlp::OtlpSignalStatus;
 use optimus_common::protocol::OtlpSettings;
 
 use super::encode::Request;

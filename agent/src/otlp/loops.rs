@@ -7,7 +7,8 @@ use std::mem;
 use std::sync::Arc;
 use std::time::Duration;
 
-use optimus_common::api::otlp::{OtlpExport, OtlpProgress};
+use optimus_common::model::otlp::OtlpProgress;
+use optimus_common::otlp::OtlpExport;
 use optimus_common::protocol::OtlpSettings;
 use optimus_common::{AllocId, Timestamp};
 use optimus_host::speedup::shorten;

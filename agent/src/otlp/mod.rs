@@ -21,7 +21,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::{fs, io, mem};
 
 use optimus_common::AllocId;
-use optimus_common::api::otlp::OtlpProgress;
+use optimus_common::model::otlp::OtlpProgress;
 use optimus_common::protocol::{DesiredAlloc, OtlpSettings, Scrape};
 use optimus_host::files;
 use optimus_host::spawn::restart_on_panic;

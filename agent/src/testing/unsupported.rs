@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use optimus_common::AllocId;
-use optimus_common::api::otlp::OtlpProgress;
 use optimus_common::attach::{AttachExit, AttachRequest};
 use optimus_common::backup::{BackupEvent, BackupFailure, BackupRequest, FailureKind};
+use optimus_common::model::otlp::OtlpProgress;
 use optimus_common::protocol::{
     BuildLogRequest, BuildRequest, BuildUpdate, DesiredAlloc, LogChunk, OtlpSettingsFrame, RepositoryServe, Scrape, ServiceList,
     VolumeDeleteRequest,

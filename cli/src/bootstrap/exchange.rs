@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, bail};
 use futures_util::future::join_all;
 use optimus_api::auth::join_secret::{self, JoinSecret};
-use optimus_common::api::v1::Problem;
+use optimus_api_types::v1::Problem;
 use optimus_common::env::Env;
 use optimus_common::join_token::Role;
 use optimus_host::env::HostEnv;

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use optimus_common::api::v1::{Allocation, Build, Deployment, DeploymentPhase, LogRecord, Page};
+use optimus_api_types::v1::{Allocation, Build, Deployment, DeploymentPhase, LogRecord, Page};
 use optimus_common::reason::{Reason, code};
 use optimus_common::{BuildId, DeploymentId, Name};
 use tokio::sync::mpsc;

@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use optimus_common::api::access::{AccessTokenResponse, TokenRequest};
-use optimus_common::api::v1::{PAGE_MAX, Page, Problem};
+use optimus_api_types::access::{AccessTokenResponse, TokenRequest};
+use optimus_api_types::v1::{PAGE_MAX, Page, Problem};
 use optimus_common::reason::code;
 use optimus_host::tls;
 use reqwest::{Method, Response, StatusCode, Url, header};

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use optimus_common::api::v1::{SecretRequest, SecretResponse};
+use optimus_api_types::v1::{SecretRequest, SecretResponse};
 use optimus_common::spec::ProjectSpec;
 use optimus_import::ImportedSecret;
 

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use optimus_common::api::v1::LogRecord;
+use optimus_api_types::v1::LogRecord;
 use optimus_common::log_cursor::LogCursor;
 use optimus_common::{AllocId, Span, Timestamp};
 

@@ -1,7 +1,7 @@
 //! Tells the replicas of the two releases apart while a deployment is in progress. Both can have the same name.
 
+use optimus_api_types::v1::{Deployment, DeploymentPhase, Page};
 use optimus_common::WorkloadKey;
-use optimus_common::api::v1::{Deployment, DeploymentPhase, Page};
 
 use super::Session;
 use crate::project::Scope;

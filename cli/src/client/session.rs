@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use optimus_common::api::v1::{ActionResponse, Allocation, ClusterStatus, Page};
+use optimus_api_types::v1::{ActionResponse, Allocation, ClusterStatus, Page};
 use optimus_common::protocol::Phase;
 use serde_json::Value;
 

@@ -5,7 +5,7 @@
 use std::fs::File;
 use std::time::{Duration, Instant};
 
-use optimus_common::api::access::{AccessTokenResponse, TokenRequest};
+use optimus_api_types::access::{AccessTokenResponse, TokenRequest};
 use optimus_common::secret::SecretValue;
 use optimus_common::{Span, Timestamp};
 use reqwest::Url;

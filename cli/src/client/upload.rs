@@ -9,8 +9,8 @@ use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use optimus_api_types::v1::Artifact;
 use optimus_common::Name;
-use optimus_common::api::v1::Artifact;
 use optimus_common::artifact::Digest;
 use optimus_common::spec::{BuildSource, Driver, ProjectSpec, WorkloadSpec};
 use optimus_host::bundle::{PackError, PackOptions, PackedBundle, pack};

@@ -1,6 +1,6 @@
 //! `optimus builds`: lists builds, streams their logs and cancels them.
 
-use optimus_common::api::v1::{Build, BuildPhase, LogRecord, Page};
+use optimus_api_types::v1::{Build, BuildPhase, LogRecord, Page};
 
 use crate::client::Session;
 use crate::client::short_id::IdArg;

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
+use optimus_api_types::v1::{Allocation, EndpointSet, Node, Page};
 use optimus_common::WorkloadKey;
-use optimus_common::api::v1::{Allocation, EndpointSet, Node, Page};
 use optimus_common::secret::SecretValue;
 use optimus_common::spec::config_template::{self, MASK, ServiceReplica, TemplateContext, TemplateReplica, to_identifier};
 use optimus_common::spec::{Driver, WorkloadSpec};

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use optimus_common::api::environments::Environment;
-use optimus_common::api::v1::{DeployRequest, DeployResponse, Deployment, Workload};
+use optimus_api_types::environments::Environment;
+use optimus_api_types::v1::{DeployRequest, DeployResponse, Deployment, Workload};
 use optimus_common::spec::{ParsedProject, ProjectSpec, WorkloadSpec};
 use optimus_common::{Name, WorkloadKey};
 use serde_json::Value;
@@ -401,7 +401,7 @@ async fn apply_environment_defaults(
 ) -> Result<(), Failure> {
     if request.unsaid.values().any(|left| left.secrets) {
         // Only the server knows which secrets exist and which of them apply.
-        let plan = session.client.post::<optimus_common::api::v1::PlanResponse>("/v1/plan", request, "cannot plan the deploy").await?.value;
+        let plan = session.client.post::<optimus_api_types::v1::PlanResponse>("/v1/plan", request, "cannot plan the deploy").await?.value;
         *workloads = plan.spec.workloads;
         return Ok(());
     }

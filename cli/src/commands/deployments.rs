@@ -1,6 +1,6 @@
 //! `optimus deployments`: lists deployments or shows one in detail.
 
-use optimus_common::api::v1::{Deployment, DeploymentPhase, Page, TrafficSide, TrafficView};
+use optimus_api_types::v1::{Deployment, DeploymentPhase, Page, TrafficSide, TrafficView};
 
 use crate::client::short_id::IdArg;
 use crate::client::{Session, target};

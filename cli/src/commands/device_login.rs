@@ -6,7 +6,7 @@
 
 use std::time::{Duration, Instant};
 
-use optimus_common::api::access::{AccessTokenResponse, TokenRequest};
+use optimus_api_types::access::{AccessTokenResponse, TokenRequest};
 use optimus_common::secret::SecretValue;
 use optimus_host::env::HostEnv;
 use reqwest::Url;

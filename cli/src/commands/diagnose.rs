@@ -1,6 +1,6 @@
 //! `optimus diagnose`: finds the cause of a workload's problem, and shows the evidence and the fix.
 
-use optimus_common::api::diagnosis::{Diagnosis, DiagnosisList, Finding};
+use optimus_api_types::diagnosis::{Diagnosis, DiagnosisList, Finding};
 
 use crate::client::{Session, target};
 use crate::flags::{GlobalArgs, ScopeArgs};

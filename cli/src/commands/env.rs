@@ -1,7 +1,7 @@
 //! `optimus env`: lists, configures, compares and removes environments.
 
-use optimus_common::api::environments::{Environment, EnvironmentDiff, EnvironmentRequest, EnvironmentWorkload, ReleaseSide, WorkloadDiff};
-use optimus_common::api::v1::{Page, ReleaseOrigin, RemoveResponse, SpecChange};
+use optimus_api_types::environments::{Environment, EnvironmentDiff, EnvironmentRequest, EnvironmentWorkload, ReleaseSide, WorkloadDiff};
+use optimus_api_types::v1::{Page, ReleaseOrigin, RemoveResponse, SpecChange};
 use optimus_common::environment::{EnvironmentRules, FreezeWindow, FrozenUntil, ResourceDefaults, ResourceMaximum};
 use optimus_common::{Bytes, Millicores, Name, Span, Timestamp};
 

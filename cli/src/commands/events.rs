@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use optimus_common::api::v1::Event;
+use optimus_api_types::v1::Event;
 use tokio::time::Instant;
 
 use crate::client::Session;

@@ -1,6 +1,6 @@
 //! `optimus explain`: diagnoses a replica or workload, or documents a project file field or error code.
 
-use optimus_common::api::v1::{CheckResult, CheckResults, Explanation};
+use optimus_api_types::v1::{CheckResult, CheckResults, Explanation};
 use optimus_common::reason::{CODES, Code};
 use optimus_common::spec;
 

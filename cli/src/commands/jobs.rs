@@ -1,6 +1,6 @@
 //! `optimus jobs`: lists jobs with their schedules and last runs.
 
-use optimus_common::api::v1::{Job, Page};
+use optimus_api_types::v1::{Job, Page};
 
 use crate::client::Session;
 use crate::commands::run::phase_label;

@@ -3,8 +3,8 @@
 use std::io::Read;
 use std::path::PathBuf;
 
+use optimus_api_types::access::{CallerIdentity, RoleGrant, TokenRequest};
 use optimus_common::Name;
-use optimus_common::api::access::{CallerIdentity, RoleGrant, TokenRequest};
 use optimus_common::secret::SecretValue;
 use reqwest::Url;
 use zeroize::Zeroizing;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use optimus_common::api::v1::{LogRecord, Page};
+use optimus_api_types::v1::{LogRecord, Page};
 use optimus_common::{Span, WorkloadKey};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;

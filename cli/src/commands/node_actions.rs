@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use optimus_common::api::v1::{DrainPreview, DrainRequest, LabelRequest, Node, NodeDevice, NodePhase, PoolRequest};
+use optimus_api_types::v1::{DrainPreview, DrainRequest, LabelRequest, Node, NodeDevice, NodePhase, PoolRequest};
 use optimus_common::protocol::ProxyFacts;
 use optimus_common::{Name, Span};
 
@@ -250,7 +250,7 @@ async fn preview(session: &Session, node: &NodeArg, keep_daemons: bool) -> Resul
         terminal.note(&format!("{node} has no replicas; it would drain immediately"));
         return Ok(());
     }
-    let outcome = |entry: &optimus_common::api::v1::DrainPreviewEntry| match (entry.fate.as_str(), &entry.to, &entry.reason) {
+    let outcome = |entry: &optimus_api_types::v1::DrainPreviewEntry| match (entry.fate.as_str(), &entry.to, &entry.reason) {
         ("moves", Some(to), _) => format!("moves to {}", escape_control(to)),
         ("waits", _, Some(reason)) => format!("waits: {}", escape_control(&reason.message)),
         ("finishes", ..) => "finishes its run".to_owned(),

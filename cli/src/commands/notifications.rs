@@ -3,9 +3,9 @@
 use std::path::{Path, PathBuf};
 
 use clap::builder::{PossibleValuesParser, TypedValueParser};
+use optimus_api_types::notifications::{Receiver, ReceiverKind, ReceiverRequest, ReceiverRoute, ReceiverSettings, ReceiverTestResult};
+use optimus_api_types::v1::{Page, RemoveResponse};
 use optimus_common::alert::Severity;
-use optimus_common::api::notifications::{Receiver, ReceiverKind, ReceiverRequest, ReceiverRoute, ReceiverSettings, ReceiverTestResult};
-use optimus_common::api::v1::{Page, RemoveResponse};
 use optimus_common::secret::SecretValue;
 use optimus_common::{Name, Span};
 use zeroize::Zeroizing;

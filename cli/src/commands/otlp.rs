@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
-use optimus_common::api::otlp::{OtlpExport, OtlpNodeStatus, OtlpRequest, OtlpScope, OtlpSignalStatus, OtlpStatus};
-use optimus_common::api::v1::RemoveResponse;
+use optimus_api_types::otlp::{OtlpExport, OtlpNodeStatus, OtlpRequest, OtlpScope, OtlpSignalStatus, OtlpStatus};
+use optimus_api_types::v1::RemoveResponse;
 use optimus_common::secret::{SECRET_MAX, SecretValue};
 use zeroize::Zeroizing;
 

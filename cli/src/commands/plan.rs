@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::PathBuf;
 
-use optimus_common::api::v1::{PlanResponse, PlannedWorkload};
+use optimus_api_types::v1::{PlanResponse, PlannedWorkload};
 use serde::{Deserialize, Serialize};
 
 use crate::client::{Session, upload};

@@ -1,7 +1,7 @@
 //! `optimus pool`: lists node pools and sets their placement strategy.
 
+use optimus_api_types::v1::{Page, Pool, PoolLayout, PoolSettings, RemoveResponse};
 use optimus_common::Name;
-use optimus_common::api::v1::{Page, Pool, PoolLayout, PoolSettings, RemoveResponse};
 
 use crate::client::Session;
 use crate::flags::{GlobalArgs, ScopeArgs};

@@ -1,8 +1,8 @@
 //! `optimus projects`: lists projects with their environments and replica counts.
 
+use optimus_api_types::environments::Project;
+use optimus_api_types::v1::Page;
 use optimus_common::Name;
-use optimus_common::api::environments::Project;
-use optimus_common::api::v1::Page;
 
 use crate::client::Session;
 use crate::flags::{GlobalArgs, ScopeArgs};

@@ -1,8 +1,8 @@
 //! `optimus promote`: promotes the canaries of a deployment, or promotes releases from one environment to another.
 
+use optimus_api_types::environments::{PromoteRequest, PromoteResponse};
+use optimus_api_types::v1::DeployResponse;
 use optimus_common::Name;
-use optimus_common::api::environments::{PromoteRequest, PromoteResponse};
-use optimus_common::api::v1::DeployResponse;
 
 use crate::client::Session;
 use crate::commands::{deploy, plan, rollout};

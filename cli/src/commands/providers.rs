@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use optimus_common::api::providers::{IdentityProvider, IdentityProviderRequest};
-use optimus_common::api::v1::{Page, RemoveResponse};
+use optimus_api_types::providers::{IdentityProvider, IdentityProviderRequest};
+use optimus_api_types::v1::{Page, RemoveResponse};
 use optimus_common::{Name, UserName};
 
 use super::login::read_password;

@@ -1,7 +1,7 @@
 //! Reports the workloads that were dropped from a project file, and removes them for `optimus deploy --prune`.
 
+use optimus_api_types::v1::{ActionResponse, DeployRequest, DeployResponse, DeploymentPhase, Workload};
 use optimus_common::WorkloadKey;
-use optimus_common::api::v1::{ActionResponse, DeployRequest, DeployResponse, DeploymentPhase, Workload};
 
 use crate::client::{Session, target};
 use crate::ui::confirm::confirm_required;

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use optimus_api_types::v1::{Allocation, Page, Workload};
 use optimus_common::Name;
-use optimus_common::api::v1::{Allocation, Page, Workload};
 use optimus_common::spec::Kind;
 
 use crate::client::{Session, rollouts, target};

@@ -1,6 +1,6 @@
 //! `optimus quota`: manages the resource quotas of projects and environments.
 
-use optimus_common::api::v1::{Page, Quota, QuotaLimits, QuotaUsed, RemoveResponse};
+use optimus_api_types::v1::{Page, Quota, QuotaLimits, QuotaUsed, RemoveResponse};
 use optimus_common::{Bytes, Millicores, Name};
 
 use crate::client::Session;

@@ -1,7 +1,7 @@
 //! `optimus rebalance`: moves replicas to balance the nodes, or configures automatic rebalancing.
 
+use optimus_api_types::v1::{RebalanceRequest, RebalanceResponse, RebalanceSettings};
 use optimus_common::Span;
-use optimus_common::api::v1::{RebalanceRequest, RebalanceResponse, RebalanceSettings};
 
 use crate::client::Session;
 use crate::flags::{GlobalArgs, ScopeArgs};

@@ -1,7 +1,7 @@
 //! `optimus releases`: lists the releases of a workload, or prints the project file of one.
 
-use optimus_common::api::releases::Release;
-use optimus_common::api::v1::Page;
+use optimus_api_types::releases::Release;
+use optimus_api_types::v1::Page;
 
 use crate::client::{Session, target};
 use crate::flags::{GlobalArgs, ScopeArgs};

@@ -1,7 +1,7 @@
 //! Commands that control a deployment: `optimus approve`, `promote`, `pause`, `resume`, `abort`, `retry` and
 //! `rollback`.
 
-use optimus_common::api::v1::{ActionResponse, DeploymentActionRequest};
+use optimus_api_types::v1::{ActionResponse, DeploymentActionRequest};
 
 use crate::client::{Session, target};
 use crate::commands::scale::resolve_workload;

@@ -6,8 +6,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use base64::Engine as _;
+use optimus_api_types::v1::{JobRun, RunPhase, RunRequest, RunResponse};
 use optimus_common::Name;
-use optimus_common::api::v1::{JobRun, RunPhase, RunRequest, RunResponse};
 use optimus_common::spec::job::PAYLOAD_MAX;
 
 use crate::client::{Session, target};

@@ -1,6 +1,6 @@
 //! `optimus runs`: lists the runs of a job, or cancels one.
 
-use optimus_common::api::v1::{JobRun, Page, RunPhase, RunResponse, RunTrigger};
+use optimus_api_types::v1::{JobRun, Page, RunPhase, RunResponse, RunTrigger};
 
 use crate::client::{Session, target};
 use crate::commands::run::phase_label;

@@ -1,6 +1,6 @@
 //! `optimus scale`: changes the replica count or the resources of a workload.
 
-use optimus_common::api::v1::{ActionResponse, ScaleRequest};
+use optimus_api_types::v1::{ActionResponse, ScaleRequest};
 
 use crate::client::{Session, target};
 use crate::flags::{GlobalArgs, ScopeArgs, WaitArgs};

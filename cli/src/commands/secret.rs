@@ -4,8 +4,8 @@ use std::fmt::Write as _;
 use std::io::Read;
 use std::path::PathBuf;
 
+use optimus_api_types::v1::{Page, RemoveResponse, Secret, SecretRequest, SecretResponse};
 use optimus_common::Name;
-use optimus_common::api::v1::{Page, RemoveResponse, Secret, SecretRequest, SecretResponse};
 use optimus_common::secret::{SECRET_MAX, SecretValue};
 use optimus_host::env::HostEnv;
 use zeroize::Zeroizing;
@@ -270,7 +270,7 @@ fn print_set_result(session: &Session, response: &SecretResponse) -> Result<(), 
 }
 
 fn format_readers(secret: &Secret) -> String {
-    let reader = |reader: &optimus_common::api::v1::SecretReader| match reader.version {
+    let reader = |reader: &optimus_api_types::v1::SecretReader| match reader.version {
         Some(version) if version < secret.version => format!("{} (v{version})", reader.workload),
         Some(_) => reader.workload.to_string(),
         None => format!("{} (pending)", reader.workload),

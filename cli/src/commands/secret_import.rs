@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::Read;
 use std::path::Path;
 
+use optimus_api_types::v1::{SecretRequest, SecretResponse};
 use optimus_common::Name;
-use optimus_common::api::v1::{SecretRequest, SecretResponse};
 use optimus_common::secret::SecretValue;
 use optimus_common::spec::secret_name_error;
 use zeroize::Zeroizing;

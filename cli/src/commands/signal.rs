@@ -1,6 +1,6 @@
 //! `optimus signal`: sends a signal to the main process of a replica.
 
-use optimus_common::api::v1::{ActionResponse, SignalRequest};
+use optimus_api_types::v1::{ActionResponse, SignalRequest};
 use optimus_common::attach::Signal;
 
 use crate::client::Session;

@@ -1,6 +1,6 @@
 //! `optimus stop`: stops all replicas of a workload.
 
-use optimus_common::api::v1::ActionResponse;
+use optimus_api_types::v1::ActionResponse;
 
 use crate::client::{Session, target};
 use crate::commands::scale::resolve_workload;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use optimus_common::api::v1::Version;
+use optimus_api_types::v1::Version;
 
 use crate::client::Session;
 use crate::flags::{GlobalArgs, ScopeArgs};

@@ -1,7 +1,7 @@
 //! `optimus volume`: lists, inspects, creates, moves and removes volumes.
 
+use optimus_api_types::v1::{Page, RemoveResponse, Volume, VolumeMovePhase, VolumeRequest};
 use optimus_common::Name;
-use optimus_common::api::v1::{Page, RemoveResponse, Volume, VolumeMovePhase, VolumeRequest};
 
 use super::volume_move::{self, MoveArgs};
 use crate::client::Session;

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use optimus_api_types::v1::{Volume, VolumeMove, VolumeMovePhase, VolumeMoveRequest, VolumeSource};
 use optimus_common::Span;
-use optimus_common::api::v1::{Volume, VolumeMove, VolumeMovePhase, VolumeMoveRequest, VolumeSource};
 
 use crate::client::Session;
 use crate::client::short_id::NodeArg;

@@ -2,9 +2,9 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use optimus_common::api::notifications::DroppedMessages;
-use optimus_common::api::v1::{Page, RemoveResponse};
-use optimus_common::api::webhooks::{Webhook, WebhookFormat, WebhookRequest, WebhookTestResult};
+use optimus_api_types::notifications::DroppedMessages;
+use optimus_api_types::v1::{Page, RemoveResponse};
+use optimus_api_types::webhooks::{Webhook, WebhookFormat, WebhookRequest, WebhookTestResult};
 use optimus_common::secret::SecretValue;
 use optimus_common::{Name, Timestamp};
 use optimus_host::env::HostEnv;

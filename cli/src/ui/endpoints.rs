@@ -1,6 +1,6 @@
 //! Formats the addresses at which a workload is reached.
 
-use optimus_common::api::v1::Workload;
+use optimus_api_types::v1::Workload;
 
 use super::error::escape_control;
 

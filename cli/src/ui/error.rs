@@ -5,7 +5,7 @@
 use std::fmt::Write as _;
 use std::io;
 
-use optimus_common::api::v1::Problem;
+use optimus_api_types::v1::Problem;
 use optimus_common::reason::{Code, code};
 
 use super::output::{Paint, Terminal};

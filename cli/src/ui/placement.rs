@@ -2,8 +2,8 @@
 
 use std::io;
 
+use optimus_api_types::v1::{PlacementFailure, PlacementFailures};
 use optimus_common::WorkloadKey;
-use optimus_common::api::v1::{PlacementFailure, PlacementFailures};
 
 use super::error::escape_control;
 use super::output::{Paint, Terminal, pluralize};

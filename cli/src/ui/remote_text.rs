@@ -1,6 +1,6 @@
 //! Makes text from builds, workloads and the server fit for display.
 
-use optimus_common::api::v1::ReasonView;
+use optimus_api_types::v1::ReasonView;
 use optimus_common::commit::CommitInfo;
 use optimus_common::{Reason, Timestamp};
 

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use optimus_common::api::v1::*;
+use optimus_api_types::v1::*;
 use optimus_common::protocol::Phase;
 use optimus_common::reason::Reason;
 use optimus_common::{Bytes, ClusterId, Millicores, NodeId, Timestamp};

@@ -1,6 +1,6 @@
 //! Tests of the commands that take Compose files.
 
-use optimus_common::api::v1::DeployResponse;
+use optimus_api_types::v1::DeployResponse;
 use serde_json::json;
 
 use crate::fake::{FakeApi, Reply};

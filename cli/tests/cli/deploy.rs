@@ -4,7 +4,7 @@ use std::process::Stdio;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use optimus_common::api::v1::*;
+use optimus_api_types::v1::*;
 use optimus_common::protocol::Phase;
 use optimus_common::reason::{Exit, Reason};
 use optimus_common::{Span, Timestamp};

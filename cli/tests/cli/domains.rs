@@ -1,6 +1,6 @@
 //! Domains, certificates and ingress settings, and the URLs that other commands show.
 
-use optimus_common::api::v1::Workload;
+use optimus_api_types::v1::Workload;
 use serde_json::{Value, json};
 
 use crate::fake::{FakeApi, RecordedRequest, Reply};

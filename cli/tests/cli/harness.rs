@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use optimus_common::api::v1::*;
+use optimus_api_types::v1::*;
 use optimus_common::protocol::Phase;
 use optimus_common::reason::Reason;
 use optimus_common::{AllocId, DeploymentId, Name, NodeId, Timestamp, WorkloadKey};

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use optimus_common::api::v1::DeploymentPhase;
+use optimus_api_types::v1::DeploymentPhase;
 use serde_json::{Value, json};
 
 use crate::fake::{FakeApi, Reply};

@@ -4,8 +4,8 @@ use std::io::{BufRead, BufReader};
 use std::process::Stdio;
 use std::time::Duration;
 
+use optimus_api_types::v1::{ClusterStatus, ReasonView};
 use optimus_common::ClusterId;
-use optimus_common::api::v1::{ClusterStatus, ReasonView};
 use optimus_common::protocol::Phase;
 use optimus_common::reason::Reason;
 use serde_json::Value;

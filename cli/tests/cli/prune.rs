@@ -1,6 +1,6 @@
 //! Tests of `optimus deploy --prune`.
 
-use optimus_common::api::v1::*;
+use optimus_api_types::v1::*;
 
 use crate::fake::{FakeApi, Reply};
 use crate::harness::*;

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use optimus_common::api::v1::{ActionResponse, CaPhase, CaRotation, ClusterView};
+use optimus_api_types::v1::{ActionResponse, CaPhase, CaRotation, ClusterView};
 use optimus_common::{ClusterId, Span, Timestamp};
 use serde_json::json;
 

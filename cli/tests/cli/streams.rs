@@ -4,8 +4,8 @@ use std::process::Stdio;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
+use optimus_api_types::v1::{Event, LogRecord};
 use optimus_common::Timestamp;
-use optimus_common::api::v1::{Event, LogRecord};
 use serde_json::Value;
 
 use crate::fake::{FakeApi, RecordedRequest, Reply};

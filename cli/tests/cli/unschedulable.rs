@@ -1,6 +1,6 @@
 //! Tests of the table of failed scheduling checks in `explain` and `status`.
 
-use optimus_common::api::v1::*;
+use optimus_api_types::v1::*;
 use optimus_common::reason::{InfeasibleReason, Reason};
 use optimus_common::{Bytes, ClusterId};
 use serde_json::json;

@@ -3,7 +3,7 @@
 use std::io::{BufRead, BufReader};
 use std::process::Stdio;
 
-use optimus_common::api::v1::*;
+use optimus_api_types::v1::*;
 use optimus_common::protocol::Phase;
 use optimus_common::{AllocId, Reason, Timestamp};
 use serde_json::json;

@@ -374,6 +374,11 @@ pub enum Reason {
 }
 
 impl Reason {
+    /// Returns whether the root cause is a replica that the scheduler cannot place.
+    pub fn is_unschedulable(&self) -> bool {
+        matches!(self.root_cause(), Reason::NoNodeFits { .. } | Reason::OverQuota { .. } | Reason::NotForNode { .. })
+    }
+
     /// The registered code of this reason.
     pub fn code(&self) -> &'static Code {
         use Reason::*;

@@ -1,6 +1,6 @@
-//! Applies the standard field names of [`optimus_common::api::aliases`] to schemas and request bodies.
+//! Applies the standard field names of [`optimus_api_types::aliases`] to schemas and request bodies.
 
-use optimus_common::api::aliases::{FieldAlias, REQUEST_ALIASES, RESPONSE_ALIASES};
+use optimus_api_types::aliases::{FieldAlias, REQUEST_ALIASES, RESPONSE_ALIASES};
 use serde_json::Value;
 
 use crate::problem::ApiError;

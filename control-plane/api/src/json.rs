@@ -4,7 +4,7 @@ use axum::body::Body;
 use http::HeaderMap;
 use http::header::CONTENT_TYPE;
 use http_body_util::{BodyExt, LengthLimitError, Limited};
-use optimus_common::api::aliases::released_request_field;
+use optimus_api_types::aliases::released_request_field;
 use optimus_common::reason::code;
 pub use optimus_common::server::REQUEST_BODY_MAX as BODY_MAX;
 use optimus_common::spec::FieldError;
@@ -170,7 +170,7 @@ pub(crate) fn to_json<T: Serialize>(value: &T) -> Result<Vec<u8>, ApiError> {
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
-    use optimus_common::api::v1::{DeployRequest, JoinTokenRequest, ScaleRequest};
+    use optimus_api_types::v1::{DeployRequest, JoinTokenRequest, ScaleRequest};
     use optimus_common::join_token::Role;
     use serde::Deserialize;
 

@@ -9,8 +9,8 @@ use bytes::Bytes;
 use http::header::CONTENT_TYPE;
 use http::{Method, Request};
 use http_body_util::{BodyExt as _, Limited};
-use optimus_common::api::environments::PromoteRequest;
-use optimus_common::api::v1::{
+use optimus_api_types::environments::PromoteRequest;
+use optimus_api_types::v1::{
     Artifact, DeployRequest, DeploymentActionRequest, ReadFileRequest, ReadFileResponse, RunRequest, RunResponse, SecretRequest,
 };
 use optimus_common::artifact::Digest;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use optimus_common::api::usage::{UsageAllocation, UsageRow};
+use optimus_api_types::usage::{UsageAllocation, UsageRow};
 use optimus_common::{Bytes, NodeId, WorkloadKey};
 use optimus_control_plane::telemetry::usage::{NodeUsage, UsageSample};
 use optimus_core::state::State;

@@ -11,7 +11,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use optimus_common::api::v1::BuildPhase;
+use optimus_common::model::builds::BuildPhase;
 use optimus_common::protocol::{BuildProduct, PROTOCOL_ATTRIBUTE};
 use optimus_common::reason::{InfeasibleNode, InfeasibleReason};
 use optimus_common::spec::build::toolchains::{self, Availability, Requirement};

@@ -158,7 +158,7 @@ impl Simulation {
                 self.state.deployments.get(&id).filter(|d| !d.phase.is_final()).cloned()
             };
             let waits = keys.iter().filter_map(open).any(|d| {
-                use optimus_common::api::v1::DeploymentPhase::{Baking, Shifting};
+                use optimus_common::model::deployments::DeploymentPhase::{Baking, Shifting};
                 matches!(d.phase, Baking | Shifting)
             });
             match outcome

@@ -4,7 +4,7 @@
 //! acknowledges a generation also acknowledges all earlier ones. A serving replica is stopped only after every live
 //! router has acknowledged a set without it, or after two seconds. `docs/reference/endpoints.md` describes the protocol.
 
-use optimus_common::api::v1::{Endpoint, EndpointSet};
+use optimus_api_types::v1::{Endpoint, EndpointSet};
 use optimus_common::{Span, Timestamp, WorkloadKey};
 
 use crate::future_timestamps::zero_if_future;

@@ -3,10 +3,8 @@
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use http::StatusCode;
-use optimus_common::api::environments::PromoteRequest;
-use optimus_common::api::v1::{
-    Artifact, DeployRequest, DeploymentActionRequest, Problem, ReadFileRequest, ReadFileResponse, SecretRequest,
-};
+use optimus_api_types::environments::PromoteRequest;
+use optimus_api_types::v1::{Artifact, DeployRequest, DeploymentActionRequest, Problem, ReadFileRequest, ReadFileResponse, SecretRequest};
 use optimus_common::artifact::Digest;
 use optimus_common::{Name, WorkloadKey};
 use optimus_core::access::{Permissions, Scope};

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use optimus_common::api::pipelines::{GitRef, PipelineTrigger, PullRequestInfo};
+use optimus_api_types::pipelines::{GitRef, PipelineTrigger, PullRequestInfo};
 use optimus_control_plane::git::hosts::{HostApi, PullRequest};
 use optimus_control_plane::git::{Git, GitError, Remote};
 use optimus_control_plane::leader::driver::{LeaderTask, NextPass, Wake};

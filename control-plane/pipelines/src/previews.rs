@@ -7,8 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use http::StatusCode;
-use optimus_common::api::pipelines::{GitRef, PREVIEW_TEMPLATE_ENVIRONMENT};
-use optimus_common::api::v1::{ReadFileRequest, ReadFileResponse, SecretRequest};
+use optimus_api_types::pipelines::{GitRef, PREVIEW_TEMPLATE_ENVIRONMENT};
+use optimus_api_types::v1::{ReadFileRequest, ReadFileResponse, SecretRequest};
 use optimus_common::artifact::Digest;
 use optimus_common::{Name, Timestamp};
 use optimus_control_plane::leader::driver::{LeaderTask, NextPass, Wake};

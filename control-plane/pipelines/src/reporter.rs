@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use optimus_common::api::pipelines::{GitRef, PipelineStatus, StageKind, StageStatus};
+use optimus_api_types::pipelines::{GitRef, PipelineStatus, StageKind, StageStatus};
 use optimus_control_plane::git::hosts::{CommitState, CommitStatus};
 use optimus_control_plane::git::{Git, GitError, Remote};
 use optimus_control_plane::leader::driver::{LeaderTask, NextPass, Wake};

@@ -20,8 +20,8 @@ use std::time::Duration;
 
 use bytes::Bytes as Body;
 use futures_util::future::BoxFuture;
-use optimus_common::api::v1::BuildPhase;
 use optimus_common::artifact::Digest;
+use optimus_common::model::builds::BuildPhase;
 use optimus_common::{Bytes, WorkloadKey};
 use optimus_core::state::{ApplyResult, Artifact, ArtifactChange, ArtifactProvenance, Build, Command, CommandError, State};
 use optimus_raft::{PeerError, PeerRpc, RaftNode};

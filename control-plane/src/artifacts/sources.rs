@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use std::fs::File;
 use std::sync::Arc;
 
+use optimus_api_types::v1::{ReadFileRequest, ReadFileResponse};
 use optimus_common::Bytes;
-use optimus_common::api::v1::{ReadFileRequest, ReadFileResponse};
 use optimus_common::artifact::Digest;
 use optimus_common::spec::FieldError;
 use tokio::sync::Semaphore;

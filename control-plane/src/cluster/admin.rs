@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use optimus_common::api::v1::{CaPhase, CaRotation, ClusterView, ServerRole, ServerView};
+use optimus_api_types::v1::{CaPhase, CaRotation, ClusterView, ServerRole, ServerView};
 use optimus_common::{NodeId, Timestamp, clock_skew, codec};
 use optimus_core::ca_rotation::{explain_rotation, rotation_waits_for};
 use optimus_core::state::{Rewrap, RotationPhase, State};

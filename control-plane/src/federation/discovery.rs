@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use optimus_api_types::prometheus::TargetGroup;
 use optimus_common::WorkloadKey;
-use optimus_common::api::prometheus::TargetGroup;
 use optimus_core::state::State;
 
 use super::applications::{Target, targets};

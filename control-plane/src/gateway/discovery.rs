@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use optimus_common::api::v1::Endpoint;
+use optimus_api_types::v1::Endpoint;
 use optimus_common::protocol::{Blob, ServiceList};
 use optimus_common::spec::config_template::{Service, ServiceReplica};
 use optimus_common::{NodeId, WorkloadKey};

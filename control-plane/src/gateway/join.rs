@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use optimus_common::api::v1::JoinTokenResponse;
+use optimus_api_types::v1::JoinTokenResponse;
 pub use optimus_common::join_token::NEVER;
 use optimus_common::join_token::{JoinToken, Role, is_host_port};
 use optimus_common::protocol::{Blob, JoinRequest, JoinResponse, Message, PROTOCOL, PeerRejection, ServerJoinRequest, ServerJoinResponse};

@@ -16,7 +16,7 @@ mod workspace;
 
 use std::sync::{Arc, OnceLock};
 
-use optimus_common::api::pipelines::GitHostKind;
+use optimus_common::model::pipelines::GitHostKind;
 use optimus_common::secret::SecretValue;
 use optimus_core::state::{Repository, RepositorySecret, State};
 use tokio::sync::Semaphore;

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use optimus_common::api::pipelines::GitHostKind;
+use optimus_common::model::pipelines::GitHostKind;
 use reqwest::Url;
 
 use super::GitError;

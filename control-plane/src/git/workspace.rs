@@ -9,7 +9,7 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use optimus_common::Bytes;
-use optimus_common::api::pipelines::GitHostKind;
+use optimus_common::model::pipelines::GitHostKind;
 use optimus_core::notifications::text::one_line;
 use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::io::AsyncReadExt;

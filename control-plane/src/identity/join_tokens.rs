@@ -3,8 +3,8 @@
 use std::future::Future;
 use std::pin::Pin;
 
+use optimus_api_types::v1::JoinTokenResponse;
 use optimus_common::Span;
-use optimus_common::api::v1::JoinTokenResponse;
 use optimus_common::join_token::Role;
 use optimus_core::state::Command;
 

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use optimus_common::api::v1::BuildPhase;
+use optimus_common::model::builds::BuildPhase;
 use optimus_common::protocol::{BaseImagePull, BuildFailure, BuildJob, BuildRequest, BuildUpdate};
 use optimus_common::spec::PullPolicy;
 use optimus_common::{BuildId, NodeId, Reason};

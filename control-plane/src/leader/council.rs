@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use optimus_common::api::council::{CouncilSubject, RecommendationStatus};
+use optimus_common::model::council::{CouncilSubject, RecommendationStatus};
 use optimus_common::{DeploymentId, WorkloadKey};
 use optimus_core::council::{self, Sources, healing};
 use optimus_core::diagnosis::{Suspicion, suspicion};

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use optimus_common::api::usage::{MetricHistory, MetricSeries};
+use optimus_api_types::usage::{MetricHistory, MetricSeries};
 use optimus_common::usage::USAGE_INTERVAL;
 use optimus_common::{Metric, Span, Timestamp};
 

@@ -290,7 +290,7 @@ impl Metrics {
         self.deployments_running.set(signed(state.deployments.values().filter(|deployment| !deployment.phase.is_final()).count() as u64));
         for severity in optimus_common::alert::Severity::ALL {
             let alerts = state.alerts.active.values().filter(|row| row.alert.severity == severity);
-            let firing = alerts.filter(|row| row.alert.state == optimus_common::api::alerts::AlertState::Firing).count();
+            let firing = alerts.filter(|row| row.alert.state == optimus_common::model::alerts::AlertState::Firing).count();
             self.alerts_firing.with_label_values(&[severity.as_str()]).set(signed(firing as u64));
         }
         self.backups.update(&state);

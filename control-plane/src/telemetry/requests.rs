@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use optimus_common::api::v1::{TrafficHistory, TrafficSummary, WorkloadTraffic};
+use optimus_api_types::v1::{TrafficHistory, TrafficSummary, WorkloadTraffic};
 use optimus_common::routing::{LATENCY_BUCKETS, RequestCounts};
 use optimus_common::{Span, Timestamp, WorkloadKey};
 use serde::{Deserialize, Serialize};

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use optimus_common::api::usage::WorkloadUsage;
+use optimus_api_types::usage::WorkloadUsage;
 use optimus_common::{Span, WorkloadKey};
 use optimus_core::state::State;
 

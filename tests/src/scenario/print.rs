@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
+use optimus_api_types::v1::DeploymentPhase;
 use optimus_common::Timestamp;
-use optimus_common::api::v1::DeploymentPhase;
 use optimus_core::state::{Alloc, Command, Plan, State};
 use optimus_core::view;
 

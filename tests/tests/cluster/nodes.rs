@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use optimus_common::api::v1::Event;
+use optimus_api_types::v1::Event;
 use optimus_common::{Bytes, Millicores};
 use optimus_control_plane::gateway::{HEARTBEAT, LEASE};
 use optimus_host::env::HostEnv;

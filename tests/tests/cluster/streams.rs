@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use optimus_common::api::stream::{StreamServerMessage, epoch_of};
+use optimus_api_types::stream::{StreamServerMessage, epoch_of};
 use optimus_tests::cluster::Cluster;
 use optimus_tests::harness::WAIT_TIMEOUT;
 use optimus_tests::stream_client::StreamAccess;

@@ -8,8 +8,8 @@ use std::fs;
 use std::path::Path;
 use std::sync::Arc;
 
-use optimus_common::api::notifications::{ReceiverKind, ReceiverRoute, ReceiverSettings};
-use optimus_common::api::webhooks::WebhookFormat;
+use optimus_api_types::notifications::{ReceiverKind, ReceiverRoute, ReceiverSettings};
+use optimus_api_types::webhooks::WebhookFormat;
 use optimus_common::artifact::{ArtifactHead, ArtifactRequest, Digest};
 use optimus_common::attach::AttachRequest;
 use optimus_common::backup::{RepositoryUsage, UnarchivedChanges};
@@ -263,7 +263,7 @@ fn commands() -> Vec<(&'static str, Command)> {
         (
             "council",
             Command::Council(optimus_core::state::CouncilChange::Apply {
-                key: (optimus_common::api::council::CouncilSubject::Workload(key()), 3),
+                key: (optimus_api_types::council::CouncilSubject::Workload(key()), 3),
                 revision: 41,
                 by: optimus_core::state::Applicant::User { override_reason: Some("incident".into()) },
                 deployment: DeploymentId(uuid(7)),
@@ -285,8 +285,8 @@ fn commands() -> Vec<(&'static str, Command)> {
                 replicas: 2,
                 step: optimus_core::state::AutoscaleStep::Scale {
                     to: 4,
-                    cause: optimus_common::api::v1::ScaleCause::Load,
-                    load: Some(optimus_common::api::v1::ScaleLoad {
+                    cause: optimus_api_types::v1::ScaleCause::Load,
+                    load: Some(optimus_api_types::v1::ScaleLoad {
                         metric: optimus_common::gauge::Gauge::CpuPercent,
                         value: optimus_common::gauge::Finite::new(97.5),
                         target: optimus_common::gauge::Finite::new(50.0),
@@ -375,7 +375,7 @@ fn commands() -> Vec<(&'static str, Command)> {
 }
 
 fn ingress_commands() -> Vec<(&'static str, Command)> {
-    use optimus_common::api::v1::AcmeChallengeType;
+    use optimus_api_types::v1::AcmeChallengeType;
     use optimus_core::state::{AcmeAccount, AcmeSettings, IngressChange, IngressSettings, StoredCertificate, WrappedDataKey};
     let (host, name) = (|| "shop.test".to_owned(), || optimus_common::Name::new("shop").unwrap());
     let (directory, email) = (|| "https://ca.test/directory".to_owned(), || Some("ops@shop.test".to_owned()));
@@ -531,8 +531,8 @@ fn begin_volume_move(from: NodeId) -> Command {
         volumes: vec![volume_key().name],
         from,
         to: NodeId(uuid(9)),
-        source: optimus_common::api::v1::VolumeSource::Backup,
-        phase: optimus_common::api::v1::VolumeMovePhase::Stopping,
+        source: optimus_api_types::v1::VolumeSource::Backup,
+        phase: optimus_api_types::v1::VolumeMovePhase::Stopping,
         restores: vec![(key(), restore_until())],
         run: None,
         data_loss: Some("later changes".into()),
@@ -546,7 +546,7 @@ fn begin_volume_move(from: NodeId) -> Command {
 
 fn set_alert_rule() -> Command {
     let spec = serde_json::json!({"metric": "latency_p95", "above": 500, "for": "5m", "severity": "critical", "next_step": "call"});
-    let (scope, spec) = (optimus_common::api::alerts::AlertScope::of_workload(&key()), serde_json::from_value(spec).unwrap());
+    let (scope, spec) = (optimus_api_types::alerts::AlertScope::of_workload(&key()), serde_json::from_value(spec).unwrap());
     Command::Alerts(optimus_core::state::AlertChange::SetRule { scope, name: Name::new("slow").unwrap(), spec })
 }
 
@@ -602,7 +602,7 @@ fn receiver() -> ReceiverChange {
 }
 
 fn otlp() -> optimus_core::state::OtlpChange {
-    let export = optimus_common::api::otlp::OtlpExport {
+    let export = optimus_api_types::otlp::OtlpExport {
         url: "https://otlp.example.com".into(),
         header_names: vec!["api-key".into()],
         logs: true,

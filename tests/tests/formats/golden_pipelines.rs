@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use optimus_common::api::pipelines::{
+use optimus_api_types::pipelines::{
     CommitInfo, GitHostKind, GitRef, PipelineTrigger, PreviewSettings, PullRequestInfo, RepositorySettings, StageBuild, StageJob,
     StageKind, StageRelease, StageSpec,
 };
-use optimus_common::api::v1::QuotaLimits;
+use optimus_api_types::v1::QuotaLimits;
 use optimus_common::artifact::Digest;
 use optimus_common::{BuildId, DeploymentId, Name, Span, Timestamp, WorkloadKey};
 use optimus_core::state::{

@@ -4,12 +4,12 @@ mod args;
 
 pub use args::{Args, EXAMPLES};
 
-use optimus_common::api::access::{
+use optimus_api_types::access::{
     AccessCheck, AccessScope, ApiKey, Binding, BindingRequest, CreateKeyResponse, KeyRequest, NewUser, PasswordRequest, Role, RoleRequest,
     Session as Row, User, UserRequest,
 };
-use optimus_common::api::providers::{IdentityIssuer, IdentityIssuerRequest};
-use optimus_common::api::v1::{Page, RemoveResponse};
+use optimus_api_types::providers::{IdentityIssuer, IdentityIssuerRequest};
+use optimus_api_types::v1::{Page, RemoveResponse};
 use optimus_common::{Cidr, KeyId, Name, SessionId, UserName};
 
 use self::args::{AccessCommand, BindingArgs, KeysCommand, RolesCommand, SessionsCommand, UsersCommand};

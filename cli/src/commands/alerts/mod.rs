@@ -4,9 +4,9 @@ mod rules;
 mod scope;
 mod silences;
 
+use optimus_api_types::alerts::{Alert, AlertState};
+use optimus_api_types::v1::Page;
 use optimus_common::alert::Severity;
-use optimus_common::api::alerts::{Alert, AlertState};
-use optimus_common::api::v1::Page;
 
 use crate::client::Session;
 use crate::flags::{GlobalArgs, ScopeArgs};

@@ -1,8 +1,8 @@
 //! `optimus alerts rules`: lists, sets and removes alert rules.
 
+use optimus_api_types::alerts::{AlertRule, AlertRuleSource, AlertScope, describe_rule};
+use optimus_api_types::v1::{Page, RemoveResponse};
 use optimus_common::alert::{AlertRuleSpec, Condition, Severity};
-use optimus_common::api::alerts::{AlertRule, AlertRuleSource, AlertScope, describe_rule};
-use optimus_common::api::v1::{Page, RemoveResponse};
 use optimus_common::gauge::{Finite, Gauge};
 use optimus_common::{Bytes, Name, Span};
 

@@ -1,7 +1,7 @@
 //! The flags that select the scope of a rule or a silence.
 
+use optimus_api_types::alerts::AlertScope;
 use optimus_common::Name;
-use optimus_common::api::alerts::AlertScope;
 
 use crate::client::{Session, target};
 use crate::project::Scope;

@@ -1,7 +1,7 @@
 //! `optimus alerts silence`, `silences` and `unsilence`.
 
-use optimus_common::api::alerts::{AlertRule, Silence, SilenceRequest};
-use optimus_common::api::v1::{Page, RemoveResponse};
+use optimus_api_types::alerts::{AlertRule, Silence, SilenceRequest};
+use optimus_api_types::v1::{Page, RemoveResponse};
 use optimus_common::{Name, Span};
 
 use super::scope::AlertScopeArgs;

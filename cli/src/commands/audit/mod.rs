@@ -6,8 +6,8 @@ mod verify;
 use std::io::{self, Write};
 use std::path::PathBuf;
 
-use optimus_common::api::access::{AuditHead, AuditRecord, AuditText};
-use optimus_common::api::v1::{PAGE_MAX, Page};
+use optimus_api_types::access::{AuditHead, AuditRecord, AuditText};
+use optimus_api_types::v1::{PAGE_MAX, Page};
 
 use crate::client::Session;
 use crate::flags::{GlobalArgs, ScopeArgs};

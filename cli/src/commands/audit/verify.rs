@@ -5,7 +5,7 @@ use std::io::{BufRead, BufReader};
 use std::path::PathBuf;
 
 use optimus_api::v1::audit::AuditChainVerifier;
-use optimus_common::api::access::{AuditHead, AuditRecord};
+use optimus_api_types::access::{AuditHead, AuditRecord};
 use optimus_control_plane::identity::jwt;
 use serde_json::Value;
 

@@ -1,7 +1,7 @@
 //! `optimus backup cancel`: cancels a backup operation.
 
+use optimus_api_types::v1::{BackupPhase, BackupRun, Operation, OperationState, Page};
 use optimus_common::WorkloadKey;
-use optimus_common::api::v1::{BackupPhase, BackupRun, Operation, OperationState, Page};
 
 use super::format::task_label;
 use crate::client::{Session, target};

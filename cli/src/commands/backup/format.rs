@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use optimus_api_types::v1::{BackupProgress, BackupTask};
 use optimus_common::Span;
-use optimus_common::api::v1::{BackupProgress, BackupTask};
 use optimus_common::spec::backup::destination::BackupDestination;
 
 use crate::ui::output::pluralize;

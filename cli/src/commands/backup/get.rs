@@ -2,8 +2,8 @@
 
 use std::path::Path;
 
+use optimus_api_types::v1::DownloadBackupRequest;
 use optimus_common::WorkloadKey;
-use optimus_common::api::v1::DownloadBackupRequest;
 use optimus_host::safe_tar::{CallbackReader, ConfinedDir};
 
 use crate::client::{Session, target};

@@ -1,7 +1,7 @@
 //! `optimus backup keys`: shows the status of the recovery key, and rotates repository passwords.
 
+use optimus_api_types::v1::{BackupKeyResponse, RecoveryKey};
 use optimus_common::Name;
-use optimus_common::api::v1::{BackupKeyResponse, RecoveryKey};
 
 use crate::client::Session;
 use crate::ui::confirm::confirm_if_interactive;

@@ -1,7 +1,7 @@
 //! `optimus backup ls` and `show`: list the workloads with backups, a workload's backups, or a backup's files.
 
+use optimus_api_types::v1::{BackupFiles, BackupPhase, Page, RecoveryPoint, WorkloadBackups};
 use optimus_common::WorkloadKey;
-use optimus_common::api::v1::{BackupFiles, BackupPhase, Page, RecoveryPoint, WorkloadBackups};
 
 use super::format::{format_destination, format_size, short_id, task_label};
 use crate::client::{Session, target};

@@ -15,7 +15,7 @@ mod wait;
 
 pub use args::{Args, EXAMPLES};
 
-use optimus_common::api::v1::{
+use optimus_api_types::v1::{
     BackupRunResponse, CheckBackupsRequest, CreateBackupRequest, DownloadBackupRequest, DrillBackupRequest, RemoveBackupsRequest,
 };
 use optimus_common::{Name, WorkloadKey};

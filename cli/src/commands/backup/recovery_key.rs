@@ -2,8 +2,8 @@
 
 use std::io::BufRead as _;
 
+use optimus_api_types::v1::{RecoveryKey, RecoveryKeyRequest};
 use optimus_backup_engine::recovery;
-use optimus_common::api::v1::{RecoveryKey, RecoveryKeyRequest};
 use optimus_common::backup::DerivedRecoveryKey;
 use sha2::{Digest as _, Sha256};
 

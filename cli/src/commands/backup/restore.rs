@@ -1,6 +1,6 @@
 //! `optimus backup restore`: previews, confirms and starts a restore.
 
-use optimus_common::api::v1::{BackupRunResponse, RestorePreview, RestoreRequest};
+use optimus_api_types::v1::{BackupRunResponse, RestorePreview, RestoreRequest};
 
 use super::args::RestoreArgs;
 use super::format::{format_destination, format_size, short_id};

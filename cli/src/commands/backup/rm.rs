@@ -1,7 +1,7 @@
 //! `optimus backup rm`: removes backups.
 
+use optimus_api_types::v1::{RemoveBackupsRequest, RemoveBackupsResponse};
 use optimus_common::WorkloadKey;
-use optimus_common::api::v1::{RemoveBackupsRequest, RemoveBackupsResponse};
 
 use crate::client::{Session, target};
 use crate::ui::confirm::confirm_required;

@@ -1,7 +1,7 @@
 //! `optimus backup usage`: shows the storage that repositories use.
 
+use optimus_api_types::v1::{BackupRepository, BackupUsage, Page};
 use optimus_common::WorkloadKey;
-use optimus_common::api::v1::{BackupRepository, BackupUsage, Page};
 
 use super::format::{format_destination, format_ratio, format_size};
 use crate::client::{Session, target};

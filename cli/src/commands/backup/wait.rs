@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use indicatif::{ProgressBar, ProgressStyle};
+use optimus_api_types::v1::{BackupPhase, BackupProgress, BackupRun, BackupRunResponse};
 use optimus_common::WorkloadKey;
-use optimus_common::api::v1::{BackupPhase, BackupProgress, BackupRun, BackupRunResponse};
 
 use super::format::{format_progress, task_label};
 use crate::client::{Session, target};

@@ -5,8 +5,8 @@ pub(crate) mod recovery;
 mod rotate_ca;
 mod servers;
 
+use optimus_api_types::v1::JoinTokenRequest;
 use optimus_common::Span;
-use optimus_common::api::v1::JoinTokenRequest;
 use optimus_common::join_token::Role;
 
 #[cfg(feature = "host")]

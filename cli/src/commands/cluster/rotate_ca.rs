@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use optimus_api_types::v1::{ActionResponse, ClusterView, RotateCaRequest};
 use optimus_common::Span;
-use optimus_common::api::v1::{ActionResponse, ClusterView, RotateCaRequest};
 
 use crate::client::Session;
 use crate::ui::confirm::confirm_if_interactive;

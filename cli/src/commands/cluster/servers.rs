@@ -1,6 +1,6 @@
 //! Control plane membership commands: status, removal, leadership transfer and resuming after a restore.
 
-use optimus_common::api::v1::{ActionResponse, ClusterView, ServerRole, TransferRequest, TransferResponse};
+use optimus_api_types::v1::{ActionResponse, ClusterView, ServerRole, TransferRequest, TransferResponse};
 
 use crate::client::Session;
 use crate::commands::nodes::versions;

@@ -3,8 +3,8 @@
 mod outlook;
 mod recommendations;
 
+use optimus_api_types::council::{CouncilRound, CouncilStatus, HealingAction, HealingMode, HealingPolicy, HealingPolicyRequest};
 use optimus_common::Span;
-use optimus_common::api::council::{CouncilRound, CouncilStatus, HealingAction, HealingMode, HealingPolicy, HealingPolicyRequest};
 use serde_json::json;
 
 use crate::client::Session;

@@ -1,6 +1,6 @@
 //! Shows right sizes and forecasts.
 
-use optimus_common::api::council::{Forecast, ForecastKind, Outlook};
+use optimus_api_types::council::{Forecast, ForecastKind, Outlook};
 use optimus_common::gauge::Gauge;
 use optimus_common::{Bytes, Millicores, WorkloadKey};
 

@@ -1,9 +1,9 @@
 //! Lists, shows, applies and replays recommendations.
 
-use optimus_common::api::council::{
+use optimus_api_types::council::{
     ApplyRecommendationResponse, CouncilReplay, CouncilVerdict, Deliberation, Recommendation, RecommendationRequest, RecommendationStatus,
 };
-use optimus_common::api::v1::Page;
+use optimus_api_types::v1::Page;
 
 use super::format_weight;
 use crate::client::Session;

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use optimus_common::api::v1::{Certificate, CertificateSource};
+use optimus_api_types::v1::{Certificate, CertificateSource};
 use optimus_common::{Span, Timestamp};
 use optimus_control_plane::identity::ca::{AGENT_LIFETIME, SERVER_LIFETIME};
 use optimus_host::files::read_bounded;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use optimus_common::api::v1::{Certificate, ClusterView, Version};
+use optimus_api_types::v1::{Certificate, ClusterView, Version};
 use optimus_common::reason::code;
 
 use super::probe::{self, Response};

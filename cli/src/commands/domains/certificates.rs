@@ -2,8 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
+use optimus_api_types::v1::{Certificate, CertificateSource, Page, RemoveResponse, SetCertificateRequest};
 use optimus_common::Name;
-use optimus_common::api::v1::{Certificate, CertificateSource, Page, RemoveResponse, SetCertificateRequest};
 use zeroize::Zeroize;
 
 use super::read_pem;

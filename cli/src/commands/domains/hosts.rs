@@ -1,6 +1,6 @@
 //! Lists, shows and renews domains.
 
-use optimus_common::api::v1::{CertificateState, Domain, DomainRoute, IngressView, Page};
+use optimus_api_types::v1::{CertificateState, Domain, DomainRoute, IngressView, Page};
 
 use super::print_fields;
 use crate::client::Session;

@@ -2,8 +2,8 @@
 
 use std::path::Path;
 
+use optimus_api_types::v1::{AcmeChallengeType, IngressNode, IngressView, UpdateIngressRequest};
 use optimus_common::Cidr;
-use optimus_common::api::v1::{AcmeChallengeType, IngressNode, IngressView, UpdateIngressRequest};
 
 use super::{print_fields, read_pem};
 use crate::client::Session;

@@ -1,7 +1,7 @@
 //! Creates, lists and revokes the join tokens of agents and servers.
 
+use optimus_api_types::v1::{ActiveJoinToken, JoinTokenRequest, JoinTokenResponse, Page, RemoveResponse};
 use optimus_common::TokenId;
-use optimus_common::api::v1::{ActiveJoinToken, JoinTokenRequest, JoinTokenResponse, Page, RemoveResponse};
 use optimus_common::join_token::JoinToken;
 use optimus_common::join_token::NEVER;
 

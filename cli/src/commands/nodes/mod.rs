@@ -5,7 +5,7 @@ pub(super) mod versions;
 
 use std::collections::BTreeMap;
 
-use optimus_common::api::v1::{ActionResponse, JoinTokenRequest, Node, Page};
+use optimus_api_types::v1::{ActionResponse, JoinTokenRequest, Node, Page};
 use optimus_common::join_token::Role;
 use optimus_common::{Name, Span, clock_skew};
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use optimus_common::api::v1::{ClusterView, Node};
+use optimus_api_types::v1::{ClusterView, Node};
 use serde::Deserialize;
 
 use crate::client::Session;

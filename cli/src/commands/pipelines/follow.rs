@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use optimus_common::api::pipelines::{PipelineRun, PipelineStatus, StageStatus};
+use optimus_api_types::pipelines::{PipelineRun, PipelineStatus, StageStatus};
 use tokio::time::Instant;
 
 use super::format::{approval_hint, current_stage, message_text, stage_detail, stage_status};

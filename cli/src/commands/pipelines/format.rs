@@ -2,7 +2,7 @@
 
 use std::io;
 
-use optimus_common::api::pipelines::{GitRef, PipelineRun, PipelineStage, PipelineStatus, PipelineTrigger, Preview, StageStatus};
+use optimus_api_types::pipelines::{GitRef, PipelineRun, PipelineStage, PipelineStatus, PipelineTrigger, Preview, StageStatus};
 
 use super::select::RunId;
 use crate::ui::format::{ago, local_time, short_id, with_local_times};

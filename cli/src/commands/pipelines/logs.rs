@@ -1,8 +1,8 @@
 //! `optimus pipelines logs`: prints each stage's own log, followed by the logs of its builds and jobs.
 
+use optimus_api_types::pipelines::{PipelineRun, PipelineStage};
+use optimus_api_types::v1::LogRecord;
 use optimus_common::Timestamp;
-use optimus_common::api::pipelines::{PipelineRun, PipelineStage};
-use optimus_common::api::v1::LogRecord;
 
 use super::select::RunId;
 use crate::client::{Session, target};

@@ -10,9 +10,9 @@ pub use args::{Args, EXAMPLES};
 
 use std::time::Duration;
 
+use optimus_api_types::pipelines::{PipelineActionRequest, PipelineRun, PipelineRunResponse, Preview, StartPipelineRequest};
+use optimus_api_types::v1::Page;
 use optimus_common::Span;
-use optimus_common::api::pipelines::{PipelineActionRequest, PipelineRun, PipelineRunResponse, Preview, StartPipelineRequest};
-use optimus_common::api::v1::Page;
 
 use super::repo::select_project;
 use crate::client::Session;

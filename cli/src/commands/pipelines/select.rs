@@ -3,8 +3,8 @@
 use std::fmt;
 use std::str::FromStr;
 
+use optimus_api_types::pipelines::{PipelineRun, PipelineStatus};
 use optimus_common::Name;
-use optimus_common::api::pipelines::{PipelineRun, PipelineStatus};
 
 use crate::client::Session;
 use crate::commands::repo::select_project;

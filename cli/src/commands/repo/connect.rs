@@ -3,8 +3,8 @@
 use std::path::{Path, PathBuf};
 
 use clap::builder::{PossibleValuesParser, TypedValueParser as _};
-use optimus_common::api::pipelines::{ConnectRepositoryRequest, ConnectRepositoryResponse, GitHostKind, PreviewSettings};
-use optimus_common::api::v1::QuotaLimits;
+use optimus_api_types::pipelines::{ConnectRepositoryRequest, ConnectRepositoryResponse, GitHostKind, PreviewSettings};
+use optimus_api_types::v1::QuotaLimits;
 use optimus_common::{Bytes, Millicores, Name, Span};
 use optimus_host::files::read_bounded;
 

@@ -2,9 +2,9 @@
 
 mod connect;
 
+use optimus_api_types::pipelines::{Repository, RepositoryFailure};
+use optimus_api_types::v1::{Page, RemoveResponse};
 use optimus_common::Name;
-use optimus_common::api::pipelines::{Repository, RepositoryFailure};
-use optimus_common::api::v1::{Page, RemoveResponse};
 
 use crate::client::Session;
 use crate::flags::{GlobalArgs, ScopeArgs};

@@ -7,8 +7,8 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use optimus_api::SOCKET_FILE;
+use optimus_api_types::v1::{ClusterStatus, IngressView, JoinTokenResponse, Node, NodePhase, UpdateIngressRequest};
 use optimus_common::NodeId;
-use optimus_common::api::v1::{ClusterStatus, IngressView, JoinTokenResponse, Node, NodePhase, UpdateIngressRequest};
 use optimus_common::join_token::Role;
 use optimus_host::files;
 

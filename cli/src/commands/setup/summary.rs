@@ -1,6 +1,6 @@
 //! Prints the result of a setup and the next steps.
 
-use optimus_common::api::v1::ClusterStatus;
+use optimus_api_types::v1::ClusterStatus;
 use serde::Serialize;
 
 use crate::client::context;

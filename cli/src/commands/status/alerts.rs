@@ -1,7 +1,7 @@
 //! Reports firing alerts.
 
-use optimus_common::api::alerts::Alert;
-use optimus_common::api::v1::Page;
+use optimus_api_types::alerts::Alert;
+use optimus_api_types::v1::Page;
 
 use crate::client::Session;
 use crate::commands::alerts::{format_state, summary};

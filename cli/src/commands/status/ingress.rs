@@ -1,6 +1,6 @@
 //! Reports failed certificates and proxy problems.
 
-use optimus_common::api::v1::{CertificateState, Domain, IngressView, Page, Workload};
+use optimus_api_types::v1::{CertificateState, Domain, IngressView, Page, Workload};
 
 use crate::client::Session;
 use crate::ui::error::{Failure, escape_control};

@@ -7,9 +7,9 @@ mod unschedulable;
 
 use std::cmp::Reverse;
 
+use optimus_api_types::pipelines::is_pipeline_job;
+use optimus_api_types::v1::{ClusterStatus, Deployment, Page, Workload, WorkloadPhase};
 use optimus_common::Timestamp;
-use optimus_common::api::pipelines::is_pipeline_job;
-use optimus_common::api::v1::{ClusterStatus, Deployment, Page, Workload, WorkloadPhase};
 use optimus_common::spec::Kind;
 
 use self::problems::{Problem, Severity, diagnose, format_reason};

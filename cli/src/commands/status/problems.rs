@@ -1,7 +1,7 @@
 //! Finds what is wrong with a workload, and how serious it is.
 
+use optimus_api_types::v1::{Deployment, DeploymentPhase, ReasonView, Workload, WorkloadPhase};
 use optimus_common::Reason;
-use optimus_common::api::v1::{Deployment, DeploymentPhase, ReasonView, Workload, WorkloadPhase};
 
 use crate::ui::error::escape_control;
 use crate::ui::remote_text::reason_text;

@@ -4,7 +4,7 @@ use std::io;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use optimus_common::api::v1::{Explanation, Workload};
+use optimus_api_types::v1::{Explanation, Workload};
 
 use crate::client::{Client, target};
 use crate::ui::output::{Terminal, pluralize};

@@ -1,7 +1,7 @@
 //! `optimus top WORKLOAD` and `optimus top --node NODE --since`: show the history of a workload or node.
 
+use optimus_api_types::history::{GaugeHistory, GaugeSeries};
 use optimus_common::Span;
-use optimus_common::api::history::{GaugeHistory, GaugeSeries};
 
 use crate::client::Session;
 use crate::ui::error::Failure;

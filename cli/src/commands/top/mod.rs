@@ -4,8 +4,8 @@ mod history;
 
 use std::collections::BTreeMap;
 
-use optimus_common::api::usage::{UsageList, UsageRow};
-use optimus_common::api::v1::Allocation;
+use optimus_api_types::usage::{UsageList, UsageRow};
+use optimus_api_types::v1::Allocation;
 use optimus_common::{AllocId, Span};
 
 use crate::client::short_id::NodeArg;

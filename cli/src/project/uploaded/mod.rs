@@ -10,7 +10,7 @@ use std::fs::File;
 use std::io;
 use std::path::Path;
 
-use optimus_common::api::v1::{DeployRequest, ReadFileRequest, ReadFileResponse};
+use optimus_api_types::v1::{DeployRequest, ReadFileRequest, ReadFileResponse};
 use optimus_common::spec::{self, ParseContext, ParsedProject};
 use optimus_control_plane::artifacts::sources::{SourceAnalysis, SourceAnalysisError, SourceAnalyzer, UPLOADED_MAX};
 use optimus_detect::{self as detect, Entry, Listing, Options};

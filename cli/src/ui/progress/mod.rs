@@ -7,7 +7,7 @@ pub mod summary;
 use std::collections::BTreeMap;
 
 use indicatif::{MultiProgress, ProgressBar, ProgressStyle};
-use optimus_common::api::v1::{Allocation, Deployment, DeploymentPhase};
+use optimus_api_types::v1::{Allocation, Deployment, DeploymentPhase};
 use optimus_common::protocol::{Phase, RELEASE_SLOT};
 use optimus_common::time::Timestamp;
 use optimus_common::{AllocId, DeploymentId};

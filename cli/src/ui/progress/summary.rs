@@ -1,7 +1,7 @@
 //! The summary that ends a deploy: one line for each workload, whatever its outcome.
 
+use optimus_api_types::v1::{Deployment, DeploymentPhase};
 use optimus_common::WorkloadKey;
-use optimus_common::api::v1::{Deployment, DeploymentPhase};
 
 use super::headline;
 use crate::ui::error::escape_control;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use optimus_common::api::aliases::released_request_field;
+use optimus_api_types::aliases::released_request_field;
 use serde_json::Value;
 use utoipa::openapi::RefOr;
 use utoipa::openapi::schema::Schema;

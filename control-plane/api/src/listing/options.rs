@@ -8,8 +8,8 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use http::Uri;
+use optimus_api_types::v1::Page;
 use optimus_common::Span;
-use optimus_common::api::v1::Page;
 use optimus_common::time::SpanError;
 use optimus_control_plane::filter::{self, Filter};
 use serde::Serialize;

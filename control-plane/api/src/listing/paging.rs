@@ -3,7 +3,7 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use optimus_common::api::v1::{PAGE_DEFAULT, PAGE_MAX, Page};
+use optimus_api_types::v1::{PAGE_DEFAULT, PAGE_MAX, Page};
 use optimus_control_plane::filter::Filter;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;

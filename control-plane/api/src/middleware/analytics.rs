@@ -8,8 +8,8 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use http::{Method, StatusCode};
+use optimus_api_types::analytics::{ClientStats, RouteStats, SlowRequest};
 use optimus_common::Timestamp;
-use optimus_common::api::analytics::{ClientStats, RouteStats, SlowRequest};
 use optimus_control_plane::telemetry::metrics::method_label;
 
 /// Length of one window.

@@ -7,7 +7,7 @@ use std::collections::btree_map::Entry;
 use std::sync::OnceLock;
 
 use bytes::Bytes;
-use optimus_common::api::v1::Problem;
+use optimus_api_types::v1::Problem;
 use optimus_common::spec::FieldError;
 use serde_json::Value;
 use utoipa::openapi::extensions::ExtensionsBuilder;

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use optimus_common::api::stream::{GapReason, Mode, Since, epoch_of};
+use optimus_api_types::stream::{GapReason, Mode, Since, epoch_of};
 use optimus_control_plane::agent_calls::AgentCalls;
 use optimus_control_plane::metric_registry::Registry;
 use optimus_control_plane::store::Store;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use optimus_common::api::usage::UsageRow;
+use optimus_api_types::usage::UsageRow;
 use optimus_common::{NodeId, Timestamp, WorkloadKey};
 use optimus_control_plane::telemetry::usage::NodeUsage;
 use optimus_core::state::State;

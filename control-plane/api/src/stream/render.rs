@@ -4,8 +4,8 @@
 use std::collections::BTreeSet;
 
 use axum::extract::ws::Utf8Bytes;
+use optimus_api_types::stream::{Item, WorkloadRow};
 use optimus_common::Timestamp;
-use optimus_common::api::stream::{Item, WorkloadRow};
 use optimus_control_plane::store::ConsensusStatus;
 use optimus_core::state::{State, Workload};
 use optimus_core::state_diff::ChangedObject;
@@ -133,7 +133,7 @@ pub(crate) fn changes(channel: &Channel, from: u64, to: u64, items: &[String]) -
     items.chunks(ITEMS_PER_FRAME).enumerate().map(frame).collect()
 }
 
-/// Encodes a [`FromServer::Snap`](optimus_common::api::stream::FromServer) or `Ev` frame from already encoded items.
+/// Encodes a [`FromServer::Snap`](optimus_api_types::stream::FromServer) or `Ev` frame from already encoded items.
 fn encode_frame<'a>(kind: &str, channel: &Channel, seq: u64, items: impl Iterator<Item = &'a String>, more: bool) -> Utf8Bytes {
     let mut text = format!(r#"{{"type":"{kind}","channel":"{channel}","seq":{seq},"items":["#);
     for (n, item) in items.enumerate() {
@@ -157,7 +157,7 @@ pub(crate) fn log_frame(channel: &Channel, lines: &[u8]) -> Option<Utf8Bytes> {
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
-    use optimus_common::api::stream::StreamServerMessage;
+    use optimus_api_types::stream::StreamServerMessage;
 
     use super::*;
 

@@ -6,7 +6,7 @@ use std::sync::{Mutex, PoisonError};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use http::HeaderMap;
-use optimus_common::api::stream::StreamTicket;
+use optimus_api_types::stream::StreamTicket;
 use optimus_common::env::Entropy;
 use optimus_common::{Span, Timestamp};
 

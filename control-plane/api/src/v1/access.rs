@@ -8,11 +8,11 @@ use std::ops::Bound;
 
 use axum::response::Response;
 use http::StatusCode;
-use optimus_common::api::access::{
+use optimus_api_types::access::{
     self, AccessCheck, AccessScope, Binding, BindingRequest, CallerIdentity, NewUser, PasswordRequest, RoleGrant, RoleRequest, User,
     UserRequest,
 };
-use optimus_common::api::v1::{Page, RemoveResponse};
+use optimus_api_types::v1::{Page, RemoveResponse};
 use optimus_common::secret::SecretValue;
 use optimus_common::{Name, UserName, codec};
 use optimus_core::access::BuiltinRole;

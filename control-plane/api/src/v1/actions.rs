@@ -1,7 +1,7 @@
 //! Actions on an existing workload: scale, restart, stop and remove.
 
 use axum::response::Response;
-use optimus_common::api::v1::{ActionResponse, ScaleRequest};
+use optimus_api_types::v1::{ActionResponse, ScaleRequest};
 use optimus_common::reason::code;
 use optimus_common::spec::{self, FieldError, ProjectSpec, WorkloadSpec};
 use optimus_common::{DeploymentId, WorkloadKey};

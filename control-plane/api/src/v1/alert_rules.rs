@@ -1,10 +1,10 @@
 //! Handlers for alert rules.
 
 use axum::response::Response;
+use optimus_api_types::alerts::{AlertRule, AlertRuleSource, AlertScope};
+use optimus_api_types::v1::{Page, RemoveResponse};
 use optimus_common::Name;
 use optimus_common::alert::AlertRuleSpec;
-use optimus_common::api::alerts::{AlertRule, AlertRuleSource, AlertScope};
-use optimus_common::api::v1::{Page, RemoveResponse};
 use optimus_core::alerts;
 use optimus_core::state::{AlertChange, Command};
 use serde::Deserialize;

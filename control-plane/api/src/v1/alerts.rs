@@ -1,8 +1,8 @@
 //! Handlers for alerts and silences.
 
 use axum::response::Response;
-use optimus_common::api::alerts::{Alert, AlertScope, AlertState, SILENCE_MAX, SILENCE_TEXT_MAX, Silence, SilenceRequest};
-use optimus_common::api::v1::{Page, RemoveResponse};
+use optimus_api_types::alerts::{Alert, AlertScope, AlertState, SILENCE_MAX, SILENCE_TEXT_MAX, Silence, SilenceRequest};
+use optimus_api_types::v1::{Page, RemoveResponse};
 use optimus_common::{Name, Span};
 use optimus_core::state::{AlertChange, Command, State};
 

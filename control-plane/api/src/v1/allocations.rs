@@ -4,7 +4,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use axum::response::Response;
-use optimus_common::api::v1::{Allocation, Explanation, Page};
+use optimus_api_types::v1::{Allocation, Explanation, Page};
 use optimus_common::protocol::{Phase, RELEASE_SLOT};
 use optimus_common::{AllocId, Name, NodeId, WorkloadKey};
 use optimus_core::state::{Alloc, State};

@@ -1,7 +1,7 @@
 //! Handler for this server's recent API statistics.
 
 use axum::response::Response;
-use optimus_common::api::analytics::{Analytics, BreakerView};
+use optimus_api_types::analytics::{Analytics, BreakerView};
 
 use crate::middleware::analytics::AnalyticsSummary;
 use crate::problem::ApiError;

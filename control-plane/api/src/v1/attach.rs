@@ -10,7 +10,7 @@ use axum::extract::{FromRequestParts, ws};
 use axum::response::Response;
 use futures_util::{SinkExt, StreamExt};
 use http::StatusCode;
-use optimus_common::api::v1::{ActionResponse, CheckResults, SignalRequest};
+use optimus_api_types::v1::{ActionResponse, CheckResults, SignalRequest};
 use optimus_common::attach::{ARGS_MAX, AttachExit, AttachRequest, COMMAND_MAX, STREAM_CHUNK_MAX, Terminal, TerminalSize, channel};
 use optimus_common::protocol::{Attach, Blob, Message as Frame, Phase, StreamChunk};
 use optimus_common::reason::code;

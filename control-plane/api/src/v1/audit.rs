@@ -6,8 +6,8 @@ use std::sync::Arc;
 use axum::response::Response;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use optimus_common::api::access::{AuditHead, AuditRecord, AuditText};
-use optimus_common::api::v1::Page;
+use optimus_api_types::access::{AuditHead, AuditRecord, AuditText};
+use optimus_api_types::v1::Page;
 use optimus_common::codec;
 use optimus_core::state::{AuditEntry, AuditRow, Wording};
 

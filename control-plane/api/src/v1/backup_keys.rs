@@ -1,7 +1,7 @@
 //! Handlers for backup keys: repository passwords and the recovery key.
 
 use axum::response::Response;
-use optimus_common::api::v1::{BackupKeyResponse, RecoveryKey, RecoveryKeyRequest};
+use optimus_api_types::v1::{BackupKeyResponse, RecoveryKey, RecoveryKeyRequest};
 use optimus_common::backup::DerivedRecoveryKey;
 use optimus_control_plane::leader::backups::BackupKeys;
 use optimus_core::state::{SecretScope, State};

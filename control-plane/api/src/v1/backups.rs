@@ -11,7 +11,7 @@ use axum::response::Response;
 use bytes::Bytes;
 use http::HeaderValue;
 use http::header::CONTENT_TYPE;
-use optimus_common::api::v1::{
+use optimus_api_types::v1::{
     BackupFiles, BackupProgress, BackupRepository, BackupRun, BackupRunResponse, BackupUsage, CheckBackupsRequest, CreateBackupRequest,
     DownloadBackupRequest, DrillBackupRequest, Page, RecoveryPoint, RemoveBackupsRequest, RemoveBackupsResponse, RestorePreview,
     RestoreRequest, WorkloadBackups,

@@ -12,7 +12,7 @@ use http::header::{AUTHORIZATION, CONTENT_TYPE, COOKIE, HOST, IF_MATCH, ORIGIN, 
 use http::uri::PathAndQuery;
 use http::{HeaderValue, Method, Request, Uri};
 use http_body_util::{BodyExt, Limited};
-use optimus_common::api::batch::{BATCH_MAX, BatchChange, BatchMethod, BatchRequest, BatchResponse, BatchResult};
+use optimus_api_types::batch::{BATCH_MAX, BatchChange, BatchMethod, BatchRequest, BatchResponse, BatchResult};
 use serde_json::Value;
 use tower::ServiceExt;
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::response::Response;
-use optimus_common::api::v1::{Build, LogRecord, Page};
+use optimus_api_types::v1::{Build, LogRecord, Page};
 use optimus_common::protocol::{BuildLogRequest, LogLine};
 use optimus_common::{BuildId, Reason};
 use optimus_control_plane::agent_calls::AgentCallError;

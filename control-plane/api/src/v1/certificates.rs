@@ -1,7 +1,7 @@
 //! Handlers for the ingress's TLS certificates. Private keys are never returned.
 
 use axum::response::Response;
-use optimus_common::api::v1::{Certificate, Page, RemoveResponse, SetCertificateRequest};
+use optimus_api_types::v1::{Certificate, Page, RemoveResponse, SetCertificateRequest};
 use optimus_core::state::{Command, IngressChange, StoredCertificate};
 use optimus_core::view;
 use optimus_host::tls::ServerCertificate;

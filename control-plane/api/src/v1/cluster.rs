@@ -1,7 +1,7 @@
 //! Handlers for managing the control plane's servers.
 
 use axum::response::Response;
-use optimus_common::api::v1::{ActionResponse, ClusterView, RotateCaRequest, StateDigest, TransferRequest, TransferResponse};
+use optimus_api_types::v1::{ActionResponse, ClusterView, RotateCaRequest, StateDigest, TransferRequest, TransferResponse};
 use optimus_common::reason::code;
 use optimus_common::spec::FieldError;
 use optimus_control_plane::cluster::admin::{self, AdminError};

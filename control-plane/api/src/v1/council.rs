@@ -1,7 +1,7 @@
 //! Handlers for the Council itself: rounds on request, self-healing policies, right-sizing and forecasts.
 
 use axum::response::Response;
-use optimus_common::api::council::{CouncilRound, CouncilStatus, HealingPolicy, HealingPolicyRequest, Outlook};
+use optimus_api_types::council::{CouncilRound, CouncilStatus, HealingPolicy, HealingPolicyRequest, Outlook};
 use optimus_common::{NodeId, Span};
 use optimus_control_plane::council::{all_subjects, read_sources, run_round};
 use optimus_core::council::outlook;

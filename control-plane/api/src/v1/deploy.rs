@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use axum::response::Response;
 use http::StatusCode;
-use optimus_common::api::v1::{DeployRequest, DeployResponse, Workload};
+use optimus_api_types::v1::{DeployRequest, DeployResponse, Workload};
 use optimus_common::reason::{Code, code};
 use optimus_common::spec::{self, FieldError, InheritedFields, ProjectSpec, WorkloadSpec};
 use optimus_common::{DeploymentId, Name, WorkloadKey};

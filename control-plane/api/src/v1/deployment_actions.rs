@@ -1,8 +1,8 @@
 //! Actions on a workload's deployment: promote, pause, resume, abort, retry, approve and roll back.
 
 use axum::response::Response;
+use optimus_api_types::v1::{ActionResponse, DeploymentActionRequest};
 use optimus_common::DeploymentId;
-use optimus_common::api::v1::{ActionResponse, DeploymentActionRequest};
 use optimus_common::reason::code;
 use optimus_common::spec::FieldError;
 use optimus_core::state::{Command, DeploymentAction};

@@ -4,7 +4,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use axum::response::Response;
-use optimus_common::api::v1::{Deployment, DeploymentPhase, Page};
+use optimus_api_types::v1::{Deployment, DeploymentPhase, Page};
 use optimus_common::{DeploymentId, Name, Timestamp, WorkloadKey};
 use optimus_core::state::{self, State};
 use optimus_core::view;

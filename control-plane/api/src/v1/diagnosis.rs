@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 
 use axum::response::Response;
 use futures_util::future::join_all;
-use optimus_common::api::diagnosis::{Diagnosis, DiagnosisList};
+use optimus_api_types::diagnosis::{Diagnosis, DiagnosisList};
 use optimus_common::{Name, WorkloadKey};
 use optimus_control_plane::diagnosis::diagnose_with_logs;
 use optimus_core::access::Scope;

@@ -1,7 +1,7 @@
 //! Handlers for the domains that the ingress serves, and for its settings.
 
 use axum::response::Response;
-use optimus_common::api::v1::{Domain, IngressView, Page, UpdateIngressRequest};
+use optimus_api_types::v1::{Domain, IngressView, Page, UpdateIngressRequest};
 use optimus_core::state::{Command, CommandError, IngressChange, IngressError, State};
 use optimus_core::{ingress, view};
 

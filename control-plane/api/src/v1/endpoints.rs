@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use axum::response::Response;
-use optimus_common::api::v1::{ActionResponse, EndpointAck, EndpointSet, Page, ReplicaTraffic};
+use optimus_api_types::v1::{ActionResponse, EndpointAck, EndpointSet, Page, ReplicaTraffic};
 use optimus_common::reason::code;
 use optimus_common::spec::FieldError;
 use optimus_core::endpoints;

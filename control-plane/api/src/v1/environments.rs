@@ -5,10 +5,10 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use axum::response::Response;
-use optimus_common::api::environments::{
+use optimus_api_types::environments::{
     Environment, EnvironmentDiff, EnvironmentRequest, PromoteRequest, PromoteResponse, ReleaseSide, SecretDiff, WorkloadDiff,
 };
-use optimus_common::api::v1::{Page, QuotaLimits, ReleaseOrigin, RemoveResponse, SpecChange};
+use optimus_api_types::v1::{Page, QuotaLimits, ReleaseOrigin, RemoveResponse, SpecChange};
 use optimus_common::reason::code;
 use optimus_common::spec::{self, FieldError, ProjectSpec, WorkloadSpec};
 use optimus_common::{DeploymentId, Name, WorkloadKey};

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use axum::response::Response;
 use http::header::ACCEPT;
-use optimus_common::api::v1::{Event, PAGE_DEFAULT, Page};
+use optimus_api_types::v1::{Event, PAGE_DEFAULT, Page};
 use optimus_control_plane::filter::Filter;
 use optimus_control_plane::store::Store;
 use optimus_core::grants::event_scope;

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use futures_util::stream;
 use http::HeaderValue;
 use http::header::CONTENT_TYPE;
-use optimus_common::api::v1::SnapshotRequest;
+use optimus_api_types::v1::SnapshotRequest;
 use optimus_control_plane::recovery::{EncryptionKey, ExportHeader, export};
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tokio::task::JoinHandle;

@@ -1,8 +1,8 @@
 //! Handlers for fleet-wide summaries and metrics.
 
 use axum::response::Response;
-use optimus_common::api::usage::MetricHistory;
-use optimus_common::api::v1::{FleetSummary, GroupBy, WorkloadGroupSummary};
+use optimus_api_types::usage::MetricHistory;
+use optimus_api_types::v1::{FleetSummary, GroupBy, WorkloadGroupSummary};
 use optimus_core::view;
 
 use super::{ReadQuery, reads};

@@ -1,7 +1,7 @@
 //! The 30-day history of workloads and nodes.
 
 use axum::response::Response;
-use optimus_common::api::history::{GaugeHistory, GaugeInfo, GaugeList, GaugeSeries, RETENTION};
+use optimus_api_types::history::{GaugeHistory, GaugeInfo, GaugeList, GaugeSeries, RETENTION};
 use optimus_common::gauge::Gauge;
 use optimus_common::usage::POINTS_MAX;
 use optimus_common::{Span, Timestamp};

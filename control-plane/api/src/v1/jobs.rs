@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use axum::response::Response;
 use base64::Engine as _;
-use optimus_common::api::v1::{Job, JobRun, Page, RunRequest, RunResponse};
+use optimus_api_types::v1::{Job, JobRun, Page, RunRequest, RunResponse};
 use optimus_common::{RunId, WorkloadKey};
 use optimus_core::state::{self, Command, JobRunRequest, State};
 use optimus_core::view;

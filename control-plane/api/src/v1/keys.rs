@@ -4,9 +4,9 @@ use std::ops::Bound;
 
 use axum::response::Response;
 use http::StatusCode;
+use optimus_api_types::access::{ApiKey, CreateKeyResponse, KeyRequest};
+use optimus_api_types::v1::{Page, RemoveResponse};
 use optimus_common::KeyId;
-use optimus_common::api::access::{ApiKey, CreateKeyResponse, KeyRequest};
-use optimus_common::api::v1::{Page, RemoveResponse};
 use optimus_common::secret::SecretValue;
 use optimus_core::state::access::{ApiKey as Row, KEY_NETWORKS_MAX, KEY_SCOPES_MAX, TEXT_MAX};
 use optimus_core::state::{AccessChange, ApplyResult, Command, State};

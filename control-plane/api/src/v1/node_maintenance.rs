@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use axum::response::Response;
-use optimus_common::api::v1::{
+use optimus_api_types::v1::{
     DrainPreview, DrainRequest, LabelRequest, Node, PoolRequest, RebalanceRequest, RebalanceResponse, RebalanceSettings,
 };
 use optimus_common::reason::code;

@@ -4,8 +4,8 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use axum::response::Response;
+use optimus_api_types::v1::{ActionResponse, Node, Page};
 use optimus_common::NodeId;
-use optimus_common::api::v1::{ActionResponse, Node, Page};
 use optimus_core::state::{self, Command, State};
 use optimus_core::view;
 

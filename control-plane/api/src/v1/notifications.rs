@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use axum::response::Response;
+use optimus_api_types::notifications::{Receiver, ReceiverRequest, ReceiverTestResult};
+use optimus_api_types::v1::{Page, RemoveResponse};
 use optimus_common::Name;
-use optimus_common::api::notifications::{Receiver, ReceiverRequest, ReceiverTestResult};
-use optimus_common::api::v1::{Page, RemoveResponse};
 use optimus_common::secret::SecretValue;
 use optimus_control_plane::leader::notifications::send;
 use optimus_control_plane::leader::webhooks::{self, WebhookSender};

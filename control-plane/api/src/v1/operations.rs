@@ -2,7 +2,7 @@
 //! kind.
 
 use axum::response::Response;
-use optimus_common::api::v1::{Operation, OperationState, Page};
+use optimus_api_types::v1::{Operation, OperationState, Page};
 use optimus_common::{DeploymentId, Reason, Timestamp};
 use optimus_core::state::{BackupStep, BuildStep, Command, DeploymentAction, ObjectRef, State};
 use optimus_core::view::{self, OperationRow};

@@ -7,9 +7,9 @@
 use axum::response::Response;
 use http::header::{CONTENT_TYPE, IF_MATCH, IF_NONE_MATCH};
 use http::{HeaderValue, Method};
-use optimus_common::api::access::{RoleRequest, UserRequest};
-use optimus_common::api::providers::{IdentityIssuerRequest, IdentityProviderRequest};
-use optimus_common::api::v1::{PoolSettings, QuotaLimits, VolumeRequest};
+use optimus_api_types::access::{RoleRequest, UserRequest};
+use optimus_api_types::providers::{IdentityIssuerRequest, IdentityProviderRequest};
+use optimus_api_types::v1::{PoolSettings, QuotaLimits, VolumeRequest};
 use optimus_core::state::access::IdentityProviderRow;
 use optimus_core::state::{ObjectRef, Quota, State};
 use optimus_core::view;

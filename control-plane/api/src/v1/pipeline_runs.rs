@@ -4,11 +4,11 @@ use std::cmp::Reverse;
 use std::sync::Arc;
 
 use axum::response::Response;
-use optimus_common::Name;
-use optimus_common::api::pipelines::{
+use optimus_api_types::pipelines::{
     GitRef, PipelineActionRequest, PipelineRun, PipelineRunResponse, PipelineTrigger, StartPipelineRequest,
 };
-use optimus_common::api::v1::Page;
+use optimus_api_types::v1::Page;
+use optimus_common::Name;
 use optimus_control_plane::git::is_ref_name;
 use optimus_core::state::{self, Command, NewPipelineRun, PipelineChange, State};
 use optimus_core::view;

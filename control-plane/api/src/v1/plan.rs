@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use axum::response::Response;
-use optimus_common::api::v1::{DeployRequest, PlanResponse, PlannedMove, PlannedWorkload, ReasonView, SpecChange};
+use optimus_api_types::v1::{DeployRequest, PlanResponse, PlannedMove, PlannedWorkload, ReasonView, SpecChange};
 use optimus_common::spec::{ProjectSpec, WorkloadSpec};
 use optimus_common::{DeploymentId, Name, Reason, Timestamp, WorkloadKey};
 use optimus_core::dry_run::{PlannedAction, PlannedChangeKind, WorkloadDryRun, plan_deploy};

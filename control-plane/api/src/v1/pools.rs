@@ -1,7 +1,7 @@
 //! Handlers for node pools.
 
 use axum::response::Response;
-use optimus_common::api::v1::{Page, Pool, PoolSettings, RemoveResponse};
+use optimus_api_types::v1::{Page, Pool, PoolSettings, RemoveResponse};
 use optimus_core::state::{self, Command};
 use optimus_core::view;
 

@@ -3,9 +3,9 @@
 use std::ops::Bound;
 
 use axum::response::Response;
+use optimus_api_types::pipelines::Preview;
+use optimus_api_types::v1::Page;
 use optimus_common::Name;
-use optimus_common::api::pipelines::Preview;
-use optimus_common::api::v1::Page;
 use optimus_core::view;
 
 use super::ScopedQuery;

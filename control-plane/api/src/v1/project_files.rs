@@ -1,8 +1,8 @@
 //! Parses a project file on the server, with or without its source directory, for users who have no CLI.
 
 use axum::response::Response;
+use optimus_api_types::v1::{DeployRequest, ReadFileRequest, ReadFileResponse};
 use optimus_common::WorkloadKey;
-use optimus_common::api::v1::{DeployRequest, ReadFileRequest, ReadFileResponse};
 use optimus_common::artifact::Digest;
 use optimus_common::reason::code;
 use optimus_common::spec;

@@ -1,8 +1,8 @@
 //! Handlers for listing and inspecting projects.
 
 use axum::response::Response;
-use optimus_common::api::environments::Project;
-use optimus_common::api::v1::Page;
+use optimus_api_types::environments::Project;
+use optimus_api_types::v1::Page;
 use optimus_core::state::EnvironmentKey;
 use optimus_core::view;
 

@@ -9,11 +9,11 @@ use std::sync::Arc;
 use axum::response::Response;
 use http::HeaderValue;
 use http::header::{HOST, SET_COOKIE};
-use optimus_common::api::providers::{
+use optimus_api_types::providers::{
     DeviceLogin, DeviceLoginApproval, IdentityIssuer, IdentityIssuerRequest, IdentityProvider, IdentityProviderRequest, LoginOption,
     LoginOptions, LoginRedirect,
 };
-use optimus_common::api::v1::{Page, RemoveResponse};
+use optimus_api_types::v1::{Page, RemoveResponse};
 use optimus_common::secret::SecretValue;
 use optimus_common::{Name, UserName};
 use optimus_control_plane::identity::workload_identity;

@@ -3,8 +3,8 @@
 use std::ops::Bound;
 
 use axum::response::Response;
+use optimus_api_types::v1::{Page, Quota, QuotaLimits, RemoveResponse};
 use optimus_common::Name;
-use optimus_common::api::v1::{Page, Quota, QuotaLimits, RemoveResponse};
 use optimus_core::state::{self, Command, QuotaKey};
 use optimus_core::view;
 

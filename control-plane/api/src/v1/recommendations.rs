@@ -4,10 +4,10 @@ use std::cmp::Reverse;
 use std::sync::Arc;
 
 use axum::response::Response;
-use optimus_common::api::council::{
+use optimus_api_types::council::{
     ApplyRecommendationResponse, CouncilAction, CouncilReplay, CouncilSubject, Recommendation, RecommendationRequest, SnoozeRequest,
 };
-use optimus_common::api::v1::{ActionResponse, Page};
+use optimus_api_types::v1::{ActionResponse, Page};
 use optimus_common::{DeploymentId, Name};
 use optimus_core::state::{Applicant, Command, CommandError, CouncilChange, CouncilError, RecommendationKey, RecommendationRow, State};
 use optimus_core::{council, view};
@@ -61,7 +61,7 @@ fn render(ctx: &Ctx, state: &State) -> Result<Recommendation, ApiError> {
 #[utoipa::path(get, path = "/v1/recommendations", tag = "council", operation_id = "list_recommendations", params(RecommendationQuery),
     responses((status = 200, body = Page<Recommendation>)))]
 pub(crate) async fn list_recommendations(ctx: Ctx) -> Result<Response, ApiError> {
-    use optimus_common::api::council::RecommendationStatus::Dismissed;
+    use optimus_api_types::council::RecommendationStatus::Dismissed;
     let query: RecommendationQuery = ctx.query()?;
     let RecommendationQuery { project, environment, workload, node, all, .. } = &query;
     let request = query.page_of(&ctx, format!("recommendations {project:?} {environment:?} {workload:?} {node:?} {all:?}"))?;

@@ -1,8 +1,8 @@
 //! Handlers for listing and inspecting a workload's retained releases.
 
 use axum::response::Response;
-use optimus_common::api::releases::Release;
-use optimus_common::api::v1::{Page, SpecChange};
+use optimus_api_types::releases::Release;
+use optimus_api_types::v1::{Page, SpecChange};
 use optimus_common::spec::{self, PromotedSpec, WorkloadSpec};
 use optimus_core::state::EnvironmentKey;
 use optimus_core::{state, view};

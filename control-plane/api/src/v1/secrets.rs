@@ -1,7 +1,7 @@
 //! Handlers for setting, listing and removing secrets. Values are never returned.
 
 use axum::response::Response;
-use optimus_common::api::v1::{self, Page, RemoveResponse, SecretRequest, SecretResponse};
+use optimus_api_types::v1::{self, Page, RemoveResponse, SecretRequest, SecretResponse};
 use optimus_common::secret::SecretValue;
 use optimus_common::{DeploymentId, Name};
 use optimus_core::state::{ApplyResult, Command, CommandError, SecretKey, SecretScope, State};

@@ -4,7 +4,7 @@ use axum::body::Body;
 use axum::response::Response;
 use http::HeaderValue;
 use http::header::CONTENT_TYPE;
-use optimus_common::api::v1::{ClusterStatus, Version};
+use optimus_api_types::v1::{ClusterStatus, Version};
 use optimus_core::view;
 
 use super::ReadQuery;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use axum::response::Response;
 use http::StatusCode;
-use optimus_common::api::v1::{ActiveJoinToken, JoinTokenRequest, JoinTokenResponse, Page, RemoveResponse};
+use optimus_api_types::v1::{ActiveJoinToken, JoinTokenRequest, JoinTokenResponse, Page, RemoveResponse};
 use optimus_common::join_token::Role;
 use optimus_common::reason::code;
 use optimus_common::spec::FieldError;

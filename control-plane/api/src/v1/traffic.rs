@@ -1,7 +1,7 @@
 //! Request rate, errors and latency at the ingress.
 
 use axum::response::Response;
-use optimus_common::api::v1::TrafficHistory;
+use optimus_api_types::v1::TrafficHistory;
 use optimus_common::{Name, WorkloadKey};
 
 use super::{ReadQuery, reads, workloads};

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use axum::response::Response;
-use optimus_common::api::usage::{MetricHistory, MetricSeries, UsageList, UsageRow};
-use optimus_common::api::v1::{PAGE_DEFAULT, PAGE_MAX};
+use optimus_api_types::usage::{MetricHistory, MetricSeries, UsageList, UsageRow};
+use optimus_api_types::v1::{PAGE_DEFAULT, PAGE_MAX};
 use optimus_common::usage::{HistoryRequest, POINTS_MAX};
 use optimus_common::{AllocId, Bytes, Metric, Millicores, Name, NodeId, Span, Timestamp, WorkloadKey};
 use optimus_control_plane::telemetry::usage::{MAX_SAMPLE_AGE, NodeUsage};

@@ -1,7 +1,7 @@
 //! Handlers for moving volumes between nodes.
 
 use axum::response::Response;
-use optimus_common::api::v1::{Volume, VolumeMoveRequest};
+use optimus_api_types::v1::{Volume, VolumeMoveRequest};
 use optimus_common::{RunId, Span};
 use optimus_core::state::{Command, CommandError, State, VolumeKey, VolumeMoveStep};
 use optimus_core::view;

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::response::Response;
+use optimus_api_types::v1::{Page, RemoveResponse, Volume, VolumeRequest};
 use optimus_common::Name;
-use optimus_common::api::v1::{Page, RemoveResponse, Volume, VolumeRequest};
 use optimus_common::protocol::VolumeDeleteRequest;
 use optimus_control_plane::agent_calls::AgentCallError;
 use optimus_core::state::{self, Command, VolumeKey};

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use axum::response::Response;
+use optimus_api_types::v1::{Event, Page, RemoveResponse};
+use optimus_api_types::webhooks::{DEFAULT_WEBHOOK_FILTER, Webhook, WebhookRequest, WebhookTestResult};
 use optimus_common::Name;
-use optimus_common::api::v1::{Event, Page, RemoveResponse};
-use optimus_common::api::webhooks::{DEFAULT_WEBHOOK_FILTER, Webhook, WebhookRequest, WebhookTestResult};
 use optimus_common::secret::SecretValue;
 use optimus_control_plane::egress_policy;
 use optimus_control_plane::filter::Filter;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use axum::response::Response;
-use optimus_common::api::v1::{Explanation, Page, Workload, WorkloadPhase};
+use optimus_api_types::v1::{Explanation, Page, Workload, WorkloadPhase};
 use optimus_common::{Name, Span, Timestamp, WorkloadId, WorkloadKey};
 use optimus_core::state::{self, EnvironmentKey, ObjectRef, State};
 use optimus_core::view::{self, WorkloadSummary};

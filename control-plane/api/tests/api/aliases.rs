@@ -1,6 +1,6 @@
 //! The standard field names, such as `replicas`, beside the released ones.
 
-use optimus_common::api::aliases::{REQUEST_ALIASES, RESPONSE_ALIASES};
+use optimus_api_types::aliases::{REQUEST_ALIASES, RESPONSE_ALIASES};
 use serde_json::{Value, json};
 
 use crate::support::{TestResponse, TestServer, WEB, project, start};
@@ -77,7 +77,7 @@ async fn plan_digest_covers_only_the_released_form() {
     let server = start().await.upgraded().await;
     let plan = server.post("/v1/plan", &project(&["web"])).await;
     assert_eq!(plan.json()["workloads"][0]["moves"][0]["replica"], "web-0");
-    let mut plan: optimus_common::api::v1::PlanResponse = serde_json::from_value(plan.json()).unwrap();
+    let mut plan: optimus_api_types::v1::PlanResponse = serde_json::from_value(plan.json()).unwrap();
     for step in &mut plan.workloads[0].moves {
         (step.replica, step.reason) = (None, Some("it is new".into()));
     }

@@ -48,7 +48,7 @@ async fn invalid_uploads_are_rejected() {
     put(&server, &format!("{path}?offset=0&size=3"), b"more than three").await.assert_problem(400, "OPT-1101");
     put(&server, &format!("{path}?offset=0&size=99999999999999"), b"x").await.assert_problem(400, "OPT-1101");
     put(&server, "/v1/artifacts/..%2f..%2fadmin.token?offset=0&size=3", b"bad").await.assert_problem(400, "OPT-1101");
-    let long = vec![0; optimus_common::api::v1::UPLOAD_PART_MAX + 1];
+    let long = vec![0; optimus_api_types::v1::UPLOAD_PART_MAX + 1];
     put(&server, &format!("{path}?offset=0&size=99999999"), &long).await.assert_problem(413, "OPT-1107");
     server.stop().await;
 }

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
+use optimus_api_types::v1::DeploymentPhase;
 use optimus_common::Span;
-use optimus_common::api::v1::DeploymentPhase;
 use optimus_common::environment::{EnvironmentRules, FrozenUntil};
 use optimus_common::gauge::{Gauge, Gauges};
 use optimus_common::protocol::{AllocStatus, Phase};

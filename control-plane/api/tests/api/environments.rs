@@ -1,6 +1,6 @@
 //! Environments: rules, approvals, diffs and promotion of releases.
 
-use optimus_common::api::v1::DeploymentPhase;
+use optimus_api_types::v1::DeploymentPhase;
 use optimus_core::state::{Command, DeploymentStep, Plan};
 use serde_json::{Value, json};
 

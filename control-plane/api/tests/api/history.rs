@@ -1,7 +1,7 @@
 //! The 30-day history of workloads and nodes.
 
+use optimus_api_types::history::{GaugeHistory, GaugeList};
 use optimus_common::Span;
-use optimus_common::api::history::{GaugeHistory, GaugeList};
 use optimus_common::gauge::{Gauge, Gauges};
 use optimus_core::observation::Observation;
 

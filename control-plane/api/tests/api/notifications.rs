@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use optimus_api_types::alerts::Alert;
 use optimus_common::Span;
-use optimus_common::api::alerts::Alert;
 use optimus_control_plane::leader::driver;
 use optimus_control_plane::leader::notifications::NotificationTask;
 use optimus_control_plane::leader::webhooks::WebhookSender;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use http_body_util::{BodyExt, Full};
 use hyper::body::{Bytes, Incoming};
 use hyper_util::rt::TokioIo;
-use optimus_common::api::pipelines::{GitHostKind, GitRef, PipelineStatus, PreviewSettings, PullRequestInfo, RepositorySettings};
+use optimus_api_types::pipelines::{GitHostKind, GitRef, PipelineStatus, PreviewSettings, PullRequestInfo, RepositorySettings};
 use optimus_common::{Name, Span, Timestamp};
 use optimus_core::routing_table;
 use optimus_core::state::command::Plan;

@@ -11,7 +11,7 @@ use std::time::Duration;
 use optimus_api::auth::Auth;
 use optimus_api::auth::join_secret::{JoinSecret, JoinSecrets};
 use optimus_api::{Api, ApiConfig, ApiDeps, IngressKeys, Limits, RootSocket, SOCKET_FILE};
-use optimus_common::api::v1::JoinTokenResponse;
+use optimus_api_types::v1::JoinTokenResponse;
 use optimus_common::backup::{BackupEvent, BackupRequest};
 use optimus_common::env::{Clock, Entropy, Env, Spawn};
 use optimus_common::join_token::Role;

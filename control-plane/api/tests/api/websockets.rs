@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures_util::{SinkExt, StreamExt};
 use optimus_api::Limits;
-use optimus_common::api::stream::{GapReason, Mode, PROTOCOL, StreamServerMessage};
+use optimus_api_types::stream::{GapReason, Mode, PROTOCOL, StreamServerMessage};
 use optimus_core::state::{EVENTS_KEPT, LEVEL};
 use serde_json::{Value, json};
 use tokio::net::TcpStream;

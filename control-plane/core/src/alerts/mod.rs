@@ -16,7 +16,7 @@ mod rules;
 use std::collections::{BTreeMap, BTreeSet};
 
 use optimus_common::alert::AlertRuleSpec;
-use optimus_common::api::alerts::{Alert, AlertScope, AlertState};
+use optimus_common::model::alerts::{Alert, AlertScope, AlertState};
 use optimus_common::{Name, NodeId, Span, Timestamp};
 
 use self::conditions::{Checker, WorkloadFacts};

@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
+use optimus_api_types::alerts::{AlertRule, AlertRuleSource};
 use optimus_common::alert::{AlertRuleSpec, Condition, Severity};
-use optimus_common::api::alerts::{AlertRule, AlertRuleSource, AlertScope};
 use optimus_common::gauge::{Finite, Gauge};
+use optimus_common::model::alerts::AlertScope;
 use optimus_common::{Name, Span, WorkloadKey};
 
 use crate::state::State;

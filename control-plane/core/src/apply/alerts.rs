@@ -2,7 +2,7 @@
 
 use optimus_common::Name;
 use optimus_common::alert::AlertRuleSpec;
-use optimus_common::api::alerts::{Alert, AlertAcknowledgement, AlertScope, AlertState, Silence};
+use optimus_common::model::alerts::{Alert, AlertAcknowledgement, AlertScope, AlertState, Silence};
 
 use super::*;
 

@@ -72,7 +72,7 @@ enum AuditTarget {
     IngressSettings,
     Certificate(Name),
     HealingPolicy(EnvironmentKey),
-    AlertRule(optimus_common::api::alerts::AlertScope, Name),
+    AlertRule(optimus_common::model::alerts::AlertScope, Name),
     Silence(String),
     Repository(Name),
 }

@@ -1,6 +1,6 @@
 //! Applies the autoscaler's changes, and keeps the replica count of an autoscaled service within its range.
 
-use optimus_common::api::v1::{ScaleCause, ScaleDecision, ScaleHold};
+use optimus_common::model::autoscaling::{ScaleCause, ScaleDecision, ScaleHold};
 
 use super::*;
 

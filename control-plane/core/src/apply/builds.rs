@@ -1,7 +1,7 @@
 //! Applies build steps: creating builds for deployments, assigning them to nodes and recording their results.
 
 use optimus_common::BuildId;
-use optimus_common::api::v1::BuildPhase;
+use optimus_common::model::builds::BuildPhase;
 use optimus_common::spec::WorkloadSpec;
 
 use super::*;

@@ -1,7 +1,7 @@
 //! Applies the Council's changes. The safeguards of automatic actions are enforced here, whatever the leader proposed.
 
 use optimus_common::DeploymentId;
-use optimus_common::api::council::{
+use optimus_common::model::council::{
     AppliedAction, CouncilAction, CouncilSnapshot, CouncilSubject, Deliberation, HealingPolicy, HealingPolicyRequest, RecommendationStatus,
     ReplicaLimits,
 };

@@ -75,7 +75,7 @@ impl Applier<'_> {
         self.state.environments.remove(&key);
         self.forget_healing_policy(&key);
         let (project, environment) = (Some(key.project.clone()), Some(key.environment.clone()));
-        self.remove_alert_rules(&optimus_common::api::alerts::AlertScope { nodes: false, project, environment, workload: None });
+        self.remove_alert_rules(&optimus_common::model::alerts::AlertScope { nodes: false, project, environment, workload: None });
         self.event(EventKind::EnvironmentChanged, &key.to_string(), EventDetail::EnvironmentRemoved, None);
         self.done()
     }

@@ -4,8 +4,8 @@
 use std::sync::Arc;
 
 use imbl::OrdMap;
-use optimus_common::api::v1::DeploymentPhase;
 use optimus_common::injected_bugs::is_injected;
+use optimus_common::model::deployments::DeploymentPhase;
 use optimus_common::protocol::{AllocStatus, NodeFingerprint, Phase};
 use optimus_common::{AllocId, NodeId, Reason, Span, Timestamp, WorkloadKey};
 

@@ -134,7 +134,7 @@ impl Applier<'_> {
         self.bump_endpoints_on(node);
         let Some(row) = self.state.remove_node(node) else { return ApplyResult::Refused(CommandError::NoSuchNode(node)) };
         let alloc_ids: Vec<_> = self.state.allocs_on(node).map(|a| a.id).collect();
-        self.forget_recommendations(&optimus_common::api::council::CouncilSubject::Node(node));
+        self.forget_recommendations(&optimus_common::model::council::CouncilSubject::Node(node));
         let detail = EventDetail::NodeRemoved { copies: alloc_ids.len() as u32 };
         for id in alloc_ids {
             self.state.remove_alloc(id);

@@ -1,6 +1,6 @@
 //! Applies changes to notification receivers.
 
-use optimus_common::api::notifications::DroppedMessages;
+use optimus_common::model::notifications::DroppedMessages;
 
 use super::*;
 use crate::state::audit::truncate_utf8;

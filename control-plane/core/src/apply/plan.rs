@@ -270,10 +270,10 @@ impl Applier<'_> {
         self.forget_job(key);
         self.forget_failures(key, 0);
         self.state.remove_workload(key);
-        self.remove_alert_rules(&optimus_common::api::alerts::AlertScope::of_workload(key));
+        self.remove_alert_rules(&optimus_common::model::alerts::AlertScope::of_workload(key));
         self.state.routes.remove(key);
         self.forget_backups(key);
-        self.forget_recommendations(&optimus_common::api::council::CouncilSubject::Workload(key.clone()));
+        self.forget_recommendations(&optimus_common::model::council::CouncilSubject::Workload(key.clone()));
         self.event(EventKind::WorkloadRemoved, &key.to_string(), EventDetail::Removed, None);
         self.prune_environment(&EnvironmentKey::for_workload(key));
         true

@@ -1,6 +1,6 @@
 //! Applies the steps of volume moves, which the leader decides in [`crate::volume_moves`].
 
-use optimus_common::api::v1::VolumeMovePhase;
+use optimus_common::model::volumes::VolumeMovePhase;
 use optimus_common::{DeploymentId, RunId};
 
 use super::*;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use optimus_common::api::v1::ScaleHold;
+use optimus_common::model::autoscaling::ScaleHold;
 use optimus_common::{AllocId, Reason, Timestamp};
 use uuid::Uuid;
 

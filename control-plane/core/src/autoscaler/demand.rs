@@ -1,7 +1,7 @@
 //! Turns an observation into the number of replicas that a service's load needs.
 
-use optimus_common::api::v1::{ScaleHold, ScaleLoad};
 use optimus_common::gauge::{Finite, Gauge};
+use optimus_common::model::autoscaling::{ScaleHold, ScaleLoad};
 use optimus_common::spec::Autoscale;
 use optimus_common::{Span, Timestamp};
 

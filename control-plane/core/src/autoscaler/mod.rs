@@ -13,8 +13,8 @@ mod demand;
 use std::collections::{BTreeMap, BTreeSet};
 
 use optimus_analysis::scaling::{Input, Scaler};
-use optimus_common::api::v1::{ScaleCause, ScaleHold, ScaleLoad};
 use optimus_common::gauge::Gauge;
+use optimus_common::model::autoscaling::{ScaleCause, ScaleHold, ScaleLoad};
 use optimus_common::protocol::PROTOCOL_ATTRIBUTE;
 use optimus_common::spec::Autoscale;
 use optimus_common::{Span, Timestamp, WorkloadKey};

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use optimus_common::api::v1::DeploymentPhase;
+use optimus_common::model::deployments::DeploymentPhase;
 use optimus_common::protocol::Phase;
 use optimus_common::{Timestamp, WorkloadKey};
 

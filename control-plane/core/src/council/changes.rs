@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use optimus_common::api::council::{CouncilAction, CouncilRound, CouncilSnapshot, Deliberation, HealingMode, RecommendationStatus};
+use optimus_api_types::council::CouncilRound;
+use optimus_common::model::council::{CouncilAction, CouncilSnapshot, Deliberation, HealingMode, RecommendationStatus};
 use optimus_common::{Span, Timestamp};
 
 use super::{DAY, HOUR, deliberate, healing};

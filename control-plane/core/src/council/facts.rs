@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use optimus_common::api::council::{BackupCoverage, Headroom, OomKill, RollbackFacts, WorkloadFacts};
-use optimus_common::api::diagnosis::{Confidence, Finding, Remedy};
+use optimus_common::model::council::{BackupCoverage, Headroom, OomKill, RollbackFacts, WorkloadFacts};
+use optimus_common::model::diagnosis::{Confidence, Finding, Remedy};
 use optimus_common::spec::WorkloadSpec;
 use optimus_common::{Bytes, Millicores, NodeId, Timestamp, WorkloadKey};
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use optimus_common::api::council::{
+use optimus_common::model::council::{
     CouncilAction, CouncilVerdict, CouncilVote, HealingMode, Mind, RecommendationStatus, ReplicaLimits, Stance,
 };
 use optimus_common::{Span, Timestamp, WorkloadKey};

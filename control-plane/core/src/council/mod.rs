@@ -13,9 +13,10 @@ mod outcome;
 pub mod outlook;
 
 use optimus_analysis::Sample;
-use optimus_common::api::council::{CouncilReplay, CouncilSnapshot, CouncilSubject, Outlook};
-use optimus_common::api::diagnosis::Finding;
+use optimus_api_types::council::CouncilReplay;
 use optimus_common::gauge::Gauge;
+use optimus_common::model::council::{CouncilSnapshot, CouncilSubject, Outlook};
+use optimus_common::model::diagnosis::Finding;
 use optimus_common::{Span, Timestamp};
 
 pub use self::changes::Changes;

@@ -1,8 +1,8 @@
 //! Measures whether an applied action had its predicted outcome.
 
-use optimus_common::api::council::{CouncilAction, OutcomeCheck, RecommendationStatus};
-use optimus_common::api::v1::DeploymentPhase;
 use optimus_common::gauge::Gauge;
+use optimus_common::model::council::{CouncilAction, OutcomeCheck, RecommendationStatus};
+use optimus_common::model::deployments::DeploymentPhase;
 use optimus_common::{Span, Timestamp, WorkloadKey};
 
 use super::{Sources, facts};

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use optimus_analysis::sizing::{self, Resource};
 use optimus_analysis::{Sample, anomaly, trend};
-use optimus_common::api::council::{Forecast, ForecastKind, Outlook, RecommendedSize, ResourceSizing, UnusualLoad};
 use optimus_common::gauge::{Finite, Gauge};
+use optimus_common::model::council::{Forecast, ForecastKind, Outlook, RecommendedSize, ResourceSizing, UnusualLoad};
 use optimus_common::{NodeId, Span, Timestamp, WorkloadKey};
 
 use super::{DAY, HOUR, Sources, facts};

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use optimus_common::api::v1::DeploymentPhase;
+use optimus_common::model::deployments::DeploymentPhase;
 use optimus_common::spec::{Kind, RunOn};
 use optimus_common::{Reason, Timestamp, WorkloadKey};
 

@@ -1,6 +1,7 @@
 //! Gates that hold a deployment before it starts: an environment freeze, a missing approval or a pending build.
 
-use optimus_common::api::v1::{BuildPhase, DeploymentPhase};
+use optimus_common::model::builds::BuildPhase;
+use optimus_common::model::deployments::DeploymentPhase;
 use optimus_common::{Reason, Timestamp};
 
 use crate::state::{Deployment, DeploymentStep, State};

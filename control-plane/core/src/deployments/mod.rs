@@ -34,7 +34,7 @@ pub(crate) use step::{RolloutDiagnosis, RolloutObservation, StepDecision, next_s
 
 use std::sync::Arc;
 
-use optimus_common::api::v1::DeploymentPhase;
+use optimus_common::model::deployments::DeploymentPhase;
 use optimus_common::protocol::{AllocStatus, Phase};
 use optimus_common::spec::{Driver, Strategy, WorkloadSpec};
 use optimus_common::{Span, Timestamp};

@@ -5,7 +5,7 @@
 //! never changes. The release command therefore never runs twice, even if nodes or leaders fail. The deployment stays
 //! in `preparing` until it succeeds.
 
-use optimus_common::api::v1::DeploymentPhase;
+use optimus_common::model::deployments::DeploymentPhase;
 use optimus_common::protocol::RELEASE_SLOT;
 use optimus_common::{Reason, Span, Timestamp};
 

@@ -1,6 +1,6 @@
 //! The deployment state machine: decides the next step of a deployment.
 
-use optimus_common::api::v1::DeploymentPhase;
+use optimus_common::model::deployments::DeploymentPhase;
 use optimus_common::spec::{Strategy, UpdatePolicy};
 use optimus_common::{Reason, Timestamp};
 

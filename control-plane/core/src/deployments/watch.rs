@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use optimus_common::api::v1::DeploymentPhase;
+use optimus_common::model::deployments::DeploymentPhase;
 use optimus_common::protocol::AllocStatus;
 use optimus_common::reason::Exit;
 use optimus_common::spec::Kind;

@@ -13,7 +13,8 @@ mod symptoms;
 pub use case::{Case, Replica, Series};
 pub use symptoms::{RECENT, Suspicion, is_suspect, suspicion};
 
-use optimus_common::api::diagnosis::{Diagnosis, Finding};
+use optimus_api_types::diagnosis::Diagnosis;
+use optimus_common::model::diagnosis::Finding;
 
 /// Applies the rules. The result has one finding for each cause, and the log lines that support them.
 pub fn diagnose(case: &Case<'_>) -> Diagnosis {

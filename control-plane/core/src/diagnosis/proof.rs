@@ -1,7 +1,7 @@
 //! Builds findings, and describes reasons without the text that a workload controls.
 
 use optimus_common::Reason;
-use optimus_common::api::diagnosis::{Cause, Confidence, Evidence, EvidenceSource, Finding, Remedy};
+use optimus_common::model::diagnosis::{Cause, Confidence, Evidence, EvidenceSource, Finding, Remedy};
 use optimus_common::protocol::TEXT_MAX;
 
 use super::log_errors::LogError;

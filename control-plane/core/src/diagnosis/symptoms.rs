@@ -2,8 +2,9 @@
 
 use std::sync::Arc;
 
-use optimus_common::api::v1::{DeploymentPhase, WorkloadPhase};
+use optimus_api_types::v1::WorkloadPhase;
 use optimus_common::gauge::{Gauge, Gauges};
+use optimus_common::model::deployments::DeploymentPhase;
 use optimus_common::protocol::{AllocStatus, Phase};
 use optimus_common::spec::{Kind, Probe, WorkloadSpec};
 use optimus_common::{Reason, Span, Timestamp, WorkloadKey};

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use optimus_common::api::v1::AcmeChallengeType;
+use optimus_common::model::acme::AcmeChallengeType;
 use optimus_common::{Span, Timestamp};
 
 use super::{CertificateLookup, hosts, is_ingress_node, is_orderable};

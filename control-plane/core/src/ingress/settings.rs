@@ -1,6 +1,7 @@
 //! Validates ingress settings and selects ingress nodes.
 
-use optimus_common::api::v1::{LETS_ENCRYPT_DIRECTORY, UpdateIngressRequest};
+use optimus_api_types::v1::UpdateIngressRequest;
+use optimus_common::model::acme::LETS_ENCRYPT_DIRECTORY;
 use optimus_common::spec::network::validate_host;
 
 use super::routes::default_host_owner;

@@ -8,7 +8,7 @@ mod schedule;
 
 use std::sync::Arc;
 
-use optimus_common::api::v1::DeploymentPhase;
+use optimus_common::model::deployments::DeploymentPhase;
 use optimus_common::spec::{RunOn, RunPolicy};
 use optimus_common::{Reason, RunId, Span, Timestamp};
 

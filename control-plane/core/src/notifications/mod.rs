@@ -5,8 +5,8 @@ pub mod queue;
 mod tests;
 pub mod text;
 
-use optimus_common::api::alerts::{Alert, AlertState};
-use optimus_common::api::notifications::{ReceiverRoute, ReceiverSettings};
+use optimus_common::model::alerts::{Alert, AlertState};
+use optimus_common::model::notifications::{ReceiverRoute, ReceiverSettings};
 
 use crate::state::State;
 

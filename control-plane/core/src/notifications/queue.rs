@@ -4,8 +4,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use optimus_common::api::alerts::Alert;
-use optimus_common::api::notifications::{GROUP_WAIT_DEFAULT, ReceiverKind};
+use optimus_common::model::alerts::Alert;
+use optimus_common::model::notifications::{GROUP_WAIT_DEFAULT, ReceiverKind};
 use optimus_common::{Span, Timestamp};
 
 use super::announced_alerts;

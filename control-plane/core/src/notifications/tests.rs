@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use optimus_common::alert::Severity;
-use optimus_common::api::notifications::ReceiverKind;
+use optimus_common::model::notifications::ReceiverKind;
 use optimus_common::{Name, Span, Timestamp};
 
 use super::queue::{Next, Notification, Queue, SEPARATE_GROUPS_MAX};

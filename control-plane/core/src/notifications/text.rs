@@ -2,7 +2,7 @@
 
 use std::cmp::Reverse;
 
-use optimus_common::api::alerts::{Alert, AlertState};
+use optimus_common::model::alerts::{Alert, AlertState};
 
 use super::queue::Notification;
 use crate::state::audit::truncate_utf8;

@@ -1,7 +1,8 @@
 //! Decisions that compare a run with the other runs of its ref: duplicates, successors and retries.
 
 use optimus_common::Name;
-use optimus_common::api::pipelines::{PipelineStatus, PipelineTrigger, StageKind, StageStatus};
+use optimus_common::model::pipelines::{PipelineStatus, PipelineTrigger, StageStatus};
+use optimus_common::spec::pipeline::StageKind;
 
 use crate::state::{NewPipelineRun, PipelineError, PipelineRun, Repository, State};
 

@@ -8,8 +8,9 @@ pub(crate) use history::{duplicated_run, is_duplicate, retry_position, successor
 use std::sync::Arc;
 
 use optimus_common::Name;
-use optimus_common::api::pipelines::{GitRef, PipelineTrigger, RepositorySettings, StageKind, StageSpec, StageStatus};
+use optimus_common::model::pipelines::{GitRef, PipelineTrigger, RepositorySettings, StageStatus};
 use optimus_common::spec::pipeline::{PREVIEW_STAGE, PipelineSpec};
+use optimus_common::spec::pipeline::{StageKind, StageSpec};
 
 use crate::state::{PipelineRun, RUNS_WITH_JOBS_KEPT, State};
 

@@ -1,7 +1,8 @@
 //! The transitions of a run and its stages. Callers have already checked that a transition is allowed.
 
 use optimus_common::Timestamp;
-use optimus_common::api::pipelines::{PipelineStage, PipelineStatus, StageKind, StageNote, StageSpec, StageStatus};
+use optimus_common::model::pipelines::{PipelineStage, PipelineStatus, StageNote, StageStatus};
+use optimus_common::spec::pipeline::{StageKind, StageSpec};
 
 use crate::state::{PipelineRun, STAGE_NOTES_KEPT};
 

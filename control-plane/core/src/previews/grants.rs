@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use imbl::ordmap::DiffItem;
-use optimus_common::api::pipelines::PREVIEW_TEMPLATE_ENVIRONMENT;
+use optimus_common::model::pipelines::PREVIEW_TEMPLATE_ENVIRONMENT;
 use optimus_common::spec::network::AccessGrant;
 use optimus_common::{Name, WorkloadKey};
 

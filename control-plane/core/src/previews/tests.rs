@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use optimus_common::api::pipelines::PullRequestInfo;
 use optimus_common::artifact::Digest;
+use optimus_common::model::pipelines::PullRequestInfo;
 use optimus_common::preview::{FORK_VARIABLE, PREVIEW_LABEL};
 use optimus_common::spec::network::AccessGrant;
 use optimus_common::spec::{self, ContainerNetwork, MountSource, ParseContext, ProjectSpec, WorkloadSpec};

@@ -9,7 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use optimus_common::api::v1::DeploymentPhase;
+use optimus_common::model::deployments::DeploymentPhase;
 use optimus_common::reason::InfeasibleReason;
 use optimus_common::{AllocId, NodeId, Reason, Timestamp};
 

@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use optimus_common::api::v1::DeploymentPhase;
+use optimus_common::model::deployments::DeploymentPhase;
 use optimus_common::{AllocId, NodeId, Reason, Timestamp};
 
 use super::ReconcilePass;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use optimus_common::api::v1::DeploymentPhase;
+use optimus_common::model::deployments::DeploymentPhase;
 use optimus_common::spec::{Strategy, WorkloadSpec};
 
 use crate::state::{Deployment, Release, State, Workload, keeps_previous_release};

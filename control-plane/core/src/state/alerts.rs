@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use imbl::OrdMap;
 use optimus_common::alert::{AlertRuleSpec, Severity};
-use optimus_common::api::alerts::{Alert, AlertScope, AlertState, Silence};
+use optimus_common::model::alerts::{Alert, AlertScope, AlertState, Silence};
 use optimus_common::{Name, NodeId, Timestamp, WorkloadKey};
 use serde::{Deserialize, Serialize};
 

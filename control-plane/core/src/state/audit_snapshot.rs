@@ -5,10 +5,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use optimus_common::api::notifications::ReceiverSettings;
-use optimus_common::api::webhooks::WebhookFormat;
 use optimus_common::environment::{EnvironmentRules, ResourceDefaults, ResourceMaximum};
 use optimus_common::join_token::Role;
+use optimus_common::model::notifications::ReceiverSettings;
+use optimus_common::model::webhooks::WebhookFormat;
 use optimus_common::{Bytes, Cidr, KeyId, Millicores, Name, NodeId, Span, Timestamp, UserName, WorkloadKey};
 use serde::{Deserialize, Serialize};
 
@@ -102,11 +102,11 @@ pub enum AuditSnapshot {
     },
     /// A backup key, identified by its creation time.
     BackupKey(Timestamp),
-    HealingPolicy(optimus_common::api::council::HealingPolicy),
+    HealingPolicy(optimus_common::model::council::HealingPolicy),
     /// The ingress settings, with a hash in place of the extra CA certificates.
     Ingress(Box<IngressSettings>),
     Otlp {
-        export: Box<optimus_common::api::otlp::OtlpExport>,
+        export: Box<optimus_common::otlp::OtlpExport>,
         headers_set_at: Option<Timestamp>,
     },
     /// A supplied certificate, with its first few hosts.
@@ -115,9 +115,9 @@ pub enum AuditSnapshot {
         hosts: Vec<String>,
         not_after: Timestamp,
     },
-    AlertRule(Box<(optimus_common::api::alerts::AlertScope, optimus_common::alert::AlertRuleSpec)>),
-    Silence(Box<optimus_common::api::alerts::Silence>),
-    Repository(Box<optimus_common::api::pipelines::RepositorySettings>),
+    AlertRule(Box<(optimus_common::model::alerts::AlertScope, optimus_common::alert::AlertRuleSpec)>),
+    Silence(Box<optimus_common::model::alerts::Silence>),
+    Repository(Box<optimus_common::model::pipelines::RepositorySettings>),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -220,7 +220,7 @@ impl AuditSnapshot {
                 format!("{mode}, {moves} {} {every}", wording.pick("copies each", "replicas every"))
             }
             AuditSnapshot::AlertRule(rule) => {
-                format!("{}: {} ({})", rule.0, optimus_common::api::alerts::describe_rule(&rule.1), rule.1.severity)
+                format!("{}: {} ({})", rule.0, optimus_common::model::alerts::describe_rule(&rule.1), rule.1.severity)
             }
             AuditSnapshot::Silence(silence) => format!("{} until {}", silence.describe(), silence.ends_at),
             AuditSnapshot::Webhook { host, form, filter, address_set_at } => {

@@ -1,6 +1,6 @@
 //! The autoscaler's stored status of a service, and the changes that it proposes.
 
-use optimus_common::api::v1::{ScaleCause, ScaleDecision, ScaleHold, ScaleLoad};
+use optimus_common::model::autoscaling::{ScaleCause, ScaleDecision, ScaleHold, ScaleLoad};
 use optimus_common::spec::Autoscale;
 use optimus_common::{Reason, Span, Timestamp, WorkloadKey};
 use serde::{Deserialize, Serialize};

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use optimus_common::api::v1 as api;
 use optimus_common::backup::{RepositoryUsage, UnarchivedChanges};
+use optimus_common::model::backups as model;
 use optimus_common::spec::backup::destination::BackupDestination;
 use optimus_common::{DeploymentId, Name, NodeId, RunId, Span, Timestamp, WorkloadKey};
 use serde::{Deserialize, Serialize};
@@ -284,14 +284,14 @@ impl BackupTask {
         matches!(self, BackupTask::Restore { in_place: true, on: Some(_), .. })
     }
 
-    pub fn kind(&self) -> api::BackupTask {
+    pub fn kind(&self) -> model::BackupTask {
         match self {
-            BackupTask::Backup | BackupTask::Save { .. } | BackupTask::Transfer { .. } => api::BackupTask::Backup,
-            BackupTask::Restore { .. } => api::BackupTask::Restore,
-            BackupTask::Check { .. } => api::BackupTask::Check,
-            BackupTask::Forget { .. } => api::BackupTask::Forget,
-            BackupTask::Copy { .. } => api::BackupTask::Copy,
-            BackupTask::Drill { .. } => api::BackupTask::Drill,
+            BackupTask::Backup | BackupTask::Save { .. } | BackupTask::Transfer { .. } => model::BackupTask::Backup,
+            BackupTask::Restore { .. } => model::BackupTask::Restore,
+            BackupTask::Check { .. } => model::BackupTask::Check,
+            BackupTask::Forget { .. } => model::BackupTask::Forget,
+            BackupTask::Copy { .. } => model::BackupTask::Copy,
+            BackupTask::Drill { .. } => model::BackupTask::Drill,
         }
     }
 }

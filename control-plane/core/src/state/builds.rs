@@ -7,8 +7,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use optimus_common::api::v1::BuildPhase;
 use optimus_common::artifact::Digest;
+use optimus_common::model::builds::BuildPhase;
 use optimus_common::spec::build::{BuildPlan, BuildProvenance};
 use optimus_common::spec::{Driver, WorkloadSpec};
 use optimus_common::{BuildId, Name, NodeId, Reason, Timestamp, WorkloadKey, codec};

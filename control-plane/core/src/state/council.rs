@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use imbl::OrdMap;
-use optimus_common::api::council::{
+use optimus_common::model::council::{
     AppliedAction, CouncilSnapshot, CouncilSubject, Deliberation, HealingAction, HealingPolicy, HealingPolicyRequest, Mind,
     RecommendationStatus, RecommendationTopic, ReplicaLimits, Stance,
 };

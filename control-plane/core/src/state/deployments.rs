@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use optimus_common::api::v1::DeploymentPhase;
+use optimus_common::model::deployments::DeploymentPhase;
 use optimus_common::spec::Strategy;
 use optimus_common::{AllocId, DeploymentId, Reason, Span, Timestamp, WorkloadKey};
 use serde::{Deserialize, Serialize};

@@ -2,9 +2,10 @@
 
 use std::fmt;
 
-use optimus_common::api::v1::{BackupTask, DeploymentPhase};
 use optimus_common::backup::UnarchivedChanges;
 use optimus_common::join_token::Role;
+use optimus_common::model::backups::BackupTask;
+use optimus_common::model::deployments::DeploymentPhase;
 use optimus_common::units::Bytes;
 use optimus_common::{KeyId, Reason, Span, Timestamp, clock_skew};
 use serde::{Deserialize, Serialize};
@@ -309,10 +310,10 @@ pub enum EventDetail {
         last: Box<EventDetail>,
     },
 
-    Autoscaled(optimus_common::api::v1::ScaleDecision),
+    Autoscaled(optimus_common::model::autoscaling::ScaleDecision),
     AutoscaleLimited {
         replicas: u32,
-        hold: optimus_common::api::v1::ScaleHold,
+        hold: optimus_common::model::autoscaling::ScaleHold,
     },
 }
 

@@ -9,8 +9,8 @@
 use std::sync::Arc;
 
 use imbl::OrdMap;
-use optimus_common::api::v1::{AcmeChallengeType, LETS_ENCRYPT_DIRECTORY};
 use optimus_common::cidr::Cidr;
+use optimus_common::model::acme::{AcmeChallengeType, LETS_ENCRYPT_DIRECTORY};
 use optimus_common::{Name, Timestamp, WorkloadKey};
 use serde::{Deserialize, Serialize};
 

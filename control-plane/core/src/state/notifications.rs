@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use optimus_common::api::notifications::{DroppedMessages, ReceiverSettings};
+use optimus_common::model::notifications::{DroppedMessages, ReceiverSettings};
 use optimus_common::{Name, Timestamp};
 use serde::{Deserialize, Serialize};
 

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use optimus_common::api::otlp::OtlpExport;
+use optimus_common::otlp::OtlpExport;
 use serde::{Deserialize, Serialize};
 
 use super::{SecretKey, SecretScope, SecretVersion, WrappedDataKey};

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use optimus_common::Name;
-use optimus_common::api::pipelines::{
-    CommitInfo, GitRef, PipelineTrigger, PullRequestInfo, RepositorySettings, StageBuild, StageJob, StageRelease, StageSpec,
-};
 use optimus_common::artifact::Digest;
+use optimus_common::commit::CommitInfo;
+use optimus_common::model::pipelines::{GitRef, PipelineTrigger, PullRequestInfo, RepositorySettings, StageBuild, StageJob, StageRelease};
+use optimus_common::spec::pipeline::StageSpec;
 use serde::{Deserialize, Serialize};
 
 use super::{RepositoryCredentials, WrappedDataKey};

@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use imbl::OrdMap;
-use optimus_common::api::pipelines::{
-    CommitInfo, GitHostKind, GitRef, PipelineStage, PipelineStatus, PipelineTrigger, PullRequestInfo, RepositoryFailure,
-    RepositorySettings, StageStatus,
-};
 use optimus_common::artifact::Digest;
+use optimus_common::commit::CommitInfo;
+use optimus_common::model::pipelines::{
+    GitHostKind, GitRef, PipelineStage, PipelineStatus, PipelineTrigger, PullRequestInfo, RepositoryFailure, RepositorySettings,
+    StageStatus,
+};
 use optimus_common::{Name, Timestamp};
 use serde::{Deserialize, Serialize};
 

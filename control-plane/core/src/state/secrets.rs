@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 
-use optimus_common::api::v1::DeploymentPhase;
+use optimus_common::model::deployments::DeploymentPhase;
 use optimus_common::spec::WorkloadSpec;
 use optimus_common::spec::backup::destination::BackupDestination;
 use optimus_common::{Name, Timestamp, WorkloadKey};

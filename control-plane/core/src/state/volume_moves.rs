@@ -1,6 +1,6 @@
 //! Stored moves of volumes between nodes.
 
-use optimus_common::api::v1::{VolumeMovePhase, VolumeSource};
+use optimus_common::model::volumes::{VolumeMovePhase, VolumeSource};
 use optimus_common::{Name, NodeId, RunId, Timestamp, WorkloadKey};
 use serde::{Deserialize, Serialize};
 

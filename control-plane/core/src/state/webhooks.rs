@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use optimus_common::api::notifications::DroppedMessages;
-use optimus_common::api::webhooks::WebhookFormat;
+use optimus_common::model::notifications::DroppedMessages;
+use optimus_common::model::webhooks::WebhookFormat;
 use optimus_common::{Name, Timestamp};
 use serde::{Deserialize, Serialize};
 

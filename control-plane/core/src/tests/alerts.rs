@@ -1,8 +1,8 @@
 //! The life cycle of alerts: timing, missing data, rule precedence, silences and leader changes.
 
 use optimus_common::alert::{AlertRuleSpec, Severity};
-use optimus_common::api::alerts::{Alert, AlertScope, Silence};
 use optimus_common::gauge::{Finite, Gauge, Gauges};
+use optimus_common::model::alerts::{Alert, AlertScope, Silence};
 
 use super::*;
 use crate::alerts::{AlertEvaluator, STEPS_MAX};

@@ -1,7 +1,7 @@
 //! Releases that need a build: node selection, retries after node loss, and build caching.
 
-use optimus_common::api::v1::BuildPhase;
 use optimus_common::artifact::Digest;
+use optimus_common::model::builds::BuildPhase;
 use optimus_common::protocol::{BuildProduct, PROTOCOL_ATTRIBUTE};
 use optimus_common::spec::build::toolchains::FETCHES_ATTRIBUTE;
 use optimus_common::spec::build::{AtRun, BuildPlan, Tool};

@@ -1,13 +1,14 @@
 //! Recommendations in the state, the safeguards of self-healing, and outcomes.
 
 use optimus_analysis::Sample as Point;
-use optimus_common::api::council::{
-    CouncilRound, CouncilSubject, CouncilVerdict, HealingAction, HealingMode, HealingPolicyRequest, Mind, RecommendationStatus as Status,
-    RecommendationTopic as Topic, Stance,
-};
-use optimus_common::api::diagnosis::{Cause, Confidence, Finding, Remedy};
+use optimus_api_types::council::CouncilRound;
 use optimus_common::environment::{EnvironmentRules, FrozenUntil};
 use optimus_common::gauge::Gauge;
+use optimus_common::model::council::{
+    CouncilSubject, CouncilVerdict, HealingAction, HealingMode, HealingPolicyRequest, Mind, RecommendationStatus as Status,
+    RecommendationTopic as Topic, Stance,
+};
+use optimus_common::model::diagnosis::{Cause, Confidence, Finding, Remedy};
 use optimus_common::reason::Oom;
 use proptest::prelude::{ProptestConfig, any, prop, prop_assert, proptest};
 

@@ -1,8 +1,9 @@
 //! Each diagnosis rule, with the similar situation that it must not match.
 
-use optimus_common::api::diagnosis::{Cause, Diagnosis, Remedy};
+use optimus_api_types::diagnosis::Diagnosis;
 use optimus_common::gauge::{Gauge, Gauges};
 use optimus_common::metric::Metric;
+use optimus_common::model::diagnosis::{Cause, Remedy};
 use optimus_common::protocol::{LogLine, NodeCondition};
 use optimus_common::reason::Oom;
 

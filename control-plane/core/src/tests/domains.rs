@@ -1,6 +1,6 @@
 //! Tests of domain ownership, URLs and certificate selection.
 
-use optimus_common::api::v1::{CertificateState, UpdateIngressRequest};
+use optimus_api_types::v1::{CertificateState, UpdateIngressRequest};
 use optimus_common::protocol::ProxyFacts;
 use optimus_common::spec::network::NetworkSpec;
 

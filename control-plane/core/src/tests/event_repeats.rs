@@ -1,6 +1,6 @@
 //! Coalescing of repeated events, and OOM kills of child processes.
 
-use optimus_common::api::v1;
+use optimus_api_types::v1;
 use optimus_common::reason::Exit;
 
 use super::*;

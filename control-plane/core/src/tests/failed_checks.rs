@@ -1,6 +1,6 @@
 //! The explanation of an unschedulable workload lists every failed check, permanent ones first.
 
-use optimus_common::api::v1::{PlacementFailure, PlacementFailures};
+use optimus_api_types::v1::{PlacementFailure, PlacementFailures};
 
 use super::*;
 

@@ -9,7 +9,7 @@ use super::{World, key, spec_version};
 use crate::deployments::{RELAPSES_MAX, RELEASE_STEP_MARGIN, ROUTERS_MAX_WAIT};
 use crate::state::*;
 use crate::{scheduler, view};
-use optimus_common::api::v1::DeploymentPhase;
+use optimus_common::model::deployments::DeploymentPhase;
 use optimus_common::spec::{CanaryStep, CountOrPercent, Strategy as Way, UpdatePolicy};
 use optimus_common::{AllocId, DeploymentId, Millicores, Span, Timestamp, WorkloadKey};
 

@@ -1,7 +1,7 @@
 //! Converts allocation rows to API types.
 
+use optimus_api_types::v1::{self as api, ReasonView};
 use optimus_common::Reason;
-use optimus_common::api::v1::{self as api, ReasonView};
 
 use crate::state::{Alloc, State};
 

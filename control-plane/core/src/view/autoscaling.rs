@@ -1,6 +1,6 @@
 //! Converts the autoscaler's status of a service to its API type.
 
-use optimus_common::api::v1::{AutoscaleStatus, ReasonView, ScaleHold};
+use optimus_api_types::v1::{AutoscaleStatus, ReasonView, ScaleHold};
 
 use crate::state::{AutoscaleRow, State, Workload};
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use optimus_common::api::v1 as api;
+use optimus_api_types::v1 as api;
 use optimus_common::backup::RepositoryUsage;
 use optimus_common::spec::BackupPolicy;
 use optimus_common::spec::backup::destination::BackupDestination;

@@ -1,7 +1,7 @@
 //! Converts build rows to API types.
 
-use optimus_common::api::v1 as api;
-use optimus_common::api::v1::ReasonView;
+use optimus_api_types::v1 as api;
+use optimus_api_types::v1::ReasonView;
 
 use crate::state::{Build, State};
 

@@ -1,7 +1,7 @@
 //! Converts recommendations to API types.
 
+use optimus_api_types::council::{CouncilAction, CouncilSubject, Recommendation, RecommendationStatus};
 use optimus_common::Timestamp;
-use optimus_common::api::council::{CouncilAction, CouncilSubject, Recommendation, RecommendationStatus};
 
 use crate::council::healing;
 use crate::state::{CouncilError, EnvironmentKey, RecommendationKey, RecommendationRow, State};

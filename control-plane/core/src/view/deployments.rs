@@ -1,8 +1,8 @@
 //! Converts deployment rows to API types.
 
+use optimus_api_types::v1 as api;
+use optimus_api_types::v1::{DeploymentPhase, DeploymentStepView, ReasonView};
 use optimus_common::Reason;
-use optimus_common::api::v1 as api;
-use optimus_common::api::v1::{DeploymentPhase, DeploymentStepView, ReasonView};
 use optimus_common::spec::{Kind, Strategy};
 
 use crate::deployments::{self, ReleaseCommandGate, analysis, preflight, release_command_gate};

@@ -1,7 +1,7 @@
 //! Converts routes, certificates and ingress settings to API types.
 
+use optimus_api_types::v1::{self as api, CertificateSource, CertificateState};
 use optimus_common::Timestamp;
-use optimus_common::api::v1::{self as api, CertificateSource, CertificateState};
 
 use crate::ingress::{CertificateLookup, host_routes, hosts, is_ingress_node, is_localhost, is_orderable, url_of};
 use crate::state::{AcmeOrder, AcmeSettings, IngressSettings, Node, State, StoredCertificate, acme_certificate_name};

@@ -1,6 +1,6 @@
 //! Converts drains and rebalancing to API types.
 
-use optimus_common::api::v1::{self as api, ReasonView};
+use optimus_api_types::v1::{self as api, ReasonView};
 use optimus_common::{NodeId, Timestamp};
 
 use super::REPLICAS_SHOWN;

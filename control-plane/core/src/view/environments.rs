@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use optimus_common::api::environments as api;
-use optimus_common::api::v1::{ReasonView, ReleaseOrigin};
+use optimus_api_types::environments as api;
+use optimus_api_types::v1::{ReasonView, ReleaseOrigin};
 use optimus_common::{Name, Reason, Timestamp};
 
 use super::workloads::{live_allocs, wanted_and_ready};

@@ -1,6 +1,6 @@
 //! Converts event rows to API types.
 
-use optimus_common::api::v1::{self as api, ReasonView};
+use optimus_api_types::v1::{self as api, ReasonView};
 
 use crate::state::Event;
 

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use optimus_common::api::v1::{self as api, WorkloadPhase};
+use optimus_api_types::v1::{self as api, WorkloadPhase};
 use optimus_common::protocol::Phase;
 use optimus_common::spec::{Kind, Resources};
 use optimus_common::{Reason, Timestamp};

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use optimus_common::api::v1 as api;
-use optimus_common::api::v1::WorkloadPhase;
+use optimus_api_types::v1 as api;
+use optimus_api_types::v1::WorkloadPhase;
 use optimus_common::protocol::Phase;
 use optimus_common::{Timestamp, WorkloadKey};
 

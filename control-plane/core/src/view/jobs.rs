@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
+use optimus_api_types::pipelines::is_pipeline_job;
+use optimus_api_types::v1::{self as api, ReasonView};
 use optimus_common::Timestamp;
-use optimus_common::api::pipelines::is_pipeline_job;
-use optimus_common::api::v1::{self as api, ReasonView};
 use optimus_common::spec::Kind;
 
 use super::REPLICAS_SHOWN;

@@ -1,6 +1,6 @@
 //! Converts node rows to API types.
 
-use optimus_common::api::v1::{self as api, NodePhase};
+use optimus_api_types::v1::{self as api, NodePhase};
 use optimus_common::protocol::{HostReserve, NodeFingerprint};
 use optimus_common::{Bytes, Millicores, Timestamp};
 

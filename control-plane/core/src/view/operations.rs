@@ -1,6 +1,6 @@
 //! Presents deployments, builds, job runs and backup runs as one list of operations.
 
-use optimus_common::api::v1::{BackupTask, BuildPhase, DeploymentPhase, Operation, OperationKind, OperationState};
+use optimus_api_types::v1::{BackupTask, BuildPhase, DeploymentPhase, Operation, OperationKind, OperationState};
 use optimus_common::{BuildId, DeploymentId, Timestamp, WorkloadKey};
 
 use super::{backup_run, build, deployment};

@@ -1,6 +1,6 @@
 //! Converts repository connections, pipeline runs and previews to API types.
 
-use optimus_common::api::pipelines as api;
+use optimus_api_types::pipelines as api;
 
 use crate::state::{PipelineRun, Preview, Repository, State};
 

@@ -1,6 +1,6 @@
 //! Builds the table of failed scheduling checks for an unschedulable workload.
 
-use optimus_common::api::v1::{PlacementFailure, PlacementFailures};
+use optimus_api_types::v1::{PlacementFailure, PlacementFailures};
 use optimus_common::reason::InfeasibleReason;
 use optimus_common::spec::Kind;
 use optimus_common::{Bytes, Millicores, Timestamp};

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use optimus_common::api::v1 as api;
+use optimus_api_types::v1 as api;
 use optimus_common::{Bytes, Millicores};
 
 use super::{NAMES_SHOWN, cores};

@@ -1,7 +1,7 @@
 //! Converts quotas to API types.
 
+use optimus_api_types::v1 as api;
 use optimus_common::Bytes;
-use optimus_common::api::v1 as api;
 
 use super::cores;
 use crate::scheduler;

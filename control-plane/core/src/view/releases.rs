@@ -1,6 +1,6 @@
 //! Converts release rows to API types.
 
-use optimus_common::api::releases as api;
+use optimus_api_types::releases as api;
 
 use crate::state::{Release, State};
 

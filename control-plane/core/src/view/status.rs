@@ -1,6 +1,6 @@
 //! Summarizes the status of the cluster.
 
-use optimus_common::api::v1::{self as api, DeploymentPhase};
+use optimus_api_types::v1::{self as api, DeploymentPhase};
 use optimus_common::{Reason, WorkloadKey};
 
 use super::workloads::why_never_started;

@@ -6,8 +6,8 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use imbl::OrdMap;
+use optimus_api_types::v1::WorkloadPhase;
 use optimus_common::WorkloadKey;
-use optimus_common::api::v1::WorkloadPhase;
 use optimus_common::protocol::Phase;
 use optimus_common::spec::Kind;
 

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use optimus_common::api::v1 as api;
+use optimus_api_types::v1 as api;
 
 use super::NAMES_SHOWN;
 use crate::state::{Alloc, Node, State, Volume, VolumeKey, VolumeMove};

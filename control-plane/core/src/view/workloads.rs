@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use optimus_common::api::pipelines::is_pipeline_job;
-use optimus_common::api::v1::{self as api, ReasonView, WorkloadPhase};
+use optimus_api_types::pipelines::is_pipeline_job;
+use optimus_api_types::v1::{self as api, ReasonView, WorkloadPhase};
 use optimus_common::protocol::Phase;
 use optimus_common::spec::Kind;
 use optimus_common::{Bytes, Millicores, Reason, Timestamp};

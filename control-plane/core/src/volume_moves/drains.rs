@@ -2,7 +2,7 @@
 
 use std::cmp::Reverse;
 
-use optimus_common::api::v1::{VolumeMovePhase, VolumeSource};
+use optimus_common::model::volumes::{VolumeMovePhase, VolumeSource};
 use optimus_common::{NodeId, RunId, Timestamp};
 use uuid::Uuid;
 

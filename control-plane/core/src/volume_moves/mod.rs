@@ -12,7 +12,7 @@ mod status;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use optimus_common::api::v1::{VolumeMovePhase, VolumeSource};
+use optimus_common::model::volumes::{VolumeMovePhase, VolumeSource};
 use optimus_common::spec::Kind;
 use optimus_common::{AllocId, DeploymentId, NodeId, RunId, Span, Timestamp, WorkloadKey};
 use uuid::Uuid;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use optimus_common::api::v1::{VolumeMovePhase, VolumeSource};
+use optimus_common::model::volumes::{VolumeMovePhase, VolumeSource};
 use optimus_common::spec::Kind;
 use optimus_common::spec::backup::destination::BackupDestination;
 use optimus_common::units::Bytes;

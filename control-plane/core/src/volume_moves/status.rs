@@ -1,6 +1,6 @@
 //! Describes the progress of a move.
 
-use optimus_common::api::v1::VolumeMovePhase;
+use optimus_common::model::volumes::VolumeMovePhase;
 
 use super::{MoveContext, is_up};
 use crate::state::{BackupPhase, State, VolumeKey, VolumeMove};

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use optimus_common::api::pipelines::{CI_ENVIRONMENT, PipelineStage, StageStatus};
+use optimus_api_types::pipelines::{CI_ENVIRONMENT, PipelineStage, StageStatus};
 use optimus_common::{Name, Timestamp, WorkloadKey};
 use optimus_control_plane::store::Store;
 use optimus_core::access::Scope;

@@ -1,8 +1,8 @@
 //! The `deploy` and `promote` stages: start the deployments of one environment, and follow them to their end.
 
-use optimus_common::api::environments::PromoteRequest;
-use optimus_common::api::pipelines::{StageBuild, StageKind, StageRelease};
-use optimus_common::api::v1::{DeploymentActionRequest, DeploymentPhase};
+use optimus_api_types::environments::PromoteRequest;
+use optimus_api_types::pipelines::{StageBuild, StageKind, StageRelease};
+use optimus_api_types::v1::{DeploymentActionRequest, DeploymentPhase};
 use optimus_common::{Name, WorkloadKey};
 use optimus_core::ingress;
 use optimus_core::state::{ApplyResult, Deployment, Release, SecretKey, StageRecord, StageStep, State};

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use optimus_common::api::pipelines::{JOB_LABEL, StageBuild, StageJob, StageKind};
-use optimus_common::api::v1::{DeployRequest, RunPhase};
+use optimus_api_types::pipelines::{JOB_LABEL, StageBuild, StageJob, StageKind};
+use optimus_api_types::v1::{DeployRequest, RunPhase};
 use optimus_common::spec::{InheritedFields, WorkloadSpec};
 use optimus_common::{Name, WorkloadKey};
 use optimus_core::access::{Permission, Scope};

@@ -12,8 +12,8 @@ mod source;
 #[cfg(test)]
 mod tests;
 
+use optimus_api_types::pipelines::{StageKind, StageStatus};
 use optimus_common::Span;
-use optimus_common::api::pipelines::{StageKind, StageStatus};
 use optimus_control_plane::git::Git;
 use optimus_core::pipelines::{StageGate, stage_gate};
 use optimus_core::state::StageStep;

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use optimus_api_types::pipelines::PipelineStage;
+use optimus_api_types::v1::DeploymentActionRequest;
 use optimus_common::Name;
-use optimus_common::api::pipelines::PipelineStage;
-use optimus_common::api::v1::DeploymentActionRequest;
 
 use super::context::{Stage, StageError, StageResult};
 

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::StatusCode;
+use optimus_api_types::pipelines::{CommitInfo, GitHostKind, GitRef, StageKind};
+use optimus_api_types::v1::{ReadFileRequest, ReadFileResponse, UPLOAD_PART_MAX};
 use optimus_common::Name;
-use optimus_common::api::pipelines::{CommitInfo, GitHostKind, GitRef, StageKind};
-use optimus_common::api::v1::{ReadFileRequest, ReadFileResponse, UPLOAD_PART_MAX};
 use optimus_common::artifact::Digest;
 use optimus_common::spec::pipeline::PipelineSpec;
 use optimus_common::spec::{SpecError, SpecErrors, read_pipeline};

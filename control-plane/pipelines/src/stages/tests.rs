@@ -6,11 +6,9 @@ use std::future::ready;
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
-use optimus_common::api::environments::PromoteRequest;
-use optimus_common::api::pipelines::{
-    CommitInfo, GitHostKind, GitRef, PipelineStatus, PipelineTrigger, PreviewSettings, RepositorySettings,
-};
-use optimus_common::api::v1::{Artifact, DeployRequest, DeploymentActionRequest, ReadFileRequest, ReadFileResponse, SecretRequest};
+use optimus_api_types::environments::PromoteRequest;
+use optimus_api_types::pipelines::{CommitInfo, GitHostKind, GitRef, PipelineStatus, PipelineTrigger, PreviewSettings, RepositorySettings};
+use optimus_api_types::v1::{Artifact, DeployRequest, DeploymentActionRequest, ReadFileRequest, ReadFileResponse, SecretRequest};
 use optimus_common::artifact::Digest;
 use optimus_common::secret::SecretValue;
 use optimus_common::spec::{ParseContext, parse_toml, read_pipeline};

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use optimus_common::api::v1::DeploymentPhase;
+use optimus_common::model::deployments::DeploymentPhase;
 use optimus_common::routing::Traffic;
 use optimus_common::{AllocId, Span, WorkloadKey};
 use optimus_core::endpoints::{PROXY_ROUTER_PREFIX, ROUTER_TIMEOUT};

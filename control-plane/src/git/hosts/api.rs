@@ -1,7 +1,7 @@
 //! The calls to a host's REST API: commit statuses, webhooks, deploy keys and pull requests.
 
 use http::Method;
-use optimus_common::api::pipelines::GitHostKind;
+use optimus_common::model::pipelines::GitHostKind;
 use optimus_common::secret::SecretValue;
 use optimus_core::notifications::text::one_line;
 use serde_json::{Value, json};

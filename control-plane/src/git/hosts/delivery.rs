@@ -1,7 +1,7 @@
 //! Verifies and parses webhook deliveries.
 
 use http::HeaderMap;
-use optimus_common::api::pipelines::GitHostKind;
+use optimus_common::model::pipelines::GitHostKind;
 use optimus_common::secret::SecretValue;
 use optimus_core::notifications::text::one_line;
 use ring::hmac;

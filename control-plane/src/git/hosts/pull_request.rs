@@ -1,6 +1,6 @@
 //! Reads pull requests and merge requests from webhook payloads and API responses.
 
-use optimus_common::api::pipelines::GitHostKind;
+use optimus_common::model::pipelines::GitHostKind;
 use optimus_core::notifications::text::one_line;
 use serde_json::Value;
 

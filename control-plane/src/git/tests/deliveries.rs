@@ -1,7 +1,7 @@
 //! Signatures and payloads of webhook deliveries.
 
 use http::HeaderMap;
-use optimus_common::api::pipelines::GitHostKind::{self, Gitea, Github, Gitlab};
+use optimus_common::model::pipelines::GitHostKind::{self, Gitea, Github, Gitlab};
 use ring::hmac;
 use serde_json::{Value, json};
 

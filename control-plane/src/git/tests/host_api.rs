@@ -1,6 +1,6 @@
 //! The requests to each host's REST API.
 
-use optimus_common::api::pipelines::GitHostKind::{self, Gitea, Github, Gitlab};
+use optimus_common::model::pipelines::GitHostKind::{self, Gitea, Github, Gitlab};
 use serde_json::{Value, json};
 
 use super::{COMMIT, Request, Response, StandIn, TOKEN, client, secret};

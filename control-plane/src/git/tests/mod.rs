@@ -9,7 +9,7 @@ mod remotes;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
-use optimus_common::api::pipelines::GitHostKind;
+use optimus_common::model::pipelines::GitHostKind;
 use optimus_common::secret::SecretValue;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};

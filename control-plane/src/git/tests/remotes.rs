@@ -3,7 +3,7 @@
 use std::io::Write as _;
 use std::process::Command;
 
-use optimus_common::api::pipelines::GitHostKind;
+use optimus_common::model::pipelines::GitHostKind;
 use optimus_host::env::HostEnv;
 
 use super::{Response, StandIn, client};

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use optimus_common::api::alerts::Alert;
+use optimus_common::model::alerts::Alert;
 use optimus_common::{ClusterId, Span, Timestamp};
 use optimus_core::notifications::text;
 use reqwest::Url;

@@ -10,7 +10,7 @@ use lettre::transport::smtp::authentication::{Credentials, DEFAULT_MECHANISMS};
 use lettre::transport::smtp::client::{AsyncSmtpConnection, TlsParameters};
 use lettre::transport::smtp::commands::{Data, Mail, Rcpt};
 use lettre::transport::smtp::extension::ClientId;
-use optimus_common::api::notifications::ReceiverSettings;
+use optimus_common::model::notifications::ReceiverSettings;
 use percent_encoding::percent_decode_str;
 use reqwest::Url;
 

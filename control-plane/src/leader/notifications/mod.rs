@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use optimus_common::Name;
-use optimus_common::api::notifications::{HEARTBEAT_INTERVAL_DEFAULT, ReceiverKind};
+use optimus_common::model::notifications::{HEARTBEAT_INTERVAL_DEFAULT, ReceiverKind};
 use optimus_core::notifications::announced_alerts;
 use optimus_core::notifications::queue::{Next, Notification, Queue};
 use optimus_core::state::{Command, DeliveryResult, Receiver, ReceiverChange, ReceiverProgress, State, WEBHOOK_ERROR_MAX};

@@ -2,9 +2,10 @@
 
 use std::sync::Arc;
 
+use optimus_api_types::notifications::{NotificationBody, ReceiverRequest};
 use optimus_common::alert::Severity;
-use optimus_common::api::alerts::{Alert, AlertState};
-use optimus_common::api::notifications::{NotificationBody, ReceiverKind, ReceiverRequest};
+use optimus_common::model::alerts::{Alert, AlertState};
+use optimus_common::model::notifications::ReceiverKind;
 use optimus_common::secret::SecretValue;
 use optimus_common::{ClusterId, Name, Timestamp};
 use optimus_core::notifications::queue::Notification;

@@ -11,9 +11,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use optimus_api_types::v1::Event;
 use optimus_common::Name;
-use optimus_common::api::v1::Event;
-use optimus_common::api::webhooks::WebhookFormat;
+use optimus_common::model::webhooks::WebhookFormat;
 use optimus_core::state::{Command, EVENTS_KEPT, Feature, State, Webhook, WebhookChange};
 use optimus_core::view;
 use tokio::task::{JoinError, JoinSet};

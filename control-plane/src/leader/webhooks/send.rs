@@ -6,8 +6,9 @@ use std::time::Duration;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use http::header::{CONTENT_TYPE, RETRY_AFTER};
-use optimus_common::api::v1::Event;
-use optimus_common::api::webhooks::{WebhookBody, WebhookFormat, WebhookRequest};
+use optimus_api_types::v1::Event;
+use optimus_api_types::webhooks::{WebhookBody, WebhookRequest};
+use optimus_common::model::webhooks::WebhookFormat;
 use optimus_common::secret::SecretValue;
 use optimus_common::{Name, Timestamp};
 use optimus_core::notifications::text::{DISCORD_MAX, defuse_mentions, one_line};
@@ -205,7 +206,7 @@ mod tests {
 
     #[test]
     fn default_filter_matches_alerts_and_missed_recovery_points() {
-        let filter = crate::filter::Filter::parse(optimus_common::api::webhooks::DEFAULT_WEBHOOK_FILTER).unwrap();
+        let filter = crate::filter::Filter::parse(optimus_api_types::webhooks::DEFAULT_WEBHOOK_FILTER).unwrap();
         for (kind, message, is_expected) in [
             ("alert_firing", "", true),
             ("alert_resolved", "", true),

@@ -1,7 +1,7 @@
 //! Steps for moving volumes.
 
 use anyhow::Context;
-use optimus_common::api::v1::VolumeSource;
+use optimus_api_types::v1::VolumeSource;
 use optimus_common::{Name, RunId};
 use optimus_core::state::{Command, VolumeKey, VolumeMoveStep};
 use optimus_core::volume_moves::{self, DEFAULT_DEADLINE, MoveRefusal, MoveRequest};

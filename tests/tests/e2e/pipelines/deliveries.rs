@@ -1,6 +1,6 @@
 //! Tests of irregular webhook deliveries, force-pushes, polling and a git host that is down.
 
-use optimus_common::api::pipelines::PipelineStatus;
+use optimus_api_types::pipelines::PipelineStatus;
 use optimus_tests::harness::wait_for;
 use serde_json::json;
 

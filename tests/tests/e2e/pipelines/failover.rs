@@ -1,6 +1,6 @@
 //! Tests that a run survives the loss of the leader or of a node in each stage, and deploys only once.
 
-use optimus_common::api::pipelines::{PipelineRun, PipelineStatus, StageStatus};
+use optimus_api_types::pipelines::{PipelineRun, PipelineStatus, StageStatus};
 use optimus_tests::harness::{kill_replicas, wait_for};
 
 use super::git_host::GitHost;

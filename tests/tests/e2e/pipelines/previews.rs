@@ -1,6 +1,6 @@
 //! Tests of the preview environments of pull requests.
 
-use optimus_common::api::pipelines::{GitRef, PipelineStatus};
+use optimus_api_types::pipelines::{GitRef, PipelineStatus};
 use optimus_tests::harness::wait_for;
 use serde_json::json;
 

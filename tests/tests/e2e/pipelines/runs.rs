@@ -1,6 +1,6 @@
 //! Tests of runs that a push starts: their stages, failures, cancellation and order.
 
-use optimus_common::api::pipelines::{PipelineRun, PipelineStatus};
+use optimus_api_types::pipelines::{PipelineRun, PipelineStatus};
 use optimus_tests::harness::wait_for;
 use serde_json::{Value, json};
 

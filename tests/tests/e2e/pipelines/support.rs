@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use optimus_common::api::pipelines::{GitRef, PipelineRun, PipelineStage, PipelineStatus, StageStatus};
+use optimus_api_types::pipelines::{GitRef, PipelineRun, PipelineStage, PipelineStatus, StageStatus};
 use optimus_tests::harness::{CliOutput, bin_dir, wait_for};
 use serde_json::Value;
 

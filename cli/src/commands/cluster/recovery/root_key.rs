@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use optimus_common::api::v1::ActionResponse;
+use optimus_api_types::v1::ActionResponse;
 use optimus_control_plane::identity::root_key::RootKey;
 use optimus_control_plane::recovery::crypt;
 use optimus_host::files;

@@ -5,7 +5,7 @@ use std::io::Write as _;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
-use optimus_common::api::v1::SnapshotRequest;
+use optimus_api_types::v1::SnapshotRequest;
 use optimus_control_plane::recovery::{export, restore};
 use serde::Serialize;
 

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use axum::response::Response;
 use futures_util::future::join_all;
+use optimus_api_types::v1::LogRecord;
 use optimus_common::NodeId;
-use optimus_common::api::v1::LogRecord;
 use optimus_common::log_cursor::LogCursor;
 use optimus_common::protocol::LogRequest;
 use optimus_common::routing::access_log_id;

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::response::Response;
-use optimus_common::api::v1::LogRecord;
+use optimus_api_types::v1::LogRecord;
 use optimus_common::log_pattern::pattern;
 use optimus_common::protocol::LogRequest;
 use optimus_common::{AllocId, Span, Timestamp, WorkloadKey};

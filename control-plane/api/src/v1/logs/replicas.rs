@@ -10,7 +10,7 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
-use optimus_common::api::v1::LogRecord;
+use optimus_api_types::v1::LogRecord;
 use optimus_common::log_cursor::LogCursor;
 use optimus_common::protocol::{LogChunk, LogLine, LogRequest};
 use optimus_common::{AllocId, Timestamp};

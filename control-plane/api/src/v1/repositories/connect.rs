@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use axum::response::Response;
 use http::{HeaderMap, Uri};
-use optimus_common::api::pipelines::{
+use optimus_api_types::pipelines::{
     ConnectRepositoryRequest, ConnectRepositoryResponse, DEFAULT_PIPELINE_ENVIRONMENT, DEFAULT_PIPELINE_ROLE, GitHostKind,
     RepositorySettings,
 };

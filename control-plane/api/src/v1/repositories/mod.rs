@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use axum::response::Response;
 use http::StatusCode;
+use optimus_api_types::pipelines::Repository;
+use optimus_api_types::v1::{Page, RemoveResponse};
 use optimus_common::Name;
-use optimus_common::api::pipelines::Repository;
-use optimus_common::api::v1::{Page, RemoveResponse};
 use optimus_common::reason::code;
 use optimus_control_plane::git::{Git, GitError, Remote};
 use optimus_core::state::{self, Command, PipelineChange, State};

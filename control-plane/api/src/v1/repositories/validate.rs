@@ -1,7 +1,7 @@
 //! Validates a request to connect a repository, before the git host is contacted.
 
+use optimus_api_types::pipelines::ConnectRepositoryRequest;
 use optimus_common::Span;
-use optimus_common::api::pipelines::ConnectRepositoryRequest;
 use optimus_control_plane::egress_policy;
 use optimus_control_plane::git::{RemoteUrl, is_ref_name};
 use optimus_core::state::PREVIEWS_MAX;

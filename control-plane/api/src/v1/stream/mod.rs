@@ -7,7 +7,7 @@ use axum::extract::ws::WebSocketUpgrade;
 use axum::response::Response;
 use http::header::{AUTHORIZATION, COOKIE, ORIGIN};
 use http::{HeaderMap, StatusCode};
-use optimus_common::api::stream::{PROTOCOL, StreamTicket};
+use optimus_api_types::stream::{PROTOCOL, StreamTicket};
 use optimus_common::reason::code;
 use serde::Deserialize;
 use utoipa::IntoParams;
@@ -34,7 +34,7 @@ pub(crate) struct StreamQuery {
 /// The subprotocol is `optimus.v1+json`. The messages are described in `docs/reference/stream.md`.
 #[utoipa::path(get, path = "/v1/stream", tag = "events", operation_id = "stream", params(StreamQuery),
     responses((status = 101, description = "The connection was upgraded to a WebSocket."),
-        (status = 426, description = "The request is not a WebSocket upgrade with the supported subprotocol.", body = optimus_common::api::v1::Problem,
+        (status = 426, description = "The request is not a WebSocket upgrade with the supported subprotocol.", body = optimus_api_types::v1::Problem,
             content_type = "application/problem+json")))]
 pub(crate) async fn stream(mut ctx: Ctx) -> Result<Response, ApiError> {
     let _: StreamQuery = ctx.query()?;

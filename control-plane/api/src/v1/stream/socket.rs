@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use axum::extract::ws::{Message, Utf8Bytes, WebSocket};
 use http::{HeaderMap, Method};
-use optimus_common::api::stream::{ByeReason, Since, StreamClientMessage, StreamLimits, StreamServerMessage, epoch_of};
+use optimus_api_types::stream::{ByeReason, Since, StreamClientMessage, StreamLimits, StreamServerMessage, epoch_of};
 use optimus_common::{Name, WorkloadKey};
 use optimus_core::state::{Command, State};
 use tokio::sync::{Notify, mpsc};
@@ -357,7 +357,7 @@ impl StreamSession {
         self.send_json(&StreamServerMessage::<()>::Subscribed {
             channel: channel.to_string(),
             seq: 0,
-            mode: optimus_common::api::stream::Mode::Live,
+            mode: optimus_api_types::stream::Mode::Live,
         })
         .await?;
         let agents = shared.deps.agents.clone();

@@ -5,7 +5,7 @@ mod runs;
 mod stages;
 
 use optimus_common::Name;
-use optimus_common::api::pipelines::{RepositoryFailure, RepositorySettings};
+use optimus_common::model::pipelines::{RepositoryFailure, RepositorySettings};
 
 use super::*;
 use crate::state::audit::truncate_utf8;

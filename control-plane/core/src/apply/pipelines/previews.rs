@@ -1,9 +1,9 @@
 //! Applies changes to preview environments. The state machine creates a preview's environment and quota itself, because
 //! the pipeline's role must not be able to change them.
 
-use optimus_common::api::pipelines::{GitRef, PipelineStatus};
-use optimus_common::api::v1::QuotaLimits;
 use optimus_common::environment::EnvironmentRules;
+use optimus_common::model::pipelines::{GitRef, PipelineStatus};
+use optimus_common::model::quotas::QuotaLimits;
 
 use super::*;
 use crate::pipelines::transitions::end_run;

@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use optimus_common::api::pipelines::{GitRef, PipelineStatus, PipelineTrigger, PullRequestInfo, StageKind, StageSpec, StageStatus};
 use optimus_common::commit::is_commit_hash;
+use optimus_common::model::pipelines::{GitRef, PipelineStatus, PipelineTrigger, PullRequestInfo, StageStatus};
 use optimus_common::spec::pipeline::FORK_APPROVAL_STAGE;
+use optimus_common::spec::pipeline::{StageKind, StageSpec};
 
 use super::*;
 use crate::pipelines::transitions::{add_note, advance, end_run, end_stage, pending_stage};

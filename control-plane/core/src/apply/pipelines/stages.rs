@@ -1,9 +1,11 @@
 //! Applies the runner's progress in a stage. A step that no longer fits the run changes nothing, so a former leader
 //! and repeated proposals are harmless.
 
-use optimus_common::api::pipelines::{CommitInfo, PipelineStatus, StageKind, StageSpec, StageStatus};
 use optimus_common::artifact::Digest;
+use optimus_common::commit::CommitInfo;
+use optimus_common::model::pipelines::{PipelineStatus, StageStatus};
 use optimus_common::spec::pipeline::STAGES_MAX;
+use optimus_common::spec::pipeline::{StageKind, StageSpec};
 
 use super::*;
 use crate::pipelines::transitions::{add_note, begin_stage, end_run, end_stage, hold_stage, pending_stage};

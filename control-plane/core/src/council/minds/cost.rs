@@ -1,7 +1,7 @@
 //! Cost lowers oversized limits, and opposes large increases.
 
-use optimus_common::api::council::{RecommendedSize, ResourceSizing};
 use optimus_common::gauge::Gauge;
+use optimus_common::model::council::{RecommendedSize, ResourceSizing};
 use optimus_common::{Bytes, Millicores};
 
 use super::*;

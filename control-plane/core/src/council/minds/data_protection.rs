@@ -1,6 +1,6 @@
 //! Data protection checks backups. It vetoes changes that put data at risk.
 
-use optimus_common::api::council::BackupCoverage;
+use optimus_common::model::council::BackupCoverage;
 
 use super::*;
 

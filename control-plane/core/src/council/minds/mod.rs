@@ -9,11 +9,11 @@ mod security;
 #[cfg(test)]
 mod tests;
 
-use optimus_common::api::council::{
+use optimus_common::model::council::{
     CouncilAction, CouncilSnapshot, CouncilVerdict, CouncilVote, Deliberation, Forecast, ForecastKind, Mind, OutcomeCheck,
     RecommendationTopic as Topic, Stance, WorkloadFacts,
 };
-use optimus_common::api::diagnosis::Finding;
+use optimus_common::model::diagnosis::Finding;
 use optimus_common::spec::Kind;
 use optimus_common::{Span, Timestamp};
 

@@ -1,8 +1,8 @@
 //! Performance watches throttling and load.
 
-use optimus_common::api::council::ReplicaLimits;
-use optimus_common::api::diagnosis::Remedy;
 use optimus_common::gauge::Gauge;
+use optimus_common::model::council::ReplicaLimits;
+use optimus_common::model::diagnosis::Remedy;
 
 use super::*;
 

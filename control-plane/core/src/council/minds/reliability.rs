@@ -1,8 +1,8 @@
 //! Reliability keeps replicas running. It vetoes changes during a freeze, and limits that are known to be too low.
 
 use optimus_common::Bytes;
-use optimus_common::api::diagnosis::{Cause, Remedy};
 use optimus_common::gauge::Gauge;
+use optimus_common::model::diagnosis::{Cause, Remedy};
 
 use super::*;
 

@@ -1,9 +1,9 @@
 //! Tests of each mind's proposals and votes.
 #![allow(clippy::unwrap_used)]
 
-use optimus_common::api::council::*;
-use optimus_common::api::diagnosis::{Cause, Confidence, Remedy};
+use optimus_api_types::council::*;
 use optimus_common::gauge::{Finite, Gauge};
+use optimus_common::model::diagnosis::{Cause, Confidence, Remedy};
 use optimus_common::{Bytes, Millicores, Name, codec};
 
 use super::*;

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use optimus_common::api::diagnosis::Confidence::{High, Low, Medium};
-use optimus_common::api::diagnosis::EvidenceSource::{Metrics, Node, Status};
-use optimus_common::api::diagnosis::{Cause, Confidence, Remedy};
 use optimus_common::metric::Metric;
+use optimus_common::model::diagnosis::Confidence::{High, Low, Medium};
+use optimus_common::model::diagnosis::EvidenceSource::{Metrics, Node, Status};
+use optimus_common::model::diagnosis::{Cause, Confidence, Remedy};
 use optimus_common::spec::Kind;
 use optimus_common::{Bytes, Name, Reason, WorkloadKey};
 

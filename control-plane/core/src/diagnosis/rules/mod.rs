@@ -6,7 +6,7 @@ mod resources;
 mod startup;
 mod workload;
 
-use optimus_common::api::diagnosis::{Cause, Confidence, Evidence, EvidenceSource, Remedy};
+use optimus_common::model::diagnosis::{Cause, Confidence, Evidence, EvidenceSource, Remedy};
 
 use super::case::{Case, Replica};
 use super::proof::{Proof, describe};

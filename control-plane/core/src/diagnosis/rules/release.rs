@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use optimus_common::api::diagnosis::{Cause, Confidence, EvidenceSource, Remedy};
-use optimus_common::api::v1::DeploymentPhase;
+use optimus_common::model::deployments::DeploymentPhase;
+use optimus_common::model::diagnosis::{Cause, Confidence, EvidenceSource, Remedy};
 
 use crate::diagnosis::case::{Case, Replica};
 use crate::diagnosis::proof::Proof;

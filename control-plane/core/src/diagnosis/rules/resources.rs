@@ -1,9 +1,9 @@
 //! Rules for a replica that runs out of memory, CPU, disk space, processes or file descriptors.
 
-use optimus_common::api::diagnosis::Confidence::{High, Medium};
-use optimus_common::api::diagnosis::EvidenceSource::{Metrics, Node, Status};
-use optimus_common::api::diagnosis::{Cause, Remedy};
 use optimus_common::metric::Metric;
+use optimus_common::model::diagnosis::Confidence::{High, Medium};
+use optimus_common::model::diagnosis::EvidenceSource::{Metrics, Node, Status};
+use optimus_common::model::diagnosis::{Cause, Remedy};
 use optimus_common::spec::Kind;
 use optimus_common::{Bytes, Millicores, Reason, Span};
 

@@ -1,9 +1,9 @@
 //! Rules for a replica that cannot start, or that never passes its health check.
 
-use optimus_common::api::diagnosis::Cause;
-use optimus_common::api::diagnosis::Confidence::{High, Low, Medium};
-use optimus_common::api::diagnosis::EvidenceSource::{Logs, Metrics, Status};
 use optimus_common::metric::Metric;
+use optimus_common::model::diagnosis::Cause;
+use optimus_common::model::diagnosis::Confidence::{High, Low, Medium};
+use optimus_common::model::diagnosis::EvidenceSource::{Logs, Metrics, Status};
 use optimus_common::{Reason, Span};
 
 use crate::diagnosis::case::{Case, Replica};

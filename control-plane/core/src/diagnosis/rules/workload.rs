@@ -1,7 +1,7 @@
 //! Rules for problems of the whole workload, which keep replicas from being placed at all.
 
-use optimus_common::api::diagnosis::Confidence::High;
-use optimus_common::api::diagnosis::{Cause, EvidenceSource};
+use optimus_common::model::diagnosis::Confidence::High;
+use optimus_common::model::diagnosis::{Cause, EvidenceSource};
 use optimus_common::reason::InfeasibleReason;
 use optimus_common::{Name, Reason};
 

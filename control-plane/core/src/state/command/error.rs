@@ -1,8 +1,8 @@
 //! The reasons for which a command can be rejected.
 
-use optimus_common::api::v1::DeploymentPhase;
 use optimus_common::environment::MaximumExceeded;
 use optimus_common::join_token::Role;
+use optimus_common::model::deployments::DeploymentPhase;
 use optimus_common::spec::Kind;
 use optimus_common::spec::job::{PARAM_MAX, PAYLOAD_MAX};
 use optimus_common::{Name, NodeId, WorkloadKey};

@@ -1,6 +1,6 @@
 //! The reconciler's plan: one batch of placements, stops and deployment steps.
 
-use optimus_common::api::v1::DeploymentPhase;
+use optimus_common::model::deployments::DeploymentPhase;
 use optimus_common::{AllocId, DeploymentId, NodeId, Reason, WorkloadKey};
 use serde::{Deserialize, Serialize};
 

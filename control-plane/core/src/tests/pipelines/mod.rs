@@ -4,10 +4,11 @@ mod ordering;
 mod previews;
 mod runs;
 
-use optimus_common::api::pipelines::{
-    CommitInfo, GitHostKind, GitRef, PipelineStatus, PipelineTrigger, PreviewSettings, PullRequestInfo, RepositorySettings, StageStatus,
-};
 use optimus_common::artifact::Digest;
+use optimus_common::commit::CommitInfo;
+use optimus_common::model::pipelines::{
+    GitHostKind, GitRef, PipelineStatus, PipelineTrigger, PreviewSettings, PullRequestInfo, RepositorySettings, StageStatus,
+};
 
 use super::*;
 use crate::pipelines::plan_stages;

@@ -1,6 +1,6 @@
 //! The life cycle of a single run, and of the connection.
 
-use optimus_common::api::pipelines::StageRelease;
+use optimus_common::model::pipelines::StageRelease;
 
 use super::*;
 use crate::pipelines::{runs_with_expired_jobs, skip_reason};

@@ -1,0 +1,369 @@
+//! API types for backing up and restoring workload data.
+
+use optimus_common::backup::{SnapshotEntry, WalReplayEnd};
+use optimus_common::ids::{Name, NodeId, WorkloadKey};
+pub use optimus_common::model::backups::*;
+use optimus_common::spec::BackupPolicy;
+use optimus_common::time::{Span, Timestamp};
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use super::RunTrigger;
+
+/// The backup status of a workload, which may have been removed.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+#[schema(as = Backups)]
+#[serde(remote = "Self")] // serialized in `api::aliases`
+pub struct WorkloadBackups {
+    pub key: WorkloadKey,
+    /// The backup policy of the current release. Unset if there is none or the workload was removed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub policy: Option<BackupPolicy>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub next_at: Option<Timestamp>,
+    /// The number of backups.
+    pub count: u32,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub newest: Option<RecoveryPoint>,
+    /// The current or most recent backup operation.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_run: Option<BackupRun>,
+    /// The status of each additional destination in the policy.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub copies: Vec<BackupCopies>,
+    /// For a continuous backup, the recovery point of each destination, starting with the primary one.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub wal_destinations: Vec<WalDestinationStatus>,
+    /// The newest backup that passed a restore drill, if any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub proved: Option<VerifiedBackup>,
+    /// A description of the current problem, if any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub concern: Option<String>,
+}
+
+/// The status of a workload's backup copies at one destination.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct BackupCopies {
+    /// The destination, as written in the policy.
+    pub to: String,
+    /// The point in time of the newest copy.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub newest: Option<Timestamp>,
+    /// The number of backups that have not been copied yet.
+    pub missing: u32,
+    /// The error from the last copy attempt.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failed: Option<String>,
+}
+
+/// How far a database can be recovered from one destination.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct WalDestinationStatus {
+    /// The destination, as written in the policy. Unset for the agent's default directory.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub to: Option<String>,
+    /// Whether changes arrive within seconds, so that the recovery point is the present. Checked every 30 seconds.
+    pub up_to_date: bool,
+    /// For a destination that is behind, the latest time that it is known to cover. Unset if it has no backup.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub recovery_point: Option<Timestamp>,
+    /// Why the destination is behind.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub message: Option<String>,
+}
+
+/// A backup repository, as of its last write. The workloads of an environment share one repository per destination.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct BackupRepository {
+    pub project: Name,
+    pub environment: Name,
+    /// The node that stores the repository. Unset for a remote repository; see `to`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub node_name: Option<String>,
+    /// The destination, as written in the policy. Unset for the agent's default directory.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub to: Option<String>,
+    pub at: Timestamp,
+    pub backups: u64,
+    /// The storage used by the repository.
+    pub stored_bytes: u64,
+    /// The size of the data after deduplication and before compression.
+    pub unique_bytes: u64,
+    /// The sum of the restored sizes of all backups.
+    pub restored_bytes: u64,
+}
+
+/// A backup that passed a restore drill: it was fully restored to a temporary location, which was then removed.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+#[schema(as = ProvedBackup)]
+pub struct VerifiedBackup {
+    pub id: String,
+    /// The point in time of the backup.
+    pub of: Timestamp,
+    /// When the drill ran.
+    pub at: Timestamp,
+    /// How long the restore took.
+    pub took: Span,
+    /// Whether the workload's check command also verified the data.
+    pub checked: bool,
+}
+
+/// A backup that can be restored.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(remote = "Self")] // serialized in `api::aliases`
+pub struct RecoveryPoint {
+    /// The snapshot ID, as shown by restic. A prefix is accepted wherever an ID is expected.
+    pub id: String,
+    /// The point in time of the data.
+    pub at: Timestamp,
+    pub node: NodeId,
+    pub node_name: String,
+    pub volumes: Vec<Name>,
+    /// The host directories included in the backup.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub directories: Vec<String>,
+    pub files: u64,
+    pub bytes: u64,
+    /// The bytes that the backup added to the repository.
+    pub stored_bytes: u64,
+    /// How long the workload was frozen. Unset if it was not frozen or not running.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub frozen: Option<Span>,
+    /// The number of unreadable files that the policy allowed to be skipped. If nonzero, the backup is partial.
+    #[serde(default, skip_serializing_if = "is_none")]
+    pub missed: u64,
+    /// The destination, as written in the policy at the time. Unset for the agent's default directory on the node.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub to: Option<String>,
+    /// The ID of the original backup, if this is a copy.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub copy_of: Option<String>,
+    /// Whether WAL archiving continues from this backup, which allows point-in-time recovery to any later time.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub continuous: bool,
+}
+
+fn is_none(files: &u64) -> bool {
+    *files == 0
+}
+
+/// The phase of a backup operation. `waiting`: queued or waiting for a node. `stopping`: the workload is being stopped.
+/// `working`: in progress, which for an in-place restore lasts until the workload runs on the restored data.
+/// `succeeded`, `failed` and `cancelled` (by a user) are final.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum BackupPhase {
+    Waiting,
+    Stopping,
+    Working,
+    Succeeded,
+    Failed,
+    Cancelled,
+}
+
+impl BackupPhase {
+    pub fn is_final(self) -> bool {
+        matches!(self, BackupPhase::Succeeded | BackupPhase::Failed | BackupPhase::Cancelled)
+    }
+}
+
+/// An operation on a workload's backups, such as a backup, restore or check.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct BackupRun {
+    pub key: WorkloadKey,
+    pub number: u64,
+    pub task: BackupTask,
+    pub trigger: RunTrigger,
+    pub phase: BackupPhase,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub node_name: Option<String>,
+    pub created_at: Timestamp,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ended_at: Option<Timestamp>,
+    /// The result, or the reason for failure.
+    pub message: String,
+}
+
+/// The progress of a backup operation. Empty while the operation is waiting and after it ends.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct BackupProgress {
+    pub files: u64,
+    pub bytes: u64,
+    /// The total bytes to process. For a backup, this is estimated from the previous backup's size.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub total_bytes: Option<u64>,
+}
+
+/// The body of `POST …/workloads/{workload}:backup`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+#[schema(as = BackupRequest)]
+pub struct CreateBackupRequest {
+    /// Absolute paths of host directories to back up, for data that belongs to no workload. The backups are stored
+    /// under a name that no workload uses. The node's operator controls which directories a project may back up.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub directories: Vec<String>,
+    /// The ID or name of the node that has the `directories`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub on: Option<String>,
+}
+
+/// The body of `POST …/workloads/{workload}:restore`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct RestoreRequest {
+    /// The backup ID, or a prefix of it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backup: Option<String>,
+    /// An alternative to `backup`: restore the newest backup before this time. A database with WAL archiving is then
+    /// replayed to this exact time. If neither is set, the newest backup is restored.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub at: Option<Timestamp>,
+    /// Restore only these paths in the backup, such as `/data/reports`. They are restored as with `to_new_volume`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub paths: Vec<String>,
+    /// Restore into new volumes named `VOLUME-restored-NUMBER` and leave the workload running. Otherwise the workload
+    /// is stopped, its volumes are replaced with the backup, and it is restarted.
+    #[serde(default, alias = "to_new_volume")]
+    pub beside: bool,
+    /// With `to_new_volume`, the environment of the same project to restore into.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub into: Option<Name>,
+    /// With `to_new_volume`, the ID or name of the node to restore on. The node must be able to reach the backups, so
+    /// `backup.to` cannot be a node-local directory.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub on: Option<String>,
+}
+
+/// The body of `POST …/workloads/{workload}:download-backup`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct DownloadBackupRequest {
+    /// The backup ID, or a prefix of it.
+    pub backup: String,
+    /// A file or directory in the backup, such as `/data/reports`.
+    pub path: String,
+}
+
+/// The backup operation that a request started.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+#[schema(as = BackupAnswer)]
+pub struct BackupRunResponse {
+    pub index: u64,
+    pub run: BackupRun,
+    /// The backup being restored.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backup: Option<RecoveryPoint>,
+}
+
+/// A preview of the data that a restore would write.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct RestorePreview {
+    pub backup: RecoveryPoint,
+    pub files: u64,
+    pub bytes: u64,
+    /// The point that WAL replay would reach.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reached: Option<WalReplayEnd>,
+}
+
+/// The body of `POST …/workloads/{workload}:check-backups`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct CheckBackupsRequest {
+    /// Also read all data and verify its integrity.
+    #[serde(default)]
+    pub read_data: bool,
+    /// Check the copies at this destination from `secondary_destinations` instead of the originals. A bucket's options can be
+    /// omitted.
+    #[serde(default, alias = "secondary_destination", skip_serializing_if = "Option::is_none")]
+    pub copies_in: Option<String>,
+}
+
+/// The body of `POST …/workloads/{workload}:drill-backup`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct DrillBackupRequest {
+    /// Use the newest copy at this destination from `secondary_destinations` instead of the newest original. A bucket's options can
+    /// be omitted.
+    #[serde(default, alias = "secondary_destination", skip_serializing_if = "Option::is_none")]
+    pub copies_in: Option<String>,
+}
+
+/// The body of `POST …/workloads/{workload}:remove-backups`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct RemoveBackupsRequest {
+    /// Backup IDs or prefixes. Naming a backup or any of its copies removes the backup and all of its copies.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub backups: Vec<String>,
+    /// Remove all backups. An alternative to `backups`.
+    #[serde(default)]
+    pub all: bool,
+    /// Proceed even if the workload would lose more than these backups. Otherwise the request fails, and the error
+    /// explains what would be lost.
+    #[serde(default, alias = "force")]
+    pub anyway: bool,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[schema(as = RemoveBackupsAnswer)]
+pub struct RemoveBackupsResponse {
+    pub index: u64,
+    /// False for a dry run.
+    pub changed: bool,
+    /// For a dry run, the IDs of the backups that would be removed, excluding copies.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub backups: Vec<String>,
+    /// For a dry run, what the workload would lose in addition to these backups.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub loses: Vec<String>,
+}
+
+/// The contents of a directory in a backup.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct BackupFiles {
+    pub entries: Vec<SnapshotEntry>,
+    /// Whether the list was truncated.
+    pub more: bool,
+}
+
+/// The storage usage of a repository. The workloads of an environment share one repository per node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct BackupUsage {
+    pub stored_bytes: u64,
+    pub backups: u64,
+    /// The sum of the restored sizes of all backups.
+    pub restored_bytes: u64,
+    /// The size of the data after deduplication and before compression.
+    pub unique_bytes: u64,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[schema(as = BackupKeyAnswer)]
+pub struct BackupKeyResponse {
+    pub index: u64,
+    /// When the repository password was created.
+    pub created_at: Timestamp,
+}
+
+/// A value derived from the recovery key by the client that generated it. The key itself is never sent.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct RecoveryKeyRequest {
+    /// Base64, 64 bytes.
+    pub salt: String,
+    /// The scrypt hash of the key and the salt: 64 bytes, in base64.
+    #[schema(value_type = String, write_only, format = Password)]
+    #[serde(serialize_with = "optimus_common::secret::sent")]
+    pub derived: optimus_common::secret::SecretValue,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct RecoveryKey {
+    pub created_at: Timestamp,
+    pub salt: String,
+    /// The SHA-256 of the scrypt hash of the key and the salt, in hex. Use it to verify a recovery key.
+    pub check: String,
+}

@@ -1,0 +1,299 @@
+//! API types for deployments, deployment plans, and the endpoints that deployments shift traffic between.
+
+use std::collections::BTreeMap;
+
+use optimus_common::commit::CommitInfo;
+use optimus_common::ids::{AllocId, BuildId, DeploymentId, Name, NodeId, WorkloadKey};
+pub use optimus_common::model::deployments::*;
+use optimus_common::spec::ProjectSpec;
+use optimus_common::time::{Span, Timestamp};
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use super::ReasonView;
+
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(remote = "Self")] // serialized in `api::aliases`
+pub struct Deployment {
+    pub id: DeploymentId,
+    #[serde(flatten)]
+    pub key: WorkloadKey,
+    pub release: u64,
+    /// The previous release.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub from_release: Option<u64>,
+    pub phase: DeploymentPhase,
+    /// When the deployment entered the current phase.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub since: Option<Timestamp>,
+    /// The number of ready replicas of the new release, out of `desired`.
+    pub ready: u32,
+    pub wanted: u32,
+    pub created_at: Timestamp,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ended_at: Option<Timestamp>,
+    /// The deployment fails at this time unless it makes progress. While baking, this is the end of the bake time.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub deadline_at: Option<Timestamp>,
+    /// The reason why the deployment failed or is waiting.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reason: Option<ReasonView>,
+    /// The cause of the deployment: `deploy`, `restart`, `scale`, `retry` or `rollback`.
+    pub trigger: String,
+    /// The strategy: `rolling`, `blue-green` or `canary`.
+    #[serde(default)]
+    pub strategy: String,
+    /// The percentage of traffic sent to the new release. If unset, traffic is proportional to the number of replicas.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub weight: Option<u32>,
+    /// The steps of a canary.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub steps: Vec<DeploymentStepView>,
+    /// Whether a user paused the deployment.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub paused: bool,
+    /// Whether the deployment was promoted or needs no promotion.
+    #[serde(default)]
+    pub promoted: bool,
+    /// The allocation that runs or ran the release command.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub release_step: Option<AllocId>,
+    /// The build that the deployment depends on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub build: Option<BuildId>,
+    /// The principal that requested the deployment, as named in the audit log: `user ana` or `admin token`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub asked_by: Option<String>,
+    /// The principal that approved the deployment.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub approved_by: Option<String>,
+    /// The release in another environment that is being promoted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub promoted_from: Option<ReleaseOrigin>,
+    /// The commit that a pipeline deployed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub commit: Option<CommitInfo>,
+    /// Traffic statistics for the old and new release since the current step began.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub traffic: Option<TrafficView>,
+    /// The history of phase and traffic weight changes, oldest first. Only the first 64 are kept.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub way: Vec<DeploymentTransition>,
+}
+
+/// Traffic statistics reported by routers since the current step began.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct TrafficView {
+    pub new: TrafficSide,
+    pub old: TrafficSide,
+    /// An assessment of the new release, for example `nothing speaks against the new copies`.
+    #[serde(default)]
+    pub verdict: String,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(remote = "Self")] // serialized in `api::aliases`
+pub struct TrafficSide {
+    pub requests: u64,
+    /// Requests that got a server error or no response.
+    pub errors: u64,
+    /// Median (p50) latency in milliseconds. `most_within_ms` is the p95. Both are accurate to a factor of two.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub half_within_ms: Option<u32>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub most_within_ms: Option<u32>,
+}
+
+impl Deployment {
+    /// Returns whether the deployment will not progress automatically, because it has ended or is waiting for a user.
+    pub fn is_settled(&self) -> bool {
+        self.phase.is_final() || self.paused || self.awaits_promotion() || self.is_held()
+    }
+
+    /// Returns whether the deployment is waiting for approval or for a freeze to end. A `Held` deployment without a
+    /// reason has not been evaluated yet.
+    pub fn is_held(&self) -> bool {
+        self.phase == DeploymentPhase::Held && self.reason.is_some()
+    }
+
+    /// Returns whether the new release is healthy and waiting for a user to promote it.
+    pub fn awaits_promotion(&self) -> bool {
+        self.phase == DeploymentPhase::Promoting && !self.promoted
+    }
+}
+
+/// A change in a deployment's phase or traffic weight.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[schema(as = DeploymentPassed)]
+pub struct DeploymentTransition {
+    pub at: Timestamp,
+    pub phase: DeploymentPhase,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub weight: Option<u32>,
+    /// The measured share of requests, per thousand, that the new release received at this weight. Set once the weight
+    /// changes, if routers reported any traffic.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub counted_permille: Option<u32>,
+}
+
+/// The environment and release that a release was promoted from.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct ReleaseOrigin {
+    pub environment: Name,
+    pub release: u64,
+}
+
+/// One step of a canary.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct DeploymentStepView {
+    pub weight: u32,
+    pub bake: Span,
+    /// The step's status: `waiting`, `current` or `done`.
+    pub status: String,
+}
+
+/// A preview of a deploy, from `POST /v1/plan`.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+#[schema(as = PlanAnswer)]
+#[serde(remote = "Self")] // serialized in `api::aliases`
+pub struct PlanResponse {
+    /// The state index that the plan is based on.
+    pub index: u64,
+    /// Identifies the plan. A deploy that passes this as `if_plan` either follows the plan or is rejected.
+    pub digest: String,
+    /// Whether the simulation was truncated before the end of the rollout.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub cut_short: bool,
+    pub workloads: Vec<PlannedWorkload>,
+    /// Workloads that the project file used to declare and no longer does. They keep running until they are removed.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub dropped: Vec<WorkloadKey>,
+    /// The planned spec, so that the plan can be deployed without the project file.
+    pub spec: ProjectSpec,
+}
+
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct PlannedWorkload {
+    #[serde(flatten)]
+    pub key: WorkloadKey,
+    /// The action: `create`, `update`, `in_place` or `unchanged`.
+    pub action: String,
+    /// The release that would run.
+    pub release: u64,
+    /// State index of the workload's last change. Unset for a new workload.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub revision: Option<u64>,
+    pub strategy: String,
+    /// The range of an autoscaled service, such as `2..10`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replica_range: Option<String>,
+    pub changes: Vec<SpecChange>,
+    /// The number of replicas that would be placed. `stopped` and `in_place` count those that would be stopped or
+    /// updated in place.
+    pub placed: u32,
+    pub stopped: u32,
+    pub in_place: u32,
+    /// The planned replica changes, in order. At most 1000 are listed.
+    pub moves: Vec<PlannedMove>,
+    /// The reason why the deployment would wait before changing anything.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub waits: Option<ReasonView>,
+    /// The replicas that could not be placed, with the reasons.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unplaced: Vec<String>,
+}
+
+/// A changed field in a spec.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct SpecChange {
+    /// The path of the field, for example `update.parallel`.
+    pub field: String,
+    /// The old value as JSON. Unset if the field was absent.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub from: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub to: Option<String>,
+}
+
+/// A planned change to one replica.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct PlannedMove {
+    /// The replica name, for example `web-0`.
+    pub copy: String,
+    /// The standard name of `copy`.
+    // Unlike the fields in `api::aliases`, this one is set separately, because the plan's digest must not cover it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replica: Option<String>,
+    /// The action: `place`, `stop`, `in_place` or `release_command`.
+    pub action: String,
+    pub release: u64,
+    pub node: NodeId,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub node_name: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reason: Option<String>,
+}
+
+/// The body of `POST .../workloads/{name}:promote`, `:pause`, `:resume`, `:abort`, `:retry` and `:rollback`.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[schema(as = SteerRequest)]
+pub struct DeploymentActionRequest {
+    /// A reason to record with the action: one line of at most 500 bytes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reason: Option<String>,
+    /// For a rollback, the release to roll back to. Defaults to the previous release.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub to: Option<u64>,
+}
+
+/// The addresses of a workload's replicas, for routers. Returned by `GET /v1/endpoints`.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct EndpointSet {
+    #[serde(flatten)]
+    pub key: WorkloadKey,
+    /// State index of the last change to the set.
+    pub generation: u64,
+    pub endpoints: Vec<Endpoint>,
+}
+
+/// A replica that can receive requests.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct Endpoint {
+    pub alloc: AllocId,
+    /// The replica name, for example `web-0`.
+    pub name: String,
+    pub release: u64,
+    pub address: String,
+    /// The host port for each port in the spec.
+    pub ports: BTreeMap<String, u16>,
+    /// The endpoint's relative share of traffic within the set. An endpoint with weight 0 currently gets none.
+    pub weight: u32,
+}
+
+/// The body of `POST /v1/endpoints/acks`, with which a router confirms that it has applied all endpoints up to a
+/// generation.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct EndpointAck {
+    /// The router's unique name, 1 to 100 bytes.
+    pub router: String,
+    /// The `index` of the response that the endpoints came from.
+    pub generation: u64,
+    /// Traffic per replica since the router's previous report. At most 1000 entries.
+    #[serde(default)]
+    pub traffic: Vec<ReplicaTraffic>,
+}
+
+/// Statistics of the requests that a router sent to one replica.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[schema(as = CopyTraffic)]
+pub struct ReplicaTraffic {
+    pub alloc: AllocId,
+    pub requests: u64,
+    /// Requests that got a status of 500 or above, or no response.
+    #[serde(default)]
+    pub errors: u64,
+    /// A latency histogram of completed requests, with at most 32 buckets: below 1 ms, below 2 ms, below 4 ms, and so
+    /// on.
+    #[serde(default)]
+    pub latency: Vec<u64>,
+}

@@ -1,0 +1,211 @@
+//! API types for domains, TLS certificates and ingress settings.
+
+use std::fmt;
+
+use optimus_common::cidr::Cidr;
+use optimus_common::ids::{Name, NodeId, WorkloadKey};
+pub use optimus_common::model::acme::*;
+use optimus_common::time::Timestamp;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+/// A host that the ingress serves.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Domain {
+    /// The host name, possibly a wildcard such as `*.example.com`.
+    pub host: String,
+    /// The project that owns the host. Unset for the API domain.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub project: Option<Name>,
+    /// The routes, ordered by path. The API domain has none.
+    pub routes: Vec<DomainRoute>,
+    /// The URL of the host. Unset for a wildcard.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub url: Option<String>,
+    pub certificate: DomainCertificate,
+}
+
+/// A path prefix of a domain, and the workload that receives its requests.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct DomainRoute {
+    /// The path prefix, such as `/api`. `/` matches every path.
+    pub path: String,
+    #[serde(flatten)]
+    pub key: WorkloadKey,
+}
+
+/// The status of a domain's TLS certificate.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct DomainCertificate {
+    pub state: CertificateState,
+    /// Why the domain has no valid certificate, or why its last renewal failed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reason: Option<String>,
+    /// The name of the certificate that is served.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub name: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub issuer: Option<String>,
+    /// The time at which the served certificate expires.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub not_after: Option<Timestamp>,
+    /// The number of consecutive failed orders.
+    #[serde(default)]
+    pub failures: u32,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_attempt: Option<Timestamp>,
+    /// The time at which a failed order is retried.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub next_attempt: Option<Timestamp>,
+    /// Whether an order has been requested or is being validated.
+    #[serde(default)]
+    pub ordering: bool,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum CertificateState {
+    /// The host is under `localhost`, and is served over HTTP.
+    NotNeeded,
+    /// A certificate must be supplied, because the host is a wildcard or ACME is off. The host is served over HTTP.
+    Missing,
+    /// A certificate is being ordered.
+    Pending,
+    /// A valid ACME certificate is served.
+    Issued,
+    /// The last order failed, and there is no certificate.
+    Failed,
+    /// A valid supplied certificate is served.
+    Custom,
+    /// The only certificate is outside its validity period.
+    Expired,
+}
+
+impl CertificateState {
+    pub fn as_str(self) -> &'static str {
+        match self {
+            CertificateState::NotNeeded => "not_needed",
+            CertificateState::Missing => "missing",
+            CertificateState::Pending => "pending",
+            CertificateState::Issued => "issued",
+            CertificateState::Failed => "failed",
+            CertificateState::Custom => "custom",
+            CertificateState::Expired => "expired",
+        }
+    }
+}
+
+/// A TLS certificate of the ingress. Its private key is never returned.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Certificate {
+    /// The name of a supplied certificate, or `acme:HOST`.
+    pub name: String,
+    pub source: CertificateSource,
+    pub hosts: Vec<String>,
+    pub issuer: String,
+    pub not_before: Timestamp,
+    pub not_after: Timestamp,
+    pub expired: bool,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum CertificateSource {
+    /// Supplied by a user.
+    Custom,
+    Acme,
+}
+
+/// The body of `PUT /v1/certificates/{name}`.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct SetCertificateRequest {
+    /// The PEM certificate chain, leaf first.
+    pub certificate: String,
+    /// The unencrypted PEM private key.
+    pub key: String,
+}
+
+impl fmt::Debug for SetCertificateRequest {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("SetCertificateRequest").finish_non_exhaustive()
+    }
+}
+
+/// The cluster's ingress settings, and the status of its ingress nodes.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct IngressView {
+    /// The domain under which web services get the host `WORKLOAD.ENVIRONMENT.PROJECT`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub base_domain: Option<String>,
+    /// The host of the API and the console.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub api_domain: Option<String>,
+    /// The URL of the API domain.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub api_url: Option<String>,
+    /// Load balancers and CDNs whose forwarding headers are trusted.
+    pub trusted_proxies: Vec<Cidr>,
+    /// Whether connections from trusted proxies start with a PROXY protocol header.
+    pub proxy_protocol: bool,
+    /// The label (`KEY=VALUE`) that selects ingress nodes. If unset, every node is one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ingress_label: Option<String>,
+    /// Whether certificates are ordered automatically.
+    pub acme: bool,
+    pub acme_directory: String,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub acme_email: Option<String>,
+    /// Extra PEM certificates that are trusted for the connection to the ACME directory.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub acme_ca: Option<String>,
+    pub acme_challenge: AcmeChallengeType,
+    /// The ingress nodes, those with problems first. At most 1000 are listed.
+    pub nodes: Vec<IngressNode>,
+}
+
+/// A node that accepts outside traffic.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct IngressNode {
+    pub id: NodeId,
+    pub name: String,
+    pub address: String,
+    pub up: bool,
+    /// The HTTP port. Ports are open only while the cluster has a route.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub http_port: Option<u16>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub https_port: Option<u16>,
+    /// Problems of the node's proxy, such as a port that it could not open.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub problems: Vec<String>,
+}
+
+/// A change to the ingress settings. Omitted fields are unchanged, and an empty string or list restores the default.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct UpdateIngressRequest {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub base_domain: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub api_domain: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub trusted_proxies: Option<Vec<Cidr>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub proxy_protocol: Option<bool>,
+    /// The label that selects ingress nodes, as `KEY=VALUE`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub ingress_label: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub acme: Option<bool>,
+    /// The HTTPS URL of the ACME directory.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub acme_directory: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub acme_email: Option<String>,
+    /// Extra PEM certificates to trust for the connection to the ACME directory.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub acme_ca: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub acme_challenge: Option<AcmeChallengeType>,
+}

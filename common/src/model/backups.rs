@@ -1,0 +1,18 @@
+//! The kinds of backup runs.
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum BackupTask {
+    Backup,
+    Restore,
+    Check,
+    /// Removes backups that have expired under the retention policy or were deleted by a user.
+    Forget,
+    /// Copies backups to an additional destination.
+    Copy,
+    /// Runs a restore drill: restores the newest backup to an isolated location.
+    Drill,
+}

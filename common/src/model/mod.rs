@@ -1,0 +1,20 @@
+//! Types that the replicated state stores or that agents send, and that the REST API also shows.
+//!
+//! Changing one changes a stored or wire format. Types that only the API uses belong in `optimus-api-types`.
+
+pub mod acme;
+pub mod alerts;
+pub mod autoscaling;
+pub mod backups;
+pub mod builds;
+pub mod checks;
+pub mod council;
+mod council_snapshot;
+pub mod deployments;
+pub mod diagnosis;
+pub mod notifications;
+pub mod otlp;
+pub mod pipelines;
+pub mod quotas;
+pub mod volumes;
+pub mod webhooks;
