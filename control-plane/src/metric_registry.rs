@@ -2,8 +2,9 @@
 //!
 //! `prometheus::Registry` lists only metrics that have a sample, so it omits most labelled metrics of an idle server.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use prometheus::core::Collector;
 use prometheus::proto::{MetricFamily, MetricType};
 
@@ -41,7 +42,7 @@ impl Registry {
         });
         let described: Vec<MetricDescription> = described.collect();
         self.collectors.register(collector)?;
-        self.descriptions.lock().unwrap_or_else(PoisonError::into_inner).extend(described);
+        self.descriptions.lock().extend(described);
         Ok(())
     }
 
@@ -52,7 +53,7 @@ impl Registry {
 
     /// Describes every registered metric, including those without samples.
     pub fn describe(&self) -> Vec<MetricDescription> {
-        self.descriptions.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.descriptions.lock().clone()
     }
 }
 

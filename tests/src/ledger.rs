@@ -1,9 +1,10 @@
 //! A replicated state machine for crash tests. It detects lost, duplicated, reordered and torn writes.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use optimus_raft::{Capture, Machine};
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 /// Maximum number of recorded faults. One is enough to fail a test.
@@ -87,13 +88,9 @@ impl Ledger {
 pub struct LedgerMachine(Arc<Mutex<Ledger>>);
 
 impl LedgerMachine {
-    fn state(&self) -> MutexGuard<'_, Ledger> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Returns a copy of the currently applied ledger.
     pub fn ledger(&self) -> Ledger {
-        self.state().clone()
+        self.0.lock().clone()
     }
 }
 
@@ -103,7 +100,7 @@ impl Machine for LedgerMachine {
 
     fn apply(&mut self, index: u64, write: Write) {
         let Write { client, sequence, filling: content } = write;
-        let mut state = self.state();
+        let mut state = self.0.lock();
         let last = state.last.insert(client, sequence).unwrap_or(0);
         if sequence != last + 1 && state.faults.len() < FAULTS_MAX {
             state.faults.push(format!("entry {index}: write {sequence} of client {client} after {last}"));
@@ -120,7 +117,7 @@ impl Machine for LedgerMachine {
     }
 
     fn restore(&mut self, bytes: &[u8]) -> Result<(), String> {
-        *self.state() = serde_json::from_slice(bytes).map_err(|e| e.to_string())?;
+        *self.0.lock() = serde_json::from_slice(bytes).map_err(|e| e.to_string())?;
         Ok(())
     }
 

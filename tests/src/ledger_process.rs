@@ -3,11 +3,12 @@
 use std::io::{BufRead, BufReader};
 use std::path::Path;
 use std::process::{Child, Command, ExitStatus, Stdio};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use optimus_host::failpoint;
+use parking_lot::Mutex;
 
 use crate::harness::WAIT_TIMEOUT;
 use crate::ledger::{AppliedWrite, Ledger};
@@ -36,7 +37,7 @@ impl Writer {
                 let mut numbers = line.split(' ').map(|n| n.parse().expect("numbers"));
                 let mut next = || numbers.next().expect("index, client and sequence");
                 let done = AppliedWrite { index: next(), client: next(), sequence: next() };
-                list.lock().unwrap_or_else(PoisonError::into_inner).push(done);
+                list.lock().push(done);
             }
         });
         Self { child, acknowledged, reader: Some(reader) }
@@ -44,7 +45,7 @@ impl Writer {
 
     /// The number of acknowledgements read so far.
     pub fn acknowledged(&self) -> usize {
-        self.acknowledged.lock().unwrap_or_else(PoisonError::into_inner).len()
+        self.acknowledged.lock().len()
     }
 
     fn poll(&mut self, what: &str, mut condition: impl FnMut(&mut Self) -> bool) {
@@ -93,7 +94,7 @@ impl Writer {
     /// Kills the process and returns every write it acknowledged.
     pub fn kill(mut self) -> Vec<AppliedWrite> {
         self.terminate();
-        std::mem::take(&mut *self.acknowledged.lock().unwrap_or_else(PoisonError::into_inner))
+        std::mem::take(&mut *self.acknowledged.lock())
     }
 
     fn terminate(&mut self) {

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use http_body_util::{BodyExt, Full};
@@ -14,6 +14,7 @@ use hyper::body::{Bytes, Incoming};
 use hyper::service::service_fn;
 use hyper::{Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -128,7 +129,7 @@ impl Router {
     /// in flight, or for at most [`DRAIN_MAX`], and returns the generation to acknowledge.
     pub async fn apply(&self, set: EndpointSet) -> u64 {
         let removed: Vec<String> = {
-            let mut table = lock(&self.table);
+            let mut table = self.table.lock();
             if set.generation < table.set.generation {
                 return table.set.generation;
             }
@@ -140,35 +141,35 @@ impl Router {
         };
         let mut ended = self.ended.subscribe();
         let drained = async {
-            while removed.iter().any(|id| lock(&self.table).in_flight.get(id).is_some_and(|open| *open > 0)) {
+            while removed.iter().any(|id| self.table.lock().in_flight.get(id).is_some_and(|open| *open > 0)) {
                 if ended.changed().await.is_err() {
                     return;
                 }
             }
         };
         let _ = tokio::time::timeout(DRAIN_MAX, drained).await;
-        lock(&self.table).set.generation
+        self.table.lock().set.generation
     }
 
     /// Returns and resets the traffic counters.
     pub fn take_counts(&self) -> BTreeMap<String, Counts> {
-        std::mem::take(&mut lock(&self.table).counts)
+        std::mem::take(&mut self.table.lock().counts)
     }
 
     /// The number of answered requests by endpoint.
     pub fn served(&self) -> BTreeMap<String, u64> {
-        lock(&self.table).served.clone()
+        self.table.lock().served.clone()
     }
 
     /// Descriptions of all failed requests.
     pub fn failed(&self) -> Vec<String> {
-        lock(&self.table).failed.clone()
+        self.table.lock().failed.clone()
     }
 }
 
 async fn route_request(table: &Mutex<Table>, ended: &watch::Sender<u64>, request: Request<Incoming>) -> Response<Full<Bytes>> {
     let endpoint = {
-        let mut table = lock(table);
+        let mut table = table.lock();
         let Some(endpoint) = table.next() else {
             let generation = table.set.generation;
             table.failed.push(format!("generation {generation} has no endpoint"));
@@ -180,7 +181,7 @@ async fn route_request(table: &Mutex<Table>, ended: &watch::Sender<u64>, request
     let started_at = std::time::Instant::now();
     let result = forward(endpoint.address, request).await;
     let response = {
-        let mut table = lock(table);
+        let mut table = table.lock();
         let open = table.in_flight.entry(endpoint.id.clone()).or_default();
         *open = open.saturating_sub(1);
         let failed = result.as_ref().map_or(true, |response| response.status().is_server_error());
@@ -222,10 +223,6 @@ fn text_response(status: StatusCode, text: &'static str) -> Response<Full<Bytes>
     let mut response = Response::new(Full::new(Bytes::from_static(text.as_bytes())));
     *response.status_mut() = status;
     response
-}
-
-fn lock(table: &Mutex<Table>) -> MutexGuard<'_, Table> {
-    table.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]
@@ -288,7 +285,7 @@ mod tests {
         let router = Arc::new(Router::start().await.unwrap());
         router.apply(EndpointSet { generation: 1, endpoints: vec![endpoint("slow", slow, 1)] }).await;
         let first = tokio::spawn(get(router.address));
-        while !lock(&router.table).in_flight.contains_key("slow") {
+        while !router.table.lock().in_flight.contains_key("slow") {
             assert!(!first.is_finished(), "the first request must wait for the slow endpoint");
             tokio::task::yield_now().await;
         }
@@ -296,7 +293,7 @@ mod tests {
             let router = Arc::clone(&router);
             async move { router.apply(EndpointSet { generation: 2, endpoints: vec![endpoint("quick", quick, 1)] }).await }
         });
-        while lock(&router.table).set.generation < 2 {
+        while router.table.lock().set.generation < 2 {
             tokio::task::yield_now().await;
         }
         assert_eq!(get(router.address).await.1, "quick", "new requests must use the new endpoint immediately");

@@ -37,7 +37,8 @@ pub fn wall_time() -> Timestamp {
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 pub mod testing {
-    use std::sync::Mutex;
+
+    use parking_lot::Mutex;
 
     use super::*;
 
@@ -53,10 +54,10 @@ pub mod testing {
 
     impl<F: FnMut(Duration) + Send> Clock for FakeClock<F> {
         fn now(&self) -> Duration {
-            self.0.lock().unwrap().0
+            self.0.lock().0
         }
         fn sleep(&self, time: Duration) {
-            let (now, on_sleep) = &mut *self.0.lock().unwrap();
+            let (now, on_sleep) = &mut *self.0.lock();
             *now += time;
             on_sleep(*now);
         }

@@ -5,13 +5,14 @@
 //! future: its owner's clock has jumped, and it would otherwise stay until that time.
 
 use std::io;
+use std::sync::Arc;
 use std::sync::mpsc::{self, RecvTimeoutError};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use optimus_common::backup::{BackupFailure, FailureKind};
+use parking_lot::Mutex;
 use rustic_core::Id;
 use rustic_core::jiff::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -122,14 +123,14 @@ impl Drop for Lock {
         if let Some(refresher) = self.refresher.take() {
             let _ = refresher.join(); // a panic has already been reported
         }
-        let id = *self.current.lock().unwrap_or_else(PoisonError::into_inner);
+        let id = *self.current.lock();
         let _ = self.storage.remove(Kind::Lock, &id); // otherwise it goes stale
     }
 }
 
 /// Checks that our lock file still exists. A process that considers a lock stale removes it before doing anything else.
 fn check(storage: &dyn Storage, current: &Mutex<Id>) -> Result<(), LockError> {
-    let current = current.lock().unwrap_or_else(PoisonError::into_inner); // blocks a concurrent refresh
+    let current = current.lock(); // blocks a concurrent refresh
     let exists = storage.list(Kind::Lock)?.iter().any(|(id, _)| *id == *current);
     if exists { Ok(()) } else { Err(LockError::Lost) }
 }
@@ -137,7 +138,7 @@ fn check(storage: &dyn Storage, current: &Mutex<Id>) -> Result<(), LockError> {
 fn refresh(storage: &dyn Storage, cipher: &Cipher, exclusive: bool, current: &Mutex<Id>) -> Result<(), LockError> {
     check(storage, current)?;
     let next = write(storage, cipher, exclusive)?;
-    let previous = std::mem::replace(&mut *current.lock().unwrap_or_else(PoisonError::into_inner), next);
+    let previous = std::mem::replace(&mut *current.lock(), next);
     Ok(storage.remove(Kind::Lock, &previous)?)
 }
 

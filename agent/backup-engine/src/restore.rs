@@ -12,10 +12,11 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _, PermissionsExt as _, lchown, symlink};
 use std::path::{Component, Path, PathBuf};
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, PoisonError, mpsc};
+use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
 use optimus_common::backup::{BackupFailure, FailureKind, RestoreParams, RestoreSummary};
+use parking_lot::Mutex;
 use rustic_core::repofile::{BlobType, Metadata, Node, NodeType};
 use rustic_core::{BlobId, DataId, Id, IndexedFull, Repository, TreeId};
 use rustix::fs::{AtFlags, CWD, FileType, Mode, Timespec, Timestamps, mknodat, syncfs, utimensat};
@@ -195,7 +196,7 @@ pub fn run<S: IndexedFull + Sync>(
                 let receive = receive.clone();
                 threads.spawn(move || {
                     loop {
-                        let next = receive.lock().unwrap_or_else(PoisonError::into_inner).recv();
+                        let next = receive.lock().recv();
                         let Ok(batch) = next else { return };
                         restorer.restore_files(&batch, &mut opener);
                     }
@@ -228,7 +229,7 @@ pub fn run<S: IndexedFull + Sync>(
         // already reported on other descriptors.
         restorer.record_error(target, syncfs(target_dir).map_err(io::Error::from));
     }
-    let problems = restorer.problems.into_inner().unwrap_or_else(PoisonError::into_inner);
+    let problems = restorer.problems.into_inner();
     let restored = RestoreSummary { files, bytes, took: started_at.elapsed().into(), ..RestoreSummary::default() };
     problems.failure(&format!("of {files} could not be restored")).map_or(Ok(restored), Err)
 }
@@ -256,7 +257,7 @@ impl<S: IndexedFull + Sync> Restorer<'_, S> {
     fn record_error(&self, path: &Path, result: io::Result<()>) {
         if let Err(error) = result {
             let path = path.strip_prefix(&self.staging).map_or_else(|_| path.to_owned(), |inside| self.target.join(inside));
-            self.problems.lock().unwrap_or_else(PoisonError::into_inner).add(&path, error);
+            self.problems.lock().add(&path, error);
         }
     }
 

@@ -6,10 +6,11 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use rustic_core::{BytesList, ErrorKind, FileType, Id, ReadBackend, RusticError, RusticResult, WriteBackend};
 
 use crate::storage::{Kind, Storage};
@@ -29,10 +30,6 @@ pub struct StorageGuard {
     last_snapshot_id: Mutex<Option<Id>>,
     first_failure: Mutex<Option<String>>,
     cancelled: Arc<AtomicBool>,
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn kind(file_type: FileType) -> Kind {
@@ -63,7 +60,7 @@ impl StorageGuard {
 
     /// Lets later snapshot writes reach the storage, and drops the pending ones.
     pub fn allow_snapshots(&self) {
-        lock(&self.pending_snapshots).clear();
+        self.pending_snapshots.lock().clear();
         self.snapshots_allowed.store(true, Ordering::Release);
     }
 
@@ -73,19 +70,19 @@ impl StorageGuard {
 
     /// Returns the ID of the last snapshot written.
     pub fn last_snapshot(&self) -> Option<Id> {
-        *lock(&self.last_snapshot_id)
+        *self.last_snapshot_id.lock()
     }
 
     /// Returns the first storage error, if any.
     pub fn first_error(&self) -> Option<String> {
-        lock(&self.first_failure).clone()
+        self.first_failure.lock().clone()
     }
 
     /// Reads a sealed tree blob. The whole pack is read and cached, because its neighbours are usually needed next and
     /// the storage may be remote.
     pub fn read_tree(&self, pack: &Id, offset: u32, length: u32) -> io::Result<Bytes> {
         let (from, to) = (offset as usize, offset as usize + length as usize);
-        let mut packs = lock(&self.packs); // held during the read: other threads want the same pack
+        let mut packs = self.packs.lock(); // held during the read: other threads want the same pack
         let cached = packs.iter().position(|(id, _)| id == pack).and_then(|at| packs.remove(at));
         let content = match cached {
             Some((_, content)) => Ok(content),
@@ -106,7 +103,7 @@ impl StorageGuard {
 
     fn record_error<T>(&self, result: io::Result<T>) -> RusticResult<T> {
         result.map_err(|error| {
-            lock(&self.first_failure).get_or_insert_with(|| error.to_string());
+            self.first_failure.lock().get_or_insert_with(|| error.to_string());
             RusticError::with_source(ErrorKind::Backend, "repository storage error", error)
         })
     }
@@ -128,7 +125,7 @@ impl ReadBackend for StorageGuard {
     fn list_with_size(&self, tpe: FileType) -> RusticResult<Vec<(Id, u32)>> {
         let mut found = self.record_error(self.storage.list(kind(tpe)))?;
         if tpe == FileType::Snapshot {
-            found.extend(lock(&self.pending_snapshots).iter().map(|(id, content)| (*id, content.len() as u64)));
+            found.extend(self.pending_snapshots.lock().iter().map(|(id, content)| (*id, content.len() as u64)));
         }
         let sized = |(id, size): (Id, u64)| match u32::try_from(size) {
             Ok(size) => Ok((id, size)),
@@ -139,7 +136,7 @@ impl ReadBackend for StorageGuard {
 
     fn read_full(&self, tpe: FileType, id: &Id) -> RusticResult<Bytes> {
         if tpe == FileType::Snapshot
-            && let Some(pending) = lock(&self.pending_snapshots).get(id)
+            && let Some(pending) = self.pending_snapshots.lock().get(id)
         {
             return Ok(pending.clone());
         }
@@ -170,11 +167,11 @@ impl WriteBackend for StorageGuard {
         let parts = content.into_vec();
         if tpe == FileType::Snapshot {
             if !self.snapshots_allowed.load(Ordering::Acquire) {
-                lock(&self.pending_snapshots).insert(*id, parts.concat().into());
+                self.pending_snapshots.lock().insert(*id, parts.concat().into());
                 return Ok(());
             }
             self.record_error(self.storage.write(Kind::Snapshot, id, parts))?;
-            *lock(&self.last_snapshot_id) = Some(*id);
+            *self.last_snapshot_id.lock() = Some(*id);
             return Ok(());
         }
         self.record_error(self.storage.write(kind(tpe), id, parts))

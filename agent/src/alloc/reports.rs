@@ -4,10 +4,10 @@
 //! number of allocations however long the servers are unreachable.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use optimus_common::AllocId;
 use optimus_common::protocol::{ALLOCS_PER_NODE_MAX, AllocStatus, Blob, Report};
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 /// Maximum number of removed allocations repeated in a full report. The oldest are dropped.
@@ -39,13 +39,10 @@ impl Reports {
     pub fn new(epoch: u64) -> Self {
         Reports { epoch, ..Reports::default() }
     }
-    fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 
     /// Publishes a status if it differs from the last one, and assigns its sequence number. Returns whether it changed.
     pub fn publish(&self, status: &mut AllocStatus) -> bool {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         let before = inner.statuses.get(&status.id);
         if before.is_some_and(|b| AllocStatus { seq: status.seq, ..b.clone() } == *status) {
             return false;
@@ -62,12 +59,12 @@ impl Reports {
     }
 
     pub fn status(&self, alloc: AllocId) -> Option<AllocStatus> {
-        self.lock().statuses.get(&alloc).cloned()
+        self.inner.lock().statuses.get(&alloc).cloned()
     }
 
     /// Marks an allocation as gone: stopped, cleaned up and no longer desired.
     pub fn forget(&self, alloc: AllocId) {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         if let Some(last) = inner.statuses.remove(&alloc) {
             inner.seq_floor = inner.seq_floor.max(last.seq + 1);
         }
@@ -85,12 +82,12 @@ impl Reports {
 
     /// Sets the generation of the desired set that reports refer to.
     pub fn set_generation(&self, generation: u64) {
-        self.lock().generation = generation;
+        self.inner.lock().generation = generation;
     }
 
     /// Returns a report of all statuses and clears the pending changes.
     pub fn full(&self) -> Report {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         inner.changed.clear();
         inner.gone_unreported.clear();
         Report {
@@ -112,7 +109,7 @@ impl Reports {
     }
 
     fn take(&self) -> Option<Report> {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         let Inner { generation, statuses, changed, gone_unreported: unreported_gone, gone: _, seq_floor: _ } = &mut *inner;
         if changed.is_empty() && unreported_gone.is_empty() {
             return None;

@@ -3,13 +3,14 @@
 
 use std::io;
 use std::process::Stdio;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use optimus_common::backup::{BackupLimits, BackupSource, ContinuousTask, UnarchivedChanges, WORKER_SUBCOMMAND, WalWatchParams};
 use optimus_common::spec::{BackupPolicy, ContinuousDatabase, WorkloadSpec};
 use optimus_common::{Name, WorkloadKey};
 use optimus_host::spawn::restart_on_panic;
+use parking_lot::Mutex;
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::sync::OwnedMutexGuard;
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -37,15 +38,11 @@ pub(super) struct FollowerState {
     unarchived: Arc<Mutex<Option<UnarchivedChanges>>>,
 }
 
-pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl Backups {
     /// Follows a workload's databases if its policy is continuous, until the last returned guard is dropped.
     pub fn follow(self: &Arc<Self>, key: &WorkloadKey, spec: &WorkloadSpec, runtime: &Runtime) -> Option<Arc<FollowGuard>> {
         let policy = spec.backup.as_deref().filter(|policy| policy.continuous.is_some())?;
-        let mut followers = lock(&self.followers);
+        let mut followers = self.followers.lock();
         let follower = followers.entry(key.clone()).or_default();
         if let Some(followed) = follower.guard.upgrade() {
             return Some(followed);
@@ -64,7 +61,7 @@ impl Backups {
                     let since = clock.now();
                     if let Err(why) = this.follow_once(&key, &volumes, &policy, &stop, &unsaved).await {
                         tracing::warn!(workload = %key, why, "continuous backup failed; database changes are not being archived");
-                        *lock(&unsaved) = Some(UnarchivedChanges { since, why });
+                        *unsaved.lock() = Some(UnarchivedChanges { since, why });
                         tokio::select! {
                             () = stop.cancelled() => {}
                             () = clock.sleep(RESTART_DELAY) => {}
@@ -73,9 +70,9 @@ impl Backups {
                 }
             };
             restart_on_panic("databases", &*clock, &stop, follow_loop).await;
-            *lock(&unsaved) = None;
+            *unsaved.lock() = None;
             drop(exclusive);
-            lock(&this.followers).retain(|_, state| state.guard.strong_count() > 0 || Arc::strong_count(&state.exclusive) > 1);
+            this.followers.lock().retain(|_, state| state.guard.strong_count() > 0 || Arc::strong_count(&state.exclusive) > 1);
         });
         Some(followed)
     }
@@ -123,7 +120,7 @@ impl Backups {
             tokio::select! {
                 line = lines.next_line() => match line.and_then(|line| line.ok_or_else(|| io::Error::other("the worker exited unexpectedly"))) {
                     Ok(line) => match serde_json::from_str(&line) {
-                        Ok(report) => *lock(unsaved) = report,
+                        Ok(report) => *unsaved.lock() = report,
                         Err(error) => break Err(error.into()),
                     },
                     Err(error) => break Err(error),
@@ -140,12 +137,12 @@ impl Backups {
 
     /// Returns the follower's report of changes at risk, if any.
     pub(super) fn follower_problem(&self, key: &WorkloadKey) -> Option<UnarchivedChanges> {
-        lock(&self.followers).get(key).and_then(|databases| lock(&databases.unarchived).clone())
+        self.followers.lock().get(key).and_then(|databases| databases.unarchived.lock().clone())
     }
 
     /// Waits until every follower has archived its last changes. Call it after the replicas have stopped.
     pub async fn wait_for_followers(&self) {
-        let workloads: Vec<WorkloadKey> = lock(&self.followers).keys().cloned().collect();
+        let workloads: Vec<WorkloadKey> = self.followers.lock().keys().cloned().collect();
         futures_util::future::join_all(workloads.iter().map(|key| self.wait_for_follower(key))).await;
     }
 
@@ -156,7 +153,7 @@ impl Backups {
 
     /// Waits until the follower has archived its last changes and stopped. No follower starts while the guard is held.
     pub(super) async fn wait_for_follower(&self, key: &WorkloadKey) -> Option<OwnedMutexGuard<()>> {
-        let exclusive = lock(&self.followers).get(key).map(|databases| Arc::clone(&databases.exclusive))?;
+        let exclusive = self.followers.lock().get(key).map(|databases| Arc::clone(&databases.exclusive))?;
         tokio::time::timeout(2 * STOP_TIMEOUT, exclusive.lock_owned()).await.ok()
     }
 }

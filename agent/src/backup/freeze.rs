@@ -8,14 +8,14 @@
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use optimus_common::backup::{BackupEvent, CreatedSnapshot, FreezeParams, FreezeSwitch};
 use optimus_common::env::Clock;
 use optimus_common::{RunId, Span, WorkloadKey};
+use parking_lot::Mutex;
 
-use super::continuous::lock;
 use super::dump::Spool;
 use crate::driver::Run;
 use crate::driver::registry::RunRegistry;
@@ -89,7 +89,7 @@ impl<'a> FreezeCoordinator<'a> {
 
     /// Returns the initial freeze settings for the worker.
     pub fn initial_freeze(&self) -> FreezeParams {
-        FreezeParams { switches: lock(&self.targets).switches.clone(), at_most: self.at_most, now: Some(self.query_path()) }
+        FreezeParams { switches: self.targets.lock().switches.clone(), at_most: self.at_most, now: Some(self.query_path()) }
     }
 
     /// Answers the worker's queries. Never returns.
@@ -105,7 +105,7 @@ impl<'a> FreezeCoordinator<'a> {
                 continue; // it has just exited, and its other processes may still write
             }
             let switches = switches_of(&pids);
-            *lock(&self.targets) = FreezeTargets { pids, switches: switches.clone().unwrap_or_default() };
+            *self.targets.lock() = FreezeTargets { pids, switches: switches.clone().unwrap_or_default() };
             if let Err(error) = write_reply(&query, &switches) {
                 tracing::warn!(workload = %self.key, %error, "failed to send the backup worker the replicas to freeze");
             }
@@ -114,14 +114,14 @@ impl<'a> FreezeCoordinator<'a> {
 
     /// Whether a replica ran during the final pass without being frozen.
     pub fn missed_a_replica(&self, snapshot: &CreatedSnapshot) -> bool {
-        let (targets, until) = (lock(&self.targets), snapshot.at + snapshot.frozen.unwrap_or(snapshot.took));
+        let (targets, until) = (self.targets.lock(), snapshot.at + snapshot.frozen.unwrap_or(snapshot.took));
         self.run_registry.for_workload(self.key).iter().any(|run| run.started_at() <= until && !targets.pids.contains(&run.pid()))
     }
 }
 
 impl Drop for FreezeCoordinator<'_> {
     fn drop(&mut self) {
-        for switch in &lock(&self.targets).switches {
+        for switch in &self.targets.lock().switches {
             let _ = fs::write(&switch.file, &switch.thawed); // the cgroup may be gone
         }
     }

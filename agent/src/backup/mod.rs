@@ -22,7 +22,7 @@ mod worker;
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use optimus_common::backup::{
@@ -33,6 +33,7 @@ use optimus_common::spec::backup::destination::BackupDestination;
 use optimus_common::spec::backup::directory;
 use optimus_common::wal::RECIPIENT;
 use optimus_common::{Name, RunId, Timestamp, WorkloadKey};
+use parking_lot::Mutex;
 use tokio::sync::{Semaphore, watch};
 use tokio_util::sync::CancellationToken;
 
@@ -175,7 +176,7 @@ impl Backups {
         drill_target: Option<DrillTarget>,
         ctx: &Arc<BackupContext>,
     ) -> watch::Receiver<BackupEvent> {
-        let mut requests = self.requests.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut requests = self.requests.lock();
         if let Some(tracked) = requests.get(&request.id) {
             if request.called_off {
                 tracked.cancel.cancel();

@@ -132,14 +132,14 @@ mod tests {
         let post = vec!["rm".to_owned(), "dump".to_owned()];
         agent().record_post_hook(&alloc.key, &post).await;
         agent().run_pending_hook(&alloc.key, &run_registry, &*env.clock).await;
-        assert_eq!(*ran.lock().unwrap(), [(post.clone(), vec![])]);
+        assert_eq!(*ran.lock(), [(post.clone(), vec![])]);
         assert!(agent().pending_hooks.is_empty(), "once");
 
         agent().record_post_hook(&alloc.key, &post).await;
         let next = agent();
         next.record_post_hook(&alloc.key, &post).await;
         next.run_pending_hook(&alloc.key, &run_registry, &*env.clock).await;
-        assert_eq!((ran.lock().unwrap().len(), agent().pending_hooks.len()), (1, 1), "a later backup must take over the pending hook");
+        assert_eq!((ran.lock().len(), agent().pending_hooks.len()), (1, 1), "a later backup must take over the pending hook");
         next.clear_post_hook(&alloc.key);
         assert!(agent().pending_hooks.is_empty());
     }

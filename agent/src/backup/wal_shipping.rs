@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use optimus_common::backup::{
@@ -20,10 +20,11 @@ use optimus_common::spec::backup::destination::BackupDestination;
 use optimus_common::wal::{ENCRYPTED_SUFFIX, RECIPIENT, SqliteSegment, complete_file_name};
 use optimus_common::{Name, Timestamp, WorkloadKey};
 use optimus_host::safe_tar::ConfinedDir;
+use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
-use super::continuous::{RESTART_DELAY, lock};
+use super::continuous::RESTART_DELAY;
 use super::repositories::Tunnels;
 use super::{Backups, Requester, failed};
 use crate::data_dir::wal_inbox;
@@ -192,11 +193,11 @@ impl Backups {
     /// Starts or renews shipping to a destination. Returns the changes that have not arrived there yet.
     fn ship(self: &Arc<Self>, request: &BackupRequest, destination: &WalDestination, runtime: &Runtime) -> Option<UnarchivedChanges> {
         let (key, wanted) = ((request.workload.clone(), destination.to.clone()), (request.clone(), destination.clone()));
-        let mut shippers = lock(&self.wal_shippers);
+        let mut shippers = self.wal_shippers.lock();
         if let Some(existing) = shippers.get(&key)
             && existing.latest_request.send(wanted.clone()).is_ok()
         {
-            return lock(&existing.unshipped).clone();
+            return existing.unshipped.lock().clone();
         }
         shippers.retain(|_, existing| !existing.latest_request.is_closed());
         let missing =
@@ -239,11 +240,11 @@ impl Backups {
                 }
             };
             if let Err(why) = ended {
-                let previous = lock(missing).clone();
+                let previous = missing.lock().clone();
                 if previous.as_ref().is_none_or(|previous| previous.why != why) {
                     tracing::warn!(workload = %order.workload, to = destination.to, why, "failed to ship the WAL");
                 }
-                *lock(missing) = Some(UnarchivedChanges { since: previous.map_or_else(|| clock.now(), |previous| previous.since), why });
+                *missing.lock() = Some(UnarchivedChanges { since: previous.map_or_else(|| clock.now(), |previous| previous.since), why });
                 self.wal_complete.run_until_cancelled(clock.sleep(RESTART_DELAY)).await;
                 if wanted.has_changed().is_ok_and(|changed| changed) {
                     last_request_at = clock.monotonic();

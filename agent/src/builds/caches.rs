@@ -7,12 +7,13 @@ use std::fs::{self, File, FileTimes};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, lchown, symlink};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use optimus_common::WorkloadKey;
 use optimus_common::spec::build::{Cache, CacheLocation};
 use optimus_host::bundle::compute_digest;
+use parking_lot::Mutex;
 use tokio::sync::OwnedMutexGuard;
 
 use crate::data_dir::make_dir;
@@ -40,10 +41,6 @@ impl Caches {
         Ok(Caches { dir: dir.to_owned(), copying: Mutex::default(), images: Arc::default() })
     }
 
-    fn lock_copying(&self) -> MutexGuard<'_, ()> {
-        self.copying.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Returns the storage path of a workload's cache. `source` is the directory where the steps run, and `tools` lists
     /// the toolchain versions.
     pub fn path_for(&self, workload: &WorkloadKey, cache: &Cache, source: &Path, tools: &str) -> io::Result<PathBuf> {
@@ -62,7 +59,7 @@ impl Caches {
 
     /// Copies a cache to where the steps expect it. Returns false if the cache does not exist.
     pub fn restore(&self, cache_dir: &Path, target: &Path, owner: Owner) -> io::Result<bool> {
-        let _guard = self.lock_copying();
+        let _guard = self.copying.lock();
         if !cache_dir.is_dir() {
             return Ok(false);
         }
@@ -83,7 +80,7 @@ impl Caches {
         if !fs::symlink_metadata(from).is_ok_and(|meta| meta.is_dir()) {
             return Ok(());
         }
-        let _guard = self.lock_copying();
+        let _guard = self.copying.lock();
         let (fresh, old) = (cache_dir.with_extension("new"), cache_dir.with_extension("old"));
         for leftover in [&fresh, &old] {
             match fs::remove_dir_all(leftover) {
@@ -113,7 +110,7 @@ impl Caches {
 
     /// Evicts caches, least recently used first, until the rest are within the size and age limits.
     pub fn sweep(&self) -> io::Result<()> {
-        let _guard = self.lock_copying();
+        let _guard = self.copying.lock();
         let images = self.images.try_lock();
         let mut entries = Vec::new();
         for entry in fs::read_dir(&self.dir)? {

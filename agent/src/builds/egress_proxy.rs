@@ -4,10 +4,11 @@
 use std::collections::BTreeSet;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use optimus_host::net::dns;
+use parking_lot::Mutex;
 use tokio::io::copy_bidirectional;
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::sync::Semaphore;
@@ -82,7 +83,7 @@ struct DenialLog<F> {
 
 impl<F: Fn(String)> DenialLog<F> {
     fn refused(&self, to: SocketAddr, reason: &str) {
-        let mut reported = self.reported.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut reported = self.reported.lock();
         if reported.len() < REPORTED_MAX && reported.insert(to.ip()) {
             (self.log_message)(format!("connection to {to} was not established: {reason}"));
         }

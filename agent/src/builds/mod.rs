@@ -19,12 +19,13 @@ mod shebang;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use std::{fs, io};
 
 use optimus_common::BuildId;
 use optimus_common::protocol::{BuildLogRequest, BuildRequest, BuildUpdate, LogChunk};
+use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
@@ -124,7 +125,7 @@ impl Builds {
 
     /// Starts a build or finds it by its ID, and returns its updates. Returns `None` for a stop request.
     pub fn handle_request(self: &Arc<Self>, request: BuildRequest, runtime: &Runtime) -> Option<watch::Receiver<BuildUpdate>> {
-        let mut tracked = self.tracked.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut tracked = self.tracked.lock();
         let job = match request {
             BuildRequest::Make(job) => *job,
             BuildRequest::Stop(id) => {
@@ -197,7 +198,7 @@ impl Builds {
         let mut ids: Vec<BuildId> = names.filter_map(|name| name.parse().ok()).collect();
         ids.sort_unstable();
         for id in ids.iter().rev().skip(LOGS_KEPT) {
-            let live = self.tracked.lock().unwrap_or_else(PoisonError::into_inner);
+            let live = self.tracked.lock();
             if live.get(id).is_some_and(|work| matches!(*work.updates.borrow(), BuildUpdate::Step(_))) {
                 continue;
             }
@@ -215,7 +216,7 @@ impl Builds {
         if !dir.is_dir() {
             return Err(LogError::NoSuchBuild(build));
         }
-        let updates = self.tracked.lock().unwrap_or_else(PoisonError::into_inner).get(&build).map(|entry| entry.updates.clone());
+        let updates = self.tracked.lock().get(&build).map(|entry| entry.updates.clone());
         let Some(mut updates) = updates.filter(|updates| follow && matches!(*updates.borrow(), BuildUpdate::Step(_))) else {
             return logs::stream(dir, None, tail, None, false, clock, out).await.map_err(LogError::Read);
         };

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::os::unix::fs::{DirBuilderExt as _, chown};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::{fs, io};
 
 use optimus_common::BuildId;
@@ -15,6 +15,7 @@ use optimus_common::spec::SandboxProfile;
 use optimus_common::spec::build::BuildNetwork;
 use optimus_host::open_files;
 use optimus_runner::{StartFile, User};
+use parking_lot::Mutex;
 
 use super::{Builds, join_optional};
 use crate::data_dir::make_dir;
@@ -53,7 +54,7 @@ pub struct BuildUid {
 
 impl BuildUid {
     fn take(uids_in_use: &Arc<Mutex<BTreeSet<u32>>>) -> Option<BuildUid> {
-        let mut all = uids_in_use.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = uids_in_use.lock();
         let number = USERS.into_iter().find(|number| !all.contains(number))?;
         all.insert(number);
         Some(BuildUid { number, in_use: uids_in_use.clone() })
@@ -62,7 +63,7 @@ impl BuildUid {
 
 impl Drop for BuildUid {
     fn drop(&mut self) {
-        self.in_use.lock().unwrap_or_else(PoisonError::into_inner).remove(&self.number);
+        self.in_use.lock().remove(&self.number);
     }
 }
 

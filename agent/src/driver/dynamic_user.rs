@@ -7,11 +7,11 @@
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
 
 use optimus_common::protocol::DesiredAlloc;
 use optimus_common::reason::Reason;
 use optimus_common::spec::WorkloadSpec;
+use parking_lot::Mutex;
 
 use super::users::User;
 use crate::data_dir::make_dir;
@@ -92,7 +92,7 @@ fn is_mapped(uid_map: &str) -> bool {
 
 fn claim(dir: &Path, owner_key: &str) -> io::Result<u32> {
     static ONE: Mutex<()> = Mutex::new(()); // one agent uses the directory
-    let _guard = ONE.lock().unwrap_or_else(PoisonError::into_inner);
+    let _guard = ONE.lock();
     let preferred = crc32fast::hash(owner_key.as_bytes());
     for n in 0..MAX_ATTEMPTS {
         let number = FIRST_UID + preferred.wrapping_add(n) % UID_COUNT;

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
@@ -13,6 +13,7 @@ use optimus_common::env::Env;
 use optimus_common::reason::{Exit, Reason};
 use optimus_common::spec::Resources;
 use optimus_common::time::{Span, Timestamp};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 
 use super::script;
@@ -50,7 +51,7 @@ impl MockDriver {
         MockDriver { env, state: Arc::default() }
     }
     fn lock(&self) -> MutexGuard<'_, MockState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
     /// Makes the next start fail with `error`.
     pub fn fail_next(&self, error: StartError) {
@@ -263,7 +264,7 @@ impl Run for MockRun {
             while let Some(Input::Bytes(bytes)) = input.recv().await {
                 stdin.extend(bytes);
             }
-            commands.lock().unwrap_or_else(PoisonError::into_inner).push((argv, stdin));
+            commands.lock().push((argv, stdin));
             Ok(CommandExit::Code(0))
         })
     }

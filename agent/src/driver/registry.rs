@@ -1,9 +1,10 @@
 //! The registry of live runs, through which attach sessions and backups reach an allocation.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use optimus_common::{AllocId, WorkloadKey};
+use parking_lot::Mutex;
 
 use super::Run;
 
@@ -14,20 +15,17 @@ type Runs = BTreeMap<AllocId, (WorkloadKey, Arc<dyn Run>)>;
 pub struct RunRegistry(Mutex<Runs>);
 
 impl RunRegistry {
-    fn lock(&self) -> MutexGuard<'_, Runs> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
     pub fn insert(&self, alloc: AllocId, key: &WorkloadKey, run: Arc<dyn Run>) {
-        self.lock().insert(alloc, (key.clone(), run));
+        self.0.lock().insert(alloc, (key.clone(), run));
     }
     pub fn remove(&self, alloc: AllocId) {
-        self.lock().remove(&alloc);
+        self.0.lock().remove(&alloc);
     }
     pub fn get(&self, alloc: AllocId) -> Option<Arc<dyn Run>> {
-        self.lock().get(&alloc).map(|(_, run)| Arc::clone(run))
+        self.0.lock().get(&alloc).map(|(_, run)| Arc::clone(run))
     }
     /// Returns the live runs of a workload.
     pub fn for_workload(&self, key: &WorkloadKey) -> Vec<Arc<dyn Run>> {
-        self.lock().values().filter(|(workload, _)| workload == key).map(|(_, run)| Arc::clone(run)).collect()
+        self.0.lock().values().filter(|(workload, _)| workload == key).map(|(_, run)| Arc::clone(run)).collect()
     }
 }

@@ -1,9 +1,10 @@
 //! Holds the node's current facts, and tracks whether the control plane has them.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 use optimus_common::protocol::NodeFingerprint;
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use crate::link::handler::FactsHandler;
@@ -37,12 +38,12 @@ impl NodeFacts {
 impl FactsHandler for NodeFacts {
     fn facts(&self) -> NodeFingerprint {
         let facts = self.facts.borrow().clone();
-        *self.reported_facts.lock().unwrap_or_else(PoisonError::into_inner) = Some(facts.clone());
+        *self.reported_facts.lock() = Some(facts.clone());
         facts
     }
     fn facts_changed(&self) -> BoxFuture<'_, ()> {
         let mut facts = self.facts.subscribe();
-        let latest = || self.reported_facts.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let latest = || self.reported_facts.lock().clone();
         Box::pin(async move {
             // Cannot fail: `self` owns the sender.
             let _ = facts.wait_for(|current| latest().is_none_or(|latest| latest != *current)).await;

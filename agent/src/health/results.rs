@@ -1,10 +1,10 @@
 //! Recent health check results of each allocation, for troubleshooting.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Mutex, PoisonError};
 
 use optimus_common::AllocId;
 use optimus_common::model::checks::CheckResult;
+use parking_lot::Mutex;
 
 /// Number of results kept per allocation, across all its checks.
 pub const RESULTS_KEPT: usize = 50;
@@ -15,7 +15,7 @@ pub struct CheckHistory(Mutex<BTreeMap<AllocId, VecDeque<CheckResult>>>);
 
 impl CheckHistory {
     pub fn add(&self, alloc: AllocId, result: CheckResult) {
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.0.lock();
         let results = all.entry(alloc).or_default();
         if results.len() >= RESULTS_KEPT {
             results.pop_front();
@@ -24,9 +24,9 @@ impl CheckHistory {
     }
     /// Returns the results of an allocation, oldest first.
     pub fn for_alloc(&self, alloc: AllocId) -> Vec<CheckResult> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).get(&alloc).into_iter().flatten().cloned().collect()
+        self.0.lock().get(&alloc).into_iter().flatten().cloned().collect()
     }
     pub fn forget(&self, alloc: AllocId) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).remove(&alloc);
+        self.0.lock().remove(&alloc);
     }
 }

@@ -6,12 +6,13 @@
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::PathBuf;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
 use optimus_common::AllocId;
 use optimus_common::protocol::DesiredAlloc;
+use parking_lot::{Condvar, Mutex, MutexGuard};
 use redb::Database;
 use tokio::sync::oneshot;
 
@@ -46,7 +47,7 @@ struct Shared {
 
 impl Shared {
     fn lock(&self) -> MutexGuard<'_, Queue> {
-        self.queue.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
+        self.queue.lock()
     }
 }
 
@@ -131,7 +132,7 @@ fn run(shared: &Shared, mut write: impl FnMut(&Queue) -> Result<(), LedgerError>
         let batch = {
             let mut queue = shared.lock();
             if refused && !queue.stop && queue.waiting.is_empty() {
-                queue = shared.wake.wait_timeout(queue, RETRY_DELAY).unwrap_or_else(std::sync::PoisonError::into_inner).0;
+                shared.wake.wait_for(&mut queue, RETRY_DELAY);
             }
             loop {
                 if !queue.is_empty() {
@@ -140,7 +141,7 @@ fn run(shared: &Shared, mut write: impl FnMut(&Queue) -> Result<(), LedgerError>
                 if queue.stop {
                     return;
                 }
-                queue = shared.wake.wait(queue).unwrap_or_else(std::sync::PoisonError::into_inner);
+                shared.wake.wait(&mut queue);
             }
             let stop = queue.stop;
             std::mem::replace(&mut *queue, Queue { stop, ..Queue::default() })

@@ -21,7 +21,7 @@ mod routing;
 mod session;
 mod usage;
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use optimus_common::env::Env;
@@ -29,6 +29,7 @@ use optimus_common::reason::code;
 use optimus_host::spawn::restart_on_panic;
 use optimus_host::telemetry::ErrorChain;
 use optimus_host::transport;
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -186,8 +187,8 @@ impl Link {
         }
     }
 
-    fn identity(&self) -> std::sync::MutexGuard<'_, AgentIdentity> {
-        self.identity.lock().unwrap_or_else(|e| e.into_inner())
+    fn identity(&self) -> parking_lot::MutexGuard<'_, AgentIdentity> {
+        self.identity.lock()
     }
 }
 

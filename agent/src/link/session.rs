@@ -1,6 +1,5 @@
 //! One session with one server.
 
-use std::sync::Mutex;
 use std::time::Duration;
 
 use optimus_common::lease;
@@ -15,6 +14,7 @@ use optimus_host::dial::{DialError, dial};
 use optimus_host::telemetry::ErrorChain;
 use optimus_host::tls;
 use optimus_host::transport::{self, FrameError, FrameReader, FrameWriter, HANDSHAKE_TIMEOUT, close};
+use parking_lot::Mutex;
 use quinn::{ApplicationClose, Connection, ConnectionError, Endpoint};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
@@ -240,7 +240,7 @@ async fn read_loop(
             Ok(None) => return SessionEnd::lost("the server ended the session"),
             Err(error) => return SessionEnd::from_frame_error(&error, SessionEnd::lost),
         };
-        *last_message_at.lock().unwrap_or_else(|e| e.into_inner()) = link.env.clock.monotonic();
+        *last_message_at.lock() = link.env.clock.monotonic();
         match message {
             Message::Ping(ping) => {
                 if out.send(link.renewal.pong(ping.n, link.env.clock.now())).await.is_err() {
@@ -452,7 +452,7 @@ async fn detect_silence(
         let elapsed = now.saturating_sub(checked_at);
         checked_at = now;
         let packet_silence = packets.observe(connection.stats().udp_rx.datagrams, elapsed);
-        let message_silence = message.observe(*last_message_at.lock().unwrap_or_else(|e| e.into_inner()), elapsed);
+        let message_silence = message.observe(*last_message_at.lock(), elapsed);
         if packet_silence > SILENCE_MAX {
             return SessionEnd::lost(format!("no data received from the server for {}ms", SILENCE_MAX.as_millis()));
         }

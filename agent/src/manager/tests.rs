@@ -542,5 +542,5 @@ async fn cancelling_interrupted_dump_load_restores_previous_data() {
         );
         assert_eq!(failure.kind, FailureKind::Cancelled);
     }
-    assert_eq!(*executed.lock().unwrap(), [(vec!["load".to_owned()], b"before".to_vec())], "the previous data must be loaded exactly once");
+    assert_eq!(*executed.lock(), [(vec!["load".to_owned()], b"before".to_vec())], "the previous data must be loaded exactly once");
 }

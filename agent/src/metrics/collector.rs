@@ -5,14 +5,15 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError, SyncSender, TrySendError};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use optimus_common::env::Clock;
 use optimus_common::usage::Point;
 use optimus_common::{AllocId, ResourceStats};
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use super::group::{CgroupSampler, CgroupStatFiles};
@@ -88,7 +89,7 @@ impl Collector {
 
     /// Newest readings of all subjects.
     pub fn latest(&self) -> Vec<(Subject, Reading)> {
-        lock(&self.latest).iter().map(|(subject, reading)| (*subject, *reading)).collect()
+        self.latest.lock().iter().map(|(subject, reading)| (*subject, *reading)).collect()
     }
 
     pub async fn query(&self, query: Query) -> Result<QueryResult, Unavailable> {
@@ -114,7 +115,7 @@ impl Collector {
 impl Drop for Collector {
     fn drop(&mut self) {
         let _ = self.commands.send(CollectorCommand::Stop); // the thread may already have exited
-        let thread = self.thread.get_mut().unwrap_or_else(PoisonError::into_inner).take();
+        let thread = self.thread.get_mut().take();
         if thread.is_some_and(|t| t.join().is_err()) {
             tracing::error!("the metrics collector panicked");
         }
@@ -189,7 +190,7 @@ impl State {
             sampled.previous = Some(reading);
             newest.push((Subject::Alloc(*id), reading));
         }
-        lock(&self.latest).extend(newest);
+        self.latest.lock().extend(newest);
         for id in gone {
             self.forget(id);
         }
@@ -201,13 +202,9 @@ impl State {
 
     fn forget(&mut self, alloc: AllocId) {
         self.allocs.remove(&alloc);
-        lock(&self.latest).remove(&Subject::Alloc(alloc));
+        self.latest.lock().remove(&Subject::Alloc(alloc));
         self.history.close(Subject::Alloc(alloc));
     }
-}
-
-fn lock(latest: &Mutex<Latest>) -> MutexGuard<'_, Latest> {
-    latest.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

@@ -18,7 +18,7 @@ use super::encode::{MetricRequests, Request, resource};
 use super::logs::{Losses, Positions, SCAN_INTERVAL};
 use super::metrics::{Baseline, Counters, add_scrape, add_usage};
 use super::replica::Replica;
-use super::{Exporter, lock, run_blocking};
+use super::{Exporter, run_blocking};
 use crate::metrics::history::Subject;
 use crate::metrics::rates::Reading;
 
@@ -33,7 +33,7 @@ pub(super) async fn run(exporter: &Arc<Exporter>) {
     loop {
         let settings = changes.borrow_and_update().clone();
         if settings.is_none() {
-            *lock(&exporter.progress) = OtlpProgress::default();
+            *exporter.progress.lock() = OtlpProgress::default();
         }
         exporter.blocking(Exporter::save).await;
         tokio::select! {
@@ -80,11 +80,11 @@ async fn send_logs(exporter: &Arc<Exporter>, client: &Client) -> Infallible {
         }
         backoff = if is_done { SCAN_INTERVAL } else { (backoff * 2).min(BACKOFF_MAX) };
         let record = move |exporter: &Exporter| {
-            let mut backlog = lock(&exporter.backlog);
+            let mut backlog = exporter.backlog.lock();
             if is_done {
                 backlog.advance(positions);
             }
-            let status = &mut lock(&exporter.progress).logs;
+            let status = &mut exporter.progress.lock().logs;
             outcome.record(status, count, exporter.runtime.env.clock.now());
             status.pending = backlog.pending();
         };
@@ -98,7 +98,7 @@ fn collect_logs(exporter: &Exporter, may_send: bool) -> (Request, Positions) {
     let (mut backlog, _) = exporter.current_backlog();
     backlog.scan(&exporter.source.held().iter().map(|alloc| alloc.id).collect(), clock.monotonic(), &mut losses);
     let next = if may_send { backlog.next_request(&exporter.node, clock.now(), &mut losses) } else { Default::default() };
-    let status = &mut lock(&exporter.progress).logs;
+    let status = &mut exporter.progress.lock().logs;
     (status.pending, status.dropped) = (backlog.pending(), status.dropped.saturating_add(losses.lines));
     // During an outage, the receiver's error is the one to fix.
     if losses.error.is_some() && status.failing_since.is_none() {
@@ -121,14 +121,14 @@ impl Round {
             let (count, now) = (request.count, exporter.runtime.env.clock.now());
             if self.retry_after.is_none() {
                 let outcome = client.send("metrics", request, now).await;
-                outcome.record(&mut lock(&exporter.progress).metrics, count, now);
+                outcome.record(&mut exporter.progress.lock().metrics, count, now);
                 match outcome {
                     Outcome::Done { .. } => self.any_delivered = true,
                     Outcome::Failed { retry_after, .. } => self.retry_after = Some(retry_after),
                 }
             }
             if self.retry_after.is_some() {
-                lock(&exporter.progress).metrics.dropped += count;
+                exporter.progress.lock().metrics.dropped += count;
             }
         }
     }

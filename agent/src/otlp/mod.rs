@@ -17,7 +17,7 @@ mod tests;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::{fs, io, mem};
 
 use optimus_common::AllocId;
@@ -25,6 +25,7 @@ use optimus_common::model::otlp::OtlpProgress;
 use optimus_common::protocol::{DesiredAlloc, OtlpSettings, Scrape};
 use optimus_host::files;
 use optimus_host::spawn::restart_on_panic;
+use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use uuid::Uuid;
@@ -110,7 +111,7 @@ impl Exporter {
 
     /// Applies the settings that a server read at Raft index `index`. `None` turns the export off.
     pub fn configure(&self, index: u64, settings: Option<OtlpSettings>) {
-        let mut arrivals = lock(&self.arrivals);
+        let mut arrivals = self.arrivals.lock();
         let current = self.settings.borrow().clone();
         if current.as_deref() == settings.as_ref() || current.is_some_and(|current| index < current.revision) {
             return;
@@ -124,7 +125,7 @@ impl Exporter {
 
     /// Notes the allocations of a desired set, so that even the shortest run has its logs exported.
     pub fn observe<'a>(&self, allocs: impl IntoIterator<Item = &'a DesiredAlloc>) {
-        let mut arrivals = lock(&self.arrivals);
+        let mut arrivals = self.arrivals.lock();
         if self.settings.borrow().as_ref().is_some_and(|settings| settings.export.logs) {
             for alloc in allocs {
                 let start = arrivals.get(&alloc.id).map_or(Start::FirstLine, |(_, start)| *start);
@@ -134,13 +135,13 @@ impl Exporter {
     }
 
     pub fn progress(&self) -> OtlpProgress {
-        lock(&self.progress).clone()
+        self.progress.lock().clone()
     }
 
     /// Locks the backlog and applies the current settings and new replicas to it. Blocking.
     fn current_backlog(&self) -> (MutexGuard<'_, Backlog>, Option<Arc<OtlpSettings>>) {
-        let mut backlog = lock(&self.backlog);
-        let mut waiting = lock(&self.arrivals);
+        let mut backlog = self.backlog.lock();
+        let mut waiting = self.arrivals.lock();
         let (arrivals, settings) = (mem::take(&mut *waiting), self.settings.borrow().clone());
         drop(waiting);
         let export = settings.as_ref().map(|settings| &settings.export).filter(|export| export.logs);
@@ -154,7 +155,7 @@ impl Exporter {
 
     /// Updates the state file if it is out of date. Blocking.
     fn save(&self) {
-        let mut stored = lock(&self.stored);
+        let mut stored = self.stored.lock();
         let (backlog, settings) = self.current_backlog();
         let current = settings.map(|settings| Stored { settings, progress: self.progress(), cursors: backlog.cursors() });
         drop(backlog);
@@ -184,10 +185,6 @@ fn load(path: &Path, sealer: &Sealer) -> Option<Stored> {
     };
     let opened = bytes.and_then(|bytes| sealer.open(KIND_OTLP, AllocId(Uuid::nil()), &bytes).map_err(|error| error_chain(&error)));
     opened.inspect_err(|error| tracing::warn!(path = %path.display(), error, "ignoring the unreadable state of the OTLP export")).ok()
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Runs `work` on a blocking thread, and passes on its panic.

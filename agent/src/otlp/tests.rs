@@ -51,7 +51,7 @@ struct Held(Mutex<Vec<Arc<DesiredAlloc>>>);
 
 impl Source for Held {
     fn held(&self) -> Vec<Arc<DesiredAlloc>> {
-        lock(&self.0).clone()
+        self.0.lock().clone()
     }
     fn readings(&self) -> Vec<(Subject, Reading)> {
         let reading = Reading { stats: ResourceStats { pids: Some(3), ..ResourceStats::default() }, ..Reading::default() };
@@ -75,7 +75,7 @@ async fn receive(receiver: Arc<Mutex<Receiver>>, request: http::Request<Incoming
     let mut decoded = Vec::new();
     flate2::read::GzDecoder::new(&body.collect().await?.to_bytes()[..]).read_to_end(&mut decoded).unwrap();
     assert!(decoded.len() < encode::REQUEST_BYTES + 1000);
-    let mut receiver = lock(&receiver);
+    let mut receiver = receiver.lock();
     let status = if head.headers["api-key"] == "hunter22" { receiver.failure.unwrap_or(200) } else { 401 };
     if status == 200 {
         receiver.accepted.push((head.uri.path().to_owned(), String::from_utf8_lossy(&decoded).into_owned()));
@@ -133,14 +133,14 @@ impl Node {
         let key = WorkloadKey { project: project.parse().unwrap(), environment: "prod".parse().unwrap(), workload: "web".parse().unwrap() };
         let alloc =
             DesiredAlloc { id: AllocId(Uuid::from_u128(id)), key, index: 0, release: 1, run: true, ports: vec![], spec: Blob(vec![]) };
-        lock(&self.held.0).push(Arc::new(alloc.clone()));
+        self.held.0.lock().push(Arc::new(alloc.clone()));
         self.exporter.observe([&alloc]);
         alloc_dir(self.dir.path(), alloc.id)
     }
 
     /// Returns the numbers of the accepted lines, in the order of their arrival.
     fn lines(&self) -> Vec<u32> {
-        let receiver = lock(&self.receiver);
+        let receiver = self.receiver.lock();
         let bodies = receiver.accepted.iter().filter(|(path, _)| path == "/otlp/v1/logs");
         bodies.flat_map(|(_, body)| body.split("line ").skip(1)).map(|rest| rest[..5].parse().unwrap()).collect()
     }
@@ -166,42 +166,42 @@ async fn logs_survive_an_outage_an_agent_restart_and_the_end_of_their_replica() 
     append(&dir, "1/log.0", 0..10);
     node.until_logs(|logs| logs.sent == 10).await;
 
-    lock(&node.receiver).failure = Some(503);
+    node.receiver.lock().failure = Some(503);
     append(&dir, "1/log.0", 10..10_000);
     append(&dir, "1/log.1", 10_000..10_010);
     node.until_logs(|logs| logs.pending == 10_000 && logs.failing_since.is_some()).await;
     crate::logs::compress::compact(&dir.join("1"), optimus_common::Bytes::mib(1), None).unwrap();
-    lock(&node.held.0).clear();
+    node.held.0.lock().clear();
     node.restart().await;
     assert!(!fs::read(&node.exporter.path).unwrap().windows(8).any(|bytes| bytes == b"hunter22"));
 
     // A request of the stopped exporter may still be on its way, and must fail too.
     let failed_at = node.exporter.progress().logs.last_error_at;
     node.until_logs(|logs| logs.last_error_at != failed_at).await;
-    lock(&node.receiver).failure = None;
+    node.receiver.lock().failure = None;
     node.until_logs(|logs| (logs.sent, logs.pending, logs.dropped, logs.failing_since) == (10_010, 0, 0, None)).await;
     assert_eq!(node.lines(), (0..10_010).collect::<Vec<_>>());
-    node.until(|| lock(&node.exporter.backlog).cursors().is_empty()).await;
+    node.until(|| node.exporter.backlog.lock().cursors().is_empty()).await;
 }
 
 #[tokio::test]
 async fn refused_and_rotated_lines_are_counted_and_do_not_block_later_ones() {
     let node = Node::new().await;
-    lock(&node.receiver).failure = Some(400);
+    node.receiver.lock().failure = Some(400);
     node.configure(1, "hunter22", false);
     let dir = node.place(1, "shop");
     append(&dir, "1/log.0", 0..3);
     node.until_logs(|logs| logs.dropped == 3).await;
 
     node.configure(2, "wrong", false);
-    lock(&node.receiver).failure = Some(401);
+    node.receiver.lock().failure = Some(401);
     append(&dir, "1/log.0", 3..8);
     append(&dir, "1/log.1", 8..10);
     node.until_logs(|logs| logs.pending == 7 && logs.last_error.is_some_and(|error| error.contains("401"))).await;
     fs::remove_file(dir.join("1/log.0")).unwrap();
     node.until_logs(|logs| (logs.pending, logs.dropped) == (2, 8)).await;
 
-    lock(&node.receiver).failure = None;
+    node.receiver.lock().failure = None;
     node.configure(3, "hunter22", false);
     node.until_logs(|logs| logs.sent == 2).await;
     assert_eq!(node.lines(), [8, 9]);
@@ -222,7 +222,7 @@ async fn only_new_lines_of_included_projects_are_sent_until_the_export_is_remove
 
     node.exporter.configure(8, None);
     node.until(|| !node.exporter.path.exists()).await;
-    assert!(lock(&node.exporter.backlog).cursors().is_empty());
+    assert!(node.exporter.backlog.lock().cursors().is_empty());
 }
 
 #[tokio::test]
@@ -230,12 +230,12 @@ async fn metrics_are_filtered_and_counted_as_dropped_during_an_outage() {
     let node = Node::new().await;
     node.place(1, "shop");
     node.place(2, "blog");
-    lock(&node.receiver).failure = Some(503);
+    node.receiver.lock().failure = Some(503);
     node.configure(1, "hunter22", true);
     node.until(|| node.exporter.progress().metrics.dropped >= 2).await;
-    lock(&node.receiver).failure = None;
+    node.receiver.lock().failure = None;
     node.until(|| node.exporter.progress().metrics.sent >= 2).await;
-    let (path, body) = lock(&node.receiver).accepted[0].clone();
+    let (path, body) = node.receiver.lock().accepted[0].clone();
     assert_eq!(path, "/otlp/v1/metrics");
     assert!(["optimus.node.pids", "optimus.replica.pids", "shop", "host-1"].iter().all(|text| body.contains(text)), "{body}");
     assert!(!body.contains("blog"), "{body}");

@@ -18,7 +18,7 @@ mod variables;
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use optimus_common::env::Env;
@@ -27,6 +27,7 @@ use optimus_common::routing::{ProxyReport, SecretBytes, TableUpdate, access_log_
 use optimus_common::{AllocId, NodeId};
 use optimus_host::files::create_private_dir;
 use optimus_proxy::control::{Client, NodeSettings};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, mpsc, watch};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -156,7 +157,7 @@ impl Proxy {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     fn spawn(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
@@ -183,7 +184,7 @@ impl Proxy {
         let proxy = Arc::clone(self);
         let write = move || {
             for alloc in allocs {
-                let _one_at_a_time = proxy.writing_hosts.lock().unwrap_or_else(PoisonError::into_inner);
+                let _one_at_a_time = proxy.writing_hosts.lock();
                 let Some((file, text)) = proxy.state().render_hosts(alloc) else { continue };
                 if let Err(error) = file.write(&text) {
                     tracing::warn!(%alloc, %error, "failed to write a replica's hosts file");

@@ -1,11 +1,11 @@
 //! Holds the proxy's acknowledgement and request counts until the link sends them.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use optimus_common::routing::{ProxyReport, RequestCounts, Traffic};
 use optimus_common::{AllocId, WorkloadKey};
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 /// Unsent counts are dropped at this age, because a server would take them for current traffic.
@@ -32,13 +32,13 @@ struct Unsent {
 impl Reports {
     /// Records that the proxy serves table `generation`.
     pub fn acknowledge(&self, generation: u64) {
-        let mut unsent = self.lock();
+        let mut unsent = self.unsent.lock();
         (unsent.generation, unsent.has_acknowledgement) = (generation, true);
         self.added.notify_one();
     }
 
     pub fn add_traffic(&self, traffic: Vec<Traffic>, now: Duration) {
-        let mut unsent = self.lock();
+        let mut unsent = self.unsent.lock();
         if unsent.traffic.is_empty() || now > unsent.traffic_since + TRAFFIC_AGE_MAX {
             (unsent.traffic, unsent.traffic_since) = (BTreeMap::new(), now);
         }
@@ -50,7 +50,7 @@ impl Reports {
 
     /// Replaces the unsent list of services in use, because an older one would wake services that no longer have requests.
     pub fn set_in_use(&self, services: Vec<WorkloadKey>) {
-        let mut unsent = self.lock();
+        let mut unsent = self.unsent.lock();
         unsent.in_use = services;
         if !unsent.in_use.is_empty() {
             self.added.notify_one();
@@ -68,16 +68,12 @@ impl Reports {
     }
 
     fn take(&self) -> Option<ProxyReport> {
-        let mut unsent = self.lock();
+        let mut unsent = self.unsent.lock();
         let counts = std::iter::from_fn(|| unsent.traffic.pop_first()).take(REPORT_REPLICAS_MAX);
         let traffic: Vec<Traffic> = counts.map(|((service, alloc), counts)| Traffic { service, alloc, counts }).collect();
         let in_use = std::mem::take(&mut unsent.in_use);
         let is_due = std::mem::take(&mut unsent.has_acknowledgement) || !traffic.is_empty() || !in_use.is_empty();
         is_due.then(|| ProxyReport { generation: unsent.generation, traffic, in_use })
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Unsent> {
-        self.unsent.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -8,13 +8,14 @@ mod fetch;
 mod tests;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use optimus_common::env::Clock;
 use optimus_common::exposition::Family;
 use optimus_common::protocol::{Scrape, ScrapeError};
 use optimus_common::{AllocId, Timestamp, WorkloadKey};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
@@ -125,7 +126,7 @@ impl Scrapes {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<AllocId, Entry>> {
-        self.entries.lock().unwrap_or_else(PoisonError::into_inner)
+        self.entries.lock()
     }
 }
 

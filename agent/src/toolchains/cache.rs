@@ -8,10 +8,11 @@ use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, lchown};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::{fs, io};
 
 use optimus_common::Bytes;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 /// The directory of a run that holds an empty file for each entry that the run uses.
@@ -60,7 +61,7 @@ impl Cache {
 
     /// Returns the entries of a tool. They are not evicted while the caller holds them.
     pub fn entries_of(&self, tool: &str) -> Vec<Arc<Entry>> {
-        self.entries.lock().unwrap_or_else(PoisonError::into_inner).iter().filter(|entry| entry.tool == tool).cloned().collect()
+        self.entries.lock().iter().filter(|entry| entry.tool == tool).cloned().collect()
     }
 
     /// Returns the directory for a download, which may not exist yet.
@@ -87,12 +88,12 @@ impl Cache {
         };
         write_record().map_err(|error: io::Error| format!("failed to write to {}: {error}", dir.display()))?;
         self.mark_used(&entry);
-        self.entries.lock().unwrap_or_else(PoisonError::into_inner).push(Arc::clone(&entry));
+        self.entries.lock().push(Arc::clone(&entry));
         Ok(entry)
     }
 
     fn make_space(&self, needed: u64) -> Result<(), String> {
-        let mut entries = self.entries.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut entries = self.entries.lock();
         // A start lists its entries before it releases them, so the references must be counted first.
         let mut unused: Vec<Arc<Entry>> = entries.iter().filter(|entry| Arc::strong_count(entry) == 1).cloned().collect();
         let listed = self.listed_by_runs();

@@ -1,7 +1,7 @@
 //! Downloads a missing toolchain into the cache, one at a time.
 
 use std::path::PathBuf;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 
 use optimus_common::spec::build::toolchains::{MISE_INSTALL_URL, Requirement};
 use tokio::sync::OwnedMutexGuard;
@@ -33,7 +33,7 @@ impl Toolchains {
         log(&format!("downloading {required} with mise"));
         let pending = Arc::new(required.clone());
         {
-            let mut downloading = self.downloading.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut downloading = self.downloading.lock();
             downloading.retain(|other| other.strong_count() > 0);
             downloading.push(Arc::downgrade(&pending));
         }

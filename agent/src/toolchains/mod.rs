@@ -14,12 +14,13 @@ mod venv;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use optimus_common::spec::WorkloadSpec;
 use optimus_common::spec::build::BuildPlan;
 use optimus_common::spec::build::toolchains::{FETCHES_ATTRIBUTE, Requirement, versions_attribute};
+use parking_lot::Mutex;
 use tokio::sync::{Notify, OnceCell};
 
 pub use self::cache::IN_USE;
@@ -104,7 +105,7 @@ impl Toolchains {
     /// Searches the host again.
     pub async fn scan(&self) {
         let found = search::find(&SearchPath::of_host(&self.settings.dirs), is_root()).await;
-        *self.installed.lock().unwrap_or_else(PoisonError::into_inner) = Arc::new(found);
+        *self.installed.lock() = Arc::new(found);
     }
 
     /// Searches the host, unless that has already been done.
@@ -146,7 +147,7 @@ impl Toolchains {
 
     /// Returns whether a toolchain that the spec needs is being downloaded.
     pub fn is_fetching(&self, spec: &WorkloadSpec) -> bool {
-        let downloading = self.downloading.lock().unwrap_or_else(PoisonError::into_inner);
+        let downloading = self.downloading.lock();
         downloading.iter().filter_map(Weak::upgrade).any(|required| Requirement::for_run(spec).contains(&required))
     }
 
@@ -218,7 +219,7 @@ impl Toolchains {
 
     /// Returns the installed and the downloaded versions of a tool.
     fn versions_of(&self, tool: &str) -> Vec<(Toolchain, Option<Arc<Entry>>)> {
-        let installed = Arc::clone(&self.installed.lock().unwrap_or_else(PoisonError::into_inner));
+        let installed = Arc::clone(&self.installed.lock());
         let downloaded = self.cache.entries_of(tool).into_iter().map(|entry| (toolchain_of(&entry), Some(entry)));
         downloaded.chain(installed.get(tool).into_iter().flatten().map(|toolchain| (toolchain.clone(), None))).collect()
     }

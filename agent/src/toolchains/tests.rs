@@ -103,7 +103,7 @@ async fn versions_side_by_side_are_reported_and_selected() {
     program(&pyenv.join("python3"), "#!/bin/sh\necho Python 3.14.0\n");
     let toolchains = Toolchains::open(ToolchainSection { fetch: Some(false), ..Default::default() }, dir.path(), "unit-test");
     let found = search::find(&SearchPath { default: vec![bin.clone()], other: vec![pyenv.clone()] }, false).await;
-    *toolchains.installed.lock().unwrap() = Arc::new(found);
+    *toolchains.installed.lock() = Arc::new(found);
     toolchains.first_scan.set(()).unwrap();
 
     let attributes: Vec<String> = toolchains.attributes().iter().map(|(name, value)| format!("{name} = {value}")).collect();

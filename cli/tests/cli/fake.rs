@@ -1,7 +1,7 @@
 //! A scripted API server over real TLS. It responds as the test specifies and records the requests.
 
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
@@ -10,6 +10,7 @@ use axum::http::{HeaderMap, Request};
 use axum::response::Response;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::service::TowerToHyperService;
+use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::net::TcpListener;
 use tokio_rustls::TlsAcceptor;
@@ -133,7 +134,7 @@ impl FakeApi {
     }
 
     pub fn requests(&self) -> Vec<RecordedRequest> {
-        self.requests.lock().unwrap().clone()
+        self.requests.lock().clone()
     }
 
     /// Returns the requests with this method and path, ignoring the query.
@@ -176,7 +177,7 @@ async fn handle_request(script: Arc<Script>, log: Arc<Mutex<Vec<RecordedRequest>
         let artifact = serde_json::json!({"digest": digest, "received": 1, "size": 1, "holders": [1], "holders_needed": 1, "stored": true});
         return Response::new(Body::from(artifact.to_string()));
     }
-    log.lock().unwrap().push(recorded.clone());
+    log.lock().push(recorded.clone());
     let is_public = ["/healthz", "/readyz"].contains(&recorded.path());
     let authorised = is_public || recorded.header("authorization") == Some(&format!("Bearer {TOKEN}"));
     let reply = if authorised { script(&recorded) } else { Reply::problem(401, "OPT-1102", "the token is not known") };

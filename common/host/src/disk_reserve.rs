@@ -8,10 +8,11 @@ use std::fs::{File, OpenOptions};
 use std::io;
 use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 
 use optimus_common::disk::{Disk, DiskFile};
+use parking_lot::Mutex;
 use rustix::fs::FallocateFlags;
 
 /// Size of the reserve. On a small file system, it is a quarter of the capacity.
@@ -91,7 +92,7 @@ impl DiskReserve {
 
     /// Restores the reserve to its full size, unless space is low. Blocks on the disk.
     pub fn refill(&self) -> io::Result<()> {
-        let _resizing = self.resizing.lock().unwrap_or_else(PoisonError::into_inner);
+        let _resizing = self.resizing.lock();
         let space = self.measure()?;
         let (from, to) = (space.reserved, space.full_reserve());
         if from >= to || space.level() != SpaceLevel::Normal {
@@ -107,7 +108,7 @@ impl DiskReserve {
 
     /// Returns one step of the reserve to the file system. Returns `false` if nothing was left.
     fn release(&self) -> io::Result<bool> {
-        let _resizing = self.resizing.lock().unwrap_or_else(PoisonError::into_inner);
+        let _resizing = self.resizing.lock();
         let size = self.size.load(Ordering::Relaxed);
         if size == 0 {
             return Ok(false);

@@ -7,9 +7,10 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs as _};
-use std::sync::{Arc, LazyLock, Mutex, PoisonError};
+use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
 /// How long after the start of a lookup callers prefer its result to the last known addresses.
@@ -86,7 +87,7 @@ impl Resolver {
 
     /// Starts a lookup of `host` unless one is running. The returned receiver is notified when the lookup ends.
     fn start_lookup(&self, host: &str) -> watch::Receiver<NameState> {
-        let mut names = self.names.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut names = self.names.lock();
         if names.len() >= NAMES_MAX
             && !names.contains_key(host)
             && let Some(oldest) = names.iter().min_by_key(|(_, state)| state.borrow().started).map(|(name, _)| name.clone())
@@ -136,7 +137,7 @@ mod tests {
         let (answer, answers) = mpsc::channel::<Option<[u8; 4]>>();
         let answers = Mutex::new(answers);
         let resolver = Resolver::new(move |_| {
-            let ip = answers.lock().unwrap().recv().ok().flatten();
+            let ip = answers.lock().recv().ok().flatten();
             ip.map(|ip| vec![IpAddr::from(ip)]).ok_or_else(|| io::Error::other("no such name"))
         });
         (resolver, answer)

@@ -9,7 +9,9 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::{Mutex, MutexGuard};
 
 use super::{Disk, DiskFile, check_name};
 
@@ -179,7 +181,7 @@ impl MemDisk {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// All changes since [`MemDisk::recording`]; empty on a disk that does not record.
@@ -381,7 +383,7 @@ struct MemFile {
 
 impl MemFile {
     fn lock(&self) -> io::Result<MutexGuard<'_, State>> {
-        let s = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let s = self.state.lock();
         if s.generation != self.generation {
             return Err(io::Error::other("file was opened before the simulated crash"));
         }

@@ -9,13 +9,14 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 use optimus_host::disk::HostDisk;
 use optimus_raft::runtime::{Hooks, scope};
 use optimus_raft::{Capture, Machine, MemoryNetwork, ProposeError, RaftConfig, RaftNode, Role, Tuning};
+use parking_lot::Mutex;
 use tokio::task::AbortHandle;
 
 /// Number of concurrent writers.
@@ -51,8 +52,8 @@ impl Machine for Numbers {
 }
 
 impl Numbers {
-    fn lock(&self) -> std::sync::MutexGuard<'_, Vec<u64>> {
-        self.0.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
+    fn lock(&self) -> parking_lot::MutexGuard<'_, Vec<u64>> {
+        self.0.lock()
     }
 }
 
@@ -66,7 +67,7 @@ impl Hooks for Tasks {
     }
 
     fn spawned(&self, task: AbortHandle) {
-        self.0.lock().unwrap_or_else(std::sync::PoisonError::into_inner).push(task);
+        self.0.lock().push(task);
     }
 }
 
@@ -101,7 +102,7 @@ async fn start(id: u64, dir: &Path, network: &MemoryNetwork) -> Result<Server> {
 }
 
 fn with_servers<T>(servers: &Servers, f: impl FnOnce(&mut BTreeMap<u64, Server>) -> T) -> T {
-    f(&mut servers.lock().unwrap_or_else(std::sync::PoisonError::into_inner))
+    f(&mut servers.lock())
 }
 
 fn leader(servers: &Servers) -> Option<u64> {
@@ -136,7 +137,7 @@ async fn write(writer: u64, servers: Servers, acknowledged: AckLog) {
             };
             match result {
                 Ok(_) => {
-                    acknowledged.lock().unwrap_or_else(std::sync::PoisonError::into_inner).push((Instant::now(), number));
+                    acknowledged.lock().push((Instant::now(), number));
                     break;
                 }
                 Err(ProposeError::NoLeader { leader: Some(leader) }) if leader != target => target = leader,
@@ -151,7 +152,7 @@ async fn write(writer: u64, servers: Servers, acknowledged: AckLog) {
 
 /// The longest pause between two acknowledgements since `from`.
 fn longest_gap(acknowledged: &AckLog, from: Instant) -> Duration {
-    let times = acknowledged.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+    let times = acknowledged.lock();
     let times: Vec<_> = times.iter().map(|(at, _)| *at).filter(|at| *at >= from).collect();
     times.windows(2).map(|w| w[1] - w[0]).max().unwrap_or_default()
 }
@@ -185,7 +186,7 @@ async fn main() -> Result<()> {
     wait_until("a leader", || leader(&servers).is_some()).await?;
     let acknowledged = AckLog::default();
     let writers: Vec<_> = (0..WRITERS as u64).map(|w| tokio::spawn(write(w, servers.clone(), acknowledged.clone()))).collect();
-    let writes = || acknowledged.lock().unwrap_or_else(std::sync::PoisonError::into_inner).len();
+    let writes = || acknowledged.lock().len();
 
     let (mut died, mut transferred) = (Vec::new(), Vec::new());
     for round in 0..kills + transfers {
@@ -206,7 +207,7 @@ async fn main() -> Result<()> {
         }
         network.disconnect(old);
         let server = with_servers(&servers, |s| s.remove(&old)).context("the leader")?;
-        server.tasks.0.lock().unwrap_or_else(std::sync::PoisonError::into_inner).iter().for_each(AbortHandle::abort);
+        server.tasks.0.lock().iter().for_each(AbortHandle::abort);
         drop(server);
         let now = writes();
         wait_until("another leader", || leader(&servers).is_some()).await?;
@@ -230,12 +231,11 @@ async fn main() -> Result<()> {
     print_percentiles("hand-over", transferred);
     print_percentiles("death", died);
 
-    let acknowledged: Vec<u64> = acknowledged.lock().unwrap_or_else(std::sync::PoisonError::into_inner).iter().map(|(_, n)| *n).collect();
+    let acknowledged: Vec<u64> = acknowledged.lock().iter().map(|(_, n)| *n).collect();
     let final_leader = leader(&servers).context("a leader at the end")?;
-    let stored: std::collections::BTreeSet<u64> = with_servers(&servers, |s| {
-        s.get(&final_leader).map(|s| s.numbers.lock().unwrap_or_else(std::sync::PoisonError::into_inner).iter().copied().collect())
-    })
-    .context("the leader's state")?;
+    let stored: std::collections::BTreeSet<u64> =
+        with_servers(&servers, |s| s.get(&final_leader).map(|s| s.numbers.lock().iter().copied().collect()))
+            .context("the leader's state")?;
     let lost = acknowledged.iter().filter(|n| !stored.contains(n)).count();
     println!("{} writes acknowledged, {lost} lost", acknowledged.len());
     let nodes = with_servers(&servers, |s| s.values().map(|s| s.node.clone()).collect::<Vec<_>>());

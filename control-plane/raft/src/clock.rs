@@ -8,8 +8,10 @@
 //!   both the leader and the follower. It also scales with the round trip to the farthest connected server.
 //! - The leader counts as heard while one of its appends is being written here.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
+
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::tuning::{SCALE_MAX, Tuning};
 use crate::types::Vote;
@@ -57,7 +59,7 @@ impl LatencyHistogram {
     /// Records one flush.
     pub(crate) fn record(&self, took: Duration) {
         let bucket = (0..BUCKETS - 1).find(|b| took <= upper_bound(*b)).unwrap_or(BUCKETS - 1);
-        let mut b = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut b = self.0.lock();
         b.counts[bucket] += 1;
         b.total += 1;
         if b.total >= DECAY_AT {
@@ -70,7 +72,7 @@ impl LatencyHistogram {
 
     /// Returns the p99 of recent flushes, rounded up to a bucket bound. Zero before the first flush.
     pub(crate) fn p99(&self) -> Duration {
-        let b = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let b = self.0.lock();
         // With fewer than 100 samples this is the second slowest, so that the flush that creates the file is ignored.
         let mut to_skip = (b.total / 100).max(1);
         for bucket in (0..BUCKETS).rev() {
@@ -126,7 +128,7 @@ impl ElectionClock {
     }
 
     fn state(&self) -> MutexGuard<'_, ClockState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// The interval between ticks.

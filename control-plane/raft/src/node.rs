@@ -1,8 +1,8 @@
 //! The Raft node of one server: startup, proposals, reads, membership changes and shutdown.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -82,7 +82,7 @@ struct Inner<M: Machine> {
     contacts: Contacts,
     handler: std::sync::OnceLock<Arc<dyn PeerHandler>>,
     /// Taken by `shutdown`, so that a stopped node releases the disk.
-    receiver: std::sync::Mutex<Option<Arc<SnapshotReceiver>>>,
+    receiver: parking_lot::Mutex<Option<Arc<SnapshotReceiver>>>,
     stop: watch::Sender<bool>,
     /// Taken by the first `shutdown`. Concurrent calls wait on this lock.
     background_tasks: tokio::sync::Mutex<Option<BackgroundTasks>>,
@@ -230,7 +230,7 @@ impl<M: Machine> RaftNode<M> {
             transport: network,
             contacts,
             handler: std::sync::OnceLock::new(),
-            receiver: std::sync::Mutex::new(Some(receiver)),
+            receiver: parking_lot::Mutex::new(Some(receiver)),
             stop,
             background_tasks: tokio::sync::Mutex::new(Some(BackgroundTasks { tasks, writer })),
             membership,
@@ -595,7 +595,7 @@ impl<M: Machine> RaftNode<M> {
                 Ok(Reply::encode_vote(&response))
             }
             Request::Snapshot { vote, part } => {
-                let receiver = self.inner.receiver.lock().unwrap_or_else(PoisonError::into_inner).clone();
+                let receiver = self.inner.receiver.lock().clone();
                 let receiver = receiver.ok_or_else(|| stopped("the server is shutting down".to_owned()))?;
                 receiver.receive_chunk(raft, vote, part).await
             }
@@ -645,7 +645,7 @@ impl<M: Machine> RaftNode<M> {
         if let Err(e) = self.inner.raft.shutdown().await {
             tracing::error!(error = %e, "openraft did not shut down cleanly");
         }
-        self.inner.receiver.lock().unwrap_or_else(PoisonError::into_inner).take();
+        self.inner.receiver.lock().take();
         writer.stop().await;
     }
 }

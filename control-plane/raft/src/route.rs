@@ -1,11 +1,12 @@
 //! Request routing: finding the leader, waiting for one, and retrying with backoff.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
 use openraft::AsyncRuntime;
+use parking_lot::{Mutex, MutexGuard};
 use rand_core_06::RngCore;
 use serde::Serialize;
 
@@ -96,7 +97,7 @@ impl Staleness {
     }
 
     fn advance(&self, applied: u64) -> MutexGuard<'_, CommitMarks> {
-        let mut marks = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut marks = self.0.lock();
         if let Some((at, _)) = marks.next.filter(|(_, committed)| *committed <= applied) {
             *marks = CommitMarks { caught_up: Some(at), next: None };
         }

@@ -11,13 +11,14 @@
 //! openraft passes around a [`SnapshotFile`], which is only a handle. The content is in memory only while it is written
 //! or restored.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
 use optimus_common::disk::{Disk, DiskFile};
 use optimus_common::injected_bugs::is_injected;
 use optimus_host::failpoint;
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use crate::error::StoreError;
@@ -215,7 +216,7 @@ impl SnapshotStore {
     /// Returns a handle to the newest snapshot. It reads at most the header, so it may be called on the apply path.
     pub(crate) fn newest(&self) -> Result<Option<Arc<OpenSnapshot>>, StoreError> {
         let Some(name) = self.names()?.pop() else { return Ok(None) };
-        let mut newest = self.newest.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut newest = self.newest.lock();
         match &*newest {
             Some(cached) if cached.name == name => Ok(Some(cached.clone())),
             _ => Ok(Some(newest.insert(Arc::new(OpenSnapshot::open(&*self.disk, &name)?)).clone())),
@@ -265,7 +266,7 @@ impl SnapshotStore {
     }
 
     fn publish(&self, from: &str, meta: &SnapshotMeta) -> Result<(), StoreError> {
-        let _one = self.rename_lock.lock().unwrap_or_else(PoisonError::into_inner);
+        let _one = self.rename_lock.lock();
         let index = meta.last_log_id.map_or(0, |id| id.index);
         let next_number = self.names()?.iter().filter_map(|n| parse(n)).filter(|p| p.0 == index).map(|p| p.1 + 1).max();
         let name = format!("snapshot-{index:020}-{:06}{SUFFIX}", next_number.unwrap_or(0));

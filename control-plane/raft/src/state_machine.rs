@@ -4,13 +4,14 @@
 //! flushed on the apply path, and [`applied_state`](RaftStateMachine::applied_state) never reports more than the
 //! snapshots and the log hold.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::storage::{RaftStateMachine, Snapshot};
 use openraft::{AsyncRuntime, EntryPayload, ErrorSubject, ErrorVerb, OptionalSend, RaftSnapshotBuilder, StorageIOError};
 use optimus_common::injected_bugs::is_injected;
 use optimus_host::failpoint;
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use crate::IoMode;
@@ -242,7 +243,7 @@ impl SnapshotBuilder {
 
 impl RaftSnapshotBuilder<Types> for SnapshotBuilder {
     async fn build_snapshot(&mut self) -> Result<Snapshot<Types>, StorageError> {
-        let capture = self.capture.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let capture = self.capture.lock().take();
         let Some(capture) = capture else {
             let e = StoreError::Stopped("a snapshot builder was used twice".to_owned());
             return Err(snapshot_error(&self.fatal, ErrorVerb::Write, &e));

@@ -7,12 +7,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use optimus_common::Bytes;
 use optimus_common::artifact::{ARTIFACT_MAX, Digest};
 use optimus_host::bundle::compute_digest;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::io::{AsyncSeekExt as _, AsyncWriteExt as _};
 
 const PARTIAL: &str = "partial";
@@ -63,7 +64,7 @@ impl ArtifactFiles {
         self.dir.join(PARTIAL).join(digest.to_string())
     }
     fn lock(&self) -> MutexGuard<'_, BTreeSet<Digest>> {
-        self.receiving.lock().unwrap_or_else(PoisonError::into_inner)
+        self.receiving.lock()
     }
 
     /// Returns the artifact's size if its file is complete.

@@ -9,12 +9,13 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::future::Future;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use optimus_common::env::Clock;
 use optimus_common::{Name, NodeId, Span};
 use optimus_core::state::{ApplyResult, Proposal, State};
+use parking_lot::{Mutex, MutexGuard};
 use prometheus::{IntGaugeVec, Opts};
 use tokio::sync::watch;
 
@@ -73,7 +74,7 @@ impl Breakers {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<Downstream, Breaker>> {
-        self.breakers.lock().unwrap_or_else(PoisonError::into_inner)
+        self.breakers.lock()
     }
 
     /// Checks whether a request may be sent now. If so, report its result with [`Breakers::record`].

@@ -3,10 +3,11 @@
 //! stored.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use optimus_common::env::Clock;
+use parking_lot::Mutex;
 
 /// Interval between a server's reports.
 pub const SYNC_INTERVAL: Duration = Duration::from_secs(1);
@@ -33,7 +34,7 @@ impl RateLimitSync {
     pub fn exchange(&self, server: u64, mut counts: RequestCounts) -> RequestCounts {
         counts.truncate(MAX_REPORTED_USERS);
         let now = self.clock.monotonic();
-        let mut reports = self.reports.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut reports = self.reports.lock();
         reports.retain(|_, (at, _)| now.saturating_sub(*at) < REPORT_TTL);
         let mut others: BTreeMap<u64, u32> = BTreeMap::new();
         for (user, used) in reports.iter().filter(|(id, _)| **id != server).flat_map(|(_, (_, counts))| counts) {

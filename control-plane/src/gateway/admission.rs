@@ -5,8 +5,10 @@
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
+
+use parking_lot::{Mutex, MutexGuard};
 
 /// Maximum number of unauthenticated peers, in total and per address. Many agents may share one address behind a NAT.
 pub const MAX_PENDING: usize = 256;
@@ -44,7 +46,7 @@ impl Admission {
     }
 
     fn inner(&self) -> MutexGuard<'_, Inner> {
-        self.0.lock().unwrap_or_else(|e| e.into_inner()) // the counts stay consistent: nothing panics while holding the lock
+        self.0.lock() // the counts stay consistent: nothing panics while holding the lock
     }
 
     pub fn is_busy(&self) -> bool {

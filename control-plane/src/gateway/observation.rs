@@ -3,10 +3,11 @@
 //! A server that does not respond in time is left out, together with its nodes.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use optimus_common::{NodeId, Timestamp};
 use optimus_core::state::State;
+use parking_lot::Mutex;
 
 use super::{Shared, relay};
 use crate::telemetry::cluster_usage::{ClusterUsageHistory, STEP, step_start, sum_hosts};
@@ -23,11 +24,11 @@ pub(super) struct RecentUsage {
 
 impl RecentUsage {
     pub fn cluster(&self) -> ClusterUsageHistory {
-        self.cluster.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.cluster.lock().clone()
     }
 
     pub fn workloads(&self) -> Arc<WorkloadUsageHistory> {
-        self.workloads.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.workloads.lock().clone()
     }
 }
 
@@ -52,7 +53,7 @@ impl Recorder {
         let total = sum_hosts(usages.values());
         // If no node has reported yet, leave a gap instead of recording zero usage.
         if total != UsageTotal::default() {
-            recent.cluster.lock().unwrap_or_else(PoisonError::into_inner).record(now, total);
+            recent.cluster.lock().record(now, total);
         }
         if self.steps_to_skip > 0 {
             self.steps_to_skip -= 1;
@@ -61,7 +62,7 @@ impl Recorder {
         let used = workload_usage::sum_replicas(state, usages.values());
         // Agents need a moment after startup. Sample again soon, so that users do not wait a whole minute for data.
         self.steps_to_skip = if used.is_empty() { 0 } else { workload_usage::STEP.0 / STEP.0 - 1 };
-        Arc::make_mut(&mut recent.workloads.lock().unwrap_or_else(PoisonError::into_inner)).record(used);
+        Arc::make_mut(&mut recent.workloads.lock()).record(used);
     }
 }
 

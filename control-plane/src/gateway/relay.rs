@@ -12,7 +12,7 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
@@ -24,6 +24,7 @@ use optimus_host::resolve::resolve;
 use optimus_host::telemetry::ErrorChain;
 use optimus_host::tls::{self, ExpectedServer, SERVER_NAME};
 use optimus_host::transport::{self, HANDSHAKE_TIMEOUT, RELAY_STREAMS, close};
+use parking_lot::{Mutex, MutexGuard};
 use quinn::{Connection, Endpoint, RecvStream, SendStream, VarInt};
 
 use super::{Shared, usage};
@@ -63,7 +64,7 @@ pub struct Relays(Mutex<BTreeMap<u64, Connection>>);
 
 impl Relays {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, Connection>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -8,14 +8,15 @@
 //! not newer than the stored one.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use optimus_common::protocol::{AllocStatus, LAST_LINES_MAX, Report, STATUS_MAX, TEXT_MAX};
 use optimus_common::{AllocId, NodeId};
 use optimus_core::state::{ApplyResult, Command, Feature, State};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
 use super::Shared;
@@ -57,7 +58,7 @@ pub struct ReportQueue {
 
 impl ReportQueue {
     fn pending(&self) -> MutexGuard<'_, BTreeMap<NodeId, Pending>> {
-        self.pending.lock().unwrap_or_else(|e| e.into_inner())
+        self.pending.lock()
     }
 
     /// Queues the parts of a report that belong to `node` and are newer than `state`.
@@ -233,7 +234,7 @@ mod tests {
         let queued = |node, statuses: Vec<Blob>, gone: Vec<AllocId>| {
             let reports = ReportQueue::default();
             reports.submit(node, Report { generation: 1, statuses, gone }, &state);
-            reports.pending.into_inner().unwrap().remove(&node).map_or((0, 0), |p| (p.statuses.len(), p.gone.len()))
+            reports.pending.into_inner().remove(&node).map_or((0, 0), |p| (p.statuses.len(), p.gone.len()))
         };
         let newer = Blob::encode(&status(10, 6));
         assert_eq!(queued(mine, vec![newer.clone()], vec![stored.id]), (1, 1));

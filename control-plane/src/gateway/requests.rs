@@ -1,10 +1,11 @@
 //! Counts the requests that this server's proxies report, and collects all servers' counts into a [`RequestHistory`].
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use optimus_common::Timestamp;
 use optimus_common::routing::Traffic;
 use optimus_core::state::State;
+use parking_lot::Mutex;
 
 use crate::telemetry::requests::{RequestCounters, RequestHistory};
 
@@ -22,39 +23,31 @@ impl RequestStore {
         RequestStore { counters: Mutex::new(counters), history: Mutex::new(Arc::new(history)) }
     }
 
-    fn lock_counters(&self) -> MutexGuard<'_, RequestCounters> {
-        self.counters.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn lock_history(&self) -> MutexGuard<'_, Arc<RequestHistory>> {
-        self.history.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Adds a proxy's counts. Those of unknown workloads are ignored.
     pub fn count(&self, traffic: &[Traffic], state: &State) {
-        let mut counters = self.lock_counters();
+        let mut counters = self.counters.lock();
         for row in traffic.iter().filter(|row| state.workloads.contains_key(&row.service)) {
             counters.add(&row.service, &row.counts);
         }
     }
 
     pub fn counters(&self) -> RequestCounters {
-        self.lock_counters().clone()
+        self.counters.lock().clone()
     }
 
     /// Records this server's newest counts at `now` and returns the history. Other servers' counts lag by up to a step.
     pub fn updated_history(&self, now: Timestamp) -> Arc<RequestHistory> {
         // The counters are read under the history's lock, so that they are recorded in order.
-        let mut history = self.lock_history();
+        let mut history = self.history.lock();
         Arc::make_mut(&mut history).record(now, self.counters());
         history.clone()
     }
 
     /// Records the other servers' counts for the step that contains `began`, and drops what has expired by `now`.
     pub fn close_step(&self, began: Timestamp, now: Timestamp, remote: &[RequestCounters], state: &State) {
-        self.lock_counters().workloads.retain(|key, _| state.workloads.contains_key(key));
-        let me = self.lock_counters().server;
-        let mut history = self.lock_history();
+        self.counters.lock().workloads.retain(|key, _| state.workloads.contains_key(key));
+        let me = self.counters.lock().server;
+        let mut history = self.history.lock();
         let history = Arc::make_mut(&mut history);
         remote.iter().for_each(|counters| history.record(began, counters.clone()));
         history.prune(now, |key| state.workloads.contains_key(key), |server| server == me || state.servers.contains_key(&server));

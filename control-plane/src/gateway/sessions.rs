@@ -2,13 +2,14 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use optimus_common::NodeId;
 use optimus_core::state::State;
 use optimus_host::transport::close;
+use parking_lot::Mutex;
 use quinn::{Connection, VarInt};
 use tokio::sync::Notify;
 
@@ -77,14 +78,10 @@ impl<L> Default for Sessions<L> {
 }
 
 impl<L: AgentConnection> Sessions<L> {
-    fn inner(&self) -> MutexGuard<'_, Inner<L>> {
-        self.0.lock().unwrap_or_else(|e| e.into_inner())
-    }
-
     /// Registers an authenticated session, replacing any older one. Two hosts with one identity (a cloned disk) keep
     /// replacing each other's sessions, so replacing a live session logs a warning.
     pub fn register(&self, node: NodeId, connection: L, now: Duration) -> Session<L> {
-        let mut inner = self.inner();
+        let mut inner = self.0.lock();
         inner.next += 1;
         let heard = inner.heard.entry(node).or_default().clone();
         let session = Session { number: inner.next, began: now, connection, wake: Arc::new(Notify::new()), heard };
@@ -108,7 +105,7 @@ impl<L: AgentConnection> Sessions<L> {
 
     /// Removes an ended session. Returns false if it has already been replaced.
     pub fn unregister(&self, node: NodeId, session: &Session<L>) -> bool {
-        let mut inner = self.inner();
+        let mut inner = self.0.lock();
         let is_current = inner.sessions.get(&node).is_some_and(|s| s.number == session.number);
         if is_current {
             inner.sessions.remove(&node);
@@ -117,21 +114,21 @@ impl<L: AgentConnection> Sessions<L> {
     }
 
     pub fn get(&self, node: NodeId) -> Option<Session<L>> {
-        self.inner().sessions.get(&node).cloned()
+        self.0.lock().sessions.get(&node).cloned()
     }
 
     pub fn connected(&self) -> Vec<NodeId> {
-        self.inner().sessions.keys().copied().collect()
+        self.0.lock().sessions.keys().copied().collect()
     }
 
     /// Returns when a node's session started.
     pub fn started_at(&self, node: NodeId) -> Option<Duration> {
-        self.inner().sessions.get(&node).map(|s| s.began)
+        self.0.lock().sessions.get(&node).map(|s| s.began)
     }
 
     /// Returns every node that is connected or was heard recently.
     pub fn contacts(&self, now: Duration) -> BTreeMap<NodeId, NodeContact> {
-        let inner = self.inner();
+        let inner = self.0.lock();
         let hearings = inner.heard.iter().filter_map(|(&node, heard)| {
             let (heard, session) = (heard.at(), inner.sessions.get(&node).map(|s| s.began));
             (session.is_some() || now.saturating_sub(heard) <= RECENT_WINDOW)
@@ -149,7 +146,7 @@ impl<L: AgentConnection> Sessions<L> {
 
     /// Closes all sessions, so that the agents move to other servers. Returns the number of sessions.
     pub fn close_all(&self) -> usize {
-        let inner = self.inner();
+        let inner = self.0.lock();
         for session in inner.sessions.values().filter(|s| !s.connection.is_closed()) {
             session.connection.disconnect(close::GOING_AWAY, "this server has lost contact with the leader");
         }
@@ -157,12 +154,12 @@ impl<L: AgentConnection> Sessions<L> {
     }
 
     pub fn last_heard(&self, node: NodeId) -> Option<Duration> {
-        self.inner().heard.get(&node).map(|h| h.at())
+        self.0.lock().heard.get(&node).map(|h| h.at())
     }
 
     /// Closes the sessions of nodes that were removed from the state, and forgets when they were last heard.
     pub fn prune(&self, state: &State) {
-        let mut inner = self.inner();
+        let mut inner = self.0.lock();
         for (node, session) in inner.sessions.iter().filter(|(node, _)| !state.nodes.contains_key(*node)) {
             tracing::warn!(%node, "closing the session: the node was removed");
             session.connection.disconnect(close::REFUSED, "OPT-1202 the node was removed from the cluster");

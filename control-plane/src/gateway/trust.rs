@@ -2,7 +2,6 @@
 //!
 //! Both are proposed again on heartbeats until the state matches, so a lost proposal costs one second.
 
-use std::sync::Mutex;
 use std::time::Duration;
 
 use optimus_common::clock_skew::{ClockSkew, format_skew};
@@ -10,6 +9,7 @@ use optimus_common::env::Clock;
 use optimus_common::protocol::{ClockPong, ROOTS_MAX, TrustBundle, TrustBundleAck};
 use optimus_core::state::{Cluster, ClusterMember, Command, Node, State};
 use optimus_host::tls;
+use parking_lot::Mutex;
 
 use super::Shared;
 
@@ -32,21 +32,17 @@ struct Inner {
 }
 
 impl TrustTracker {
-    fn inner(&self) -> std::sync::MutexGuard<'_, Inner> {
-        self.0.lock().unwrap_or_else(|e| e.into_inner())
-    }
-
     pub fn on_trust_ack(&self, bundle_ack: TrustBundleAck) {
         // An acknowledgement with more roots than the limit is invalid, because that many are never sent.
-        self.inner().ack = (bundle_ack.roots.len() <= ROOTS_MAX).then_some(bundle_ack);
+        self.0.lock().ack = (bundle_ack.roots.len() <= ROOTS_MAX).then_some(bundle_ack);
     }
 
     pub fn on_ping(&self, n: u64, clock: &dyn Clock) {
-        self.inner().ping = Some((n, clock.monotonic()));
+        self.0.lock().ping = Some((n, clock.monotonic()));
     }
 
     pub fn on_pong(&self, pong: &ClockPong, clock: &dyn Clock) {
-        let mut inner = self.inner();
+        let mut inner = self.0.lock();
         if let Some((_, sent)) = inner.ping.take_if(|(n, _)| *n == pong.n) {
             let rtt = clock.monotonic().saturating_sub(sent);
             inner.clock.sample(u64::try_from(rtt.as_millis()).unwrap_or(u64::MAX), clock.now().0, pong.at.0);
@@ -75,7 +71,7 @@ impl TrustTracker {
     }
 
     fn commands(&self, cluster: &Cluster, row: &Node) -> Vec<Command> {
-        let mut inner = self.inner();
+        let mut inner = self.0.lock();
         let member = ClusterMember::Node(row.id);
         let mut commands = Vec::new();
         if let Some((trusted, signer)) = inner.ack.as_ref().and_then(|t| ca_numbers(cluster, t))

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use optimus_common::codec::{self, DecodeError};
@@ -11,6 +10,7 @@ use optimus_common::stats::StatChange;
 use optimus_common::usage::{USAGE_INTERVAL, USAGE_INTERVAL_WATCHED};
 use optimus_common::{AllocId, Millicores, NodeId, ResourceStats, Span, Timestamp};
 use optimus_host::transport::{FrameError, FrameReader};
+use parking_lot::{Mutex, MutexGuard};
 use quinn::Connection;
 use serde::{Deserialize, Serialize};
 
@@ -83,7 +83,7 @@ const WATCH_DURATION: Duration = Duration::from_secs(15);
 
 impl UsageCache {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, NodeUsage>> {
-        self.nodes.lock().unwrap_or_else(PoisonError::into_inner)
+        self.nodes.lock()
     }
 
     /// Records that a user is watching, which makes agents report more often for a while.

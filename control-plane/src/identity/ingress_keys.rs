@@ -63,7 +63,7 @@ mod tests {
             state.vaults.insert(scope, Arc::new(WrappedDataKey { id, key_sealed, root_key: vec![] }));
         }
         identity.key_cache.clear();
-        *identity.root.write().unwrap() = next;
+        *identity.root.write() = next;
         assert_eq!(identity.open_ingress_key(&state, "shop", &sealed).unwrap().as_slice(), b"private key");
         assert!(identity.open_ingress_key(&state, "blog", &sealed).is_err());
     }

@@ -5,11 +5,12 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::{Arc, RwLock};
+use std::sync::Arc;
 
 use optimus_common::env::Env;
 use optimus_core::state::{ServerRow, State};
 use optimus_host::tls::{Key, PinnedKeys};
+use parking_lot::RwLock;
 
 use super::record::{IdentityRecord, RecordError};
 use super::root_key::RootKey;
@@ -26,13 +27,13 @@ struct Inner {
 
 impl std::fmt::Debug for Members {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "Members({:?})", self.rows().keys())
+        write!(f, "Members({:?})", self.0.rows.read().keys())
     }
 }
 
 impl PinnedKeys for Members {
     fn server_key(&self, id: u64) -> Option<[u8; 32]> {
-        self.rows().get(&id).and_then(|row| row.key_fingerprint.as_slice().try_into().ok())
+        self.0.rows.read().get(&id).and_then(|row| row.key_fingerprint.as_slice().try_into().ok())
     }
 }
 
@@ -42,20 +43,16 @@ impl Members {
         Members(Arc::new(Inner { rows: RwLock::new(rows), record: RwLock::new(record), data_dir }))
     }
 
-    fn rows(&self) -> std::sync::RwLockReadGuard<'_, BTreeMap<u64, ServerRow>> {
-        self.0.rows.read().unwrap_or_else(|e| e.into_inner())
-    }
-
     /// Returns the address of server `id`.
     pub fn address(&self, id: u64) -> Option<String> {
-        self.rows().get(&id).map(|row| row.address.clone())
+        self.0.rows.read().get(&id).map(|row| row.address.clone())
     }
 
     /// Reseals the record's secrets with `root`. Durable on return.
     pub fn reseal(&self, key: &Key, root: &RootKey, env: &Env) -> Result<(), RecordError> {
-        let record = self.0.record.read().unwrap_or_else(|e| e.into_inner()).resealed(key, root, env);
+        let record = self.0.record.read().resealed(key, root, env);
         record.store(&self.0.data_dir)?;
-        *self.0.record.write().unwrap_or_else(|e| e.into_inner()) = record;
+        *self.0.record.write() = record;
         Ok(())
     }
 
@@ -67,14 +64,14 @@ impl Members {
         let Some(cluster) = state.cluster.as_ref().filter(|_| !state.servers.is_empty()) else { return Ok(false) };
         let cluster = cluster.without_recovery_hold();
         let fresh: BTreeMap<u64, ServerRow> = {
-            let rows = self.rows();
+            let rows = self.0.rows.read();
             let later = rows.range(state.next_server..).map(|(id, row)| (*id, row.clone()));
             later.chain(state.servers.iter().map(|(id, row)| (*id, ServerRow::clone(row)))).collect()
         };
         let record = {
-            let stored = self.0.record.read().unwrap_or_else(|e| e.into_inner());
+            let stored = self.0.record.read();
             let older = cluster.ca_progress() < stored.cluster.ca_progress();
-            if *self.rows() == fresh && (stored.cluster == cluster || older) {
+            if *self.0.rows.read() == fresh && (stored.cluster == cluster || older) {
                 return Ok(false);
             }
             // A state that is still being replayed must not roll back to before a CA that others already sign with.
@@ -82,8 +79,8 @@ impl Members {
             stored.updated(cluster, fresh.values().cloned().collect())
         };
         record.store(&self.0.data_dir)?;
-        *self.0.record.write().unwrap_or_else(|e| e.into_inner()) = record;
-        *self.0.rows.write().unwrap_or_else(|e| e.into_inner()) = fresh;
+        *self.0.record.write() = record;
+        *self.0.rows.write() = fresh;
         Ok(true)
     }
 }

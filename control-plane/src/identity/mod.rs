@@ -25,7 +25,7 @@ pub mod workload_identity;
 
 use std::fmt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, RwLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use optimus_common::env::Env;
@@ -36,6 +36,7 @@ use optimus_core::state::{ApplyResult, Cluster, ClusterMember, Command, State};
 use optimus_host::telemetry::ErrorChain;
 use optimus_host::tls::{self, Key, PinnedKeys, TlsError, TrustRoots};
 use optimus_host::transport::{self, SetupError};
+use parking_lot::RwLock;
 use rustls::client::ResolvesClientCert;
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
@@ -202,11 +203,11 @@ impl Identity {
     }
 
     fn root(&self) -> RootKey {
-        self.root.read().unwrap_or_else(|e| e.into_inner()).clone()
+        self.root.read().clone()
     }
 
     fn authority(&self) -> Arc<CaState> {
-        self.authority.read().unwrap_or_else(|e| e.into_inner()).clone()
+        self.authority.read().clone()
     }
 
     /// The signing CA's certificate in DER.
@@ -440,11 +441,11 @@ struct OwnCertificate(RwLock<ServerCertificate>);
 
 impl OwnCertificate {
     fn replace(&self, fresh: ServerCertificate) {
-        *self.0.write().unwrap_or_else(|e| e.into_inner()) = fresh;
+        *self.0.write() = fresh;
     }
 
     fn current(&self) -> ServerCertificate {
-        self.0.read().unwrap_or_else(|e| e.into_inner()).clone()
+        self.0.read().clone()
     }
 }
 impl fmt::Debug for OwnCertificate {

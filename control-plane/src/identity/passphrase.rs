@@ -7,11 +7,12 @@
 //! existing file.
 
 use std::fmt::Write as _;
-use std::sync::{Mutex, OnceLock, PoisonError};
+use std::sync::OnceLock;
 
 use argon2::{Algorithm, Argon2, Params, Version};
 use optimus_common::env::Env;
 use optimus_host::env::HostEnv;
+use parking_lot::Mutex;
 use zeroize::Zeroizing;
 
 use super::root_key::RootKey;
@@ -85,7 +86,7 @@ impl PassphraseLock {
     }
 
     fn derive_key(&self, salt: [u8; SALT_BYTES]) -> Option<RootKey> {
-        let mut cache = self.derived.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut cache = self.derived.lock();
         if let Some((_, key)) = cache.as_ref().filter(|(cached_salt, _)| *cached_salt == salt) {
             return Some(key.clone());
         }
@@ -99,7 +100,7 @@ impl PassphraseLock {
     }
 
     fn seal(&self, key: &RootKey, env: &Env) -> String {
-        let cached_salt = self.derived.lock().unwrap_or_else(PoisonError::into_inner).as_ref().map(|(salt, _)| *salt);
+        let cached_salt = self.derived.lock().as_ref().map(|(salt, _)| *salt);
         let salt = cached_salt.unwrap_or_else(|| {
             let mut salt = [0u8; SALT_BYTES];
             env.entropy.fill(&mut salt);

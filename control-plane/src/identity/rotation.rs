@@ -81,7 +81,7 @@ impl Identity {
         let own = issue_own_certificate(&fresh, &self.key, self.server, &self.names, &self.env)?;
         self.certificate.replace(own);
         tracing::info!(signing = cluster.authorities.signing, trusted = cluster.roots().len(), "the cluster's CAs have changed");
-        *self.authority.write().unwrap_or_else(|e| e.into_inner()) = Arc::new(fresh);
+        *self.authority.write() = Arc::new(fresh);
         Ok(true)
     }
 
@@ -107,7 +107,7 @@ impl Identity {
         }
         self.members.reseal(&self.key, &next, &self.env)?;
         next.replace(&self.data_dir)?;
-        *self.root.write().unwrap_or_else(|e| e.into_inner()) = next.clone();
+        *self.root.write() = next.clone();
         tracing::info!("root key rotated; the previous key is kept as {}", super::root_key::RETIRED);
         Ok(next)
     }

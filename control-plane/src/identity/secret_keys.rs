@@ -7,10 +7,10 @@
 //! Rotating the root key therefore reseals no secrets, and one environment's key cannot decrypt another's secrets.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
 
 use optimus_common::secret::SecretValue;
 use optimus_core::state::{SecretKey, SecretScope, SecretVersion, State, WrappedDataKey};
+use parking_lot::Mutex;
 use zeroize::Zeroizing;
 
 use super::Identity;
@@ -46,7 +46,7 @@ pub(super) struct KeyCache(Mutex<BTreeMap<Vec<u8>, RootKey>>);
 #[cfg(test)]
 impl KeyCache {
     pub(super) fn clear(&self) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).clear();
+        self.0.lock().clear();
     }
 }
 
@@ -62,7 +62,7 @@ pub(super) fn wrap(root: &RootKey, scope: &SecretScope, key: &RootKey, env: &opt
 impl Identity {
     /// Returns an environment's unsealed key.
     pub(super) fn environment_key(&self, state: &State, scope: &SecretScope, vault: &WrappedDataKey) -> Result<RootKey, RootKeyError> {
-        let cache = || self.key_cache.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let cache = || self.key_cache.0.lock();
         if let Some(cached) = cache().get(&vault.id) {
             return Ok(cached.clone());
         }
@@ -164,7 +164,7 @@ mod tests {
         }
         identity.key_cache.clear();
         assert!(identity.open(&state, &url, &sealed).is_err(), "the secret must not open before the cluster records the new root key");
-        *identity.root.write().unwrap() = next;
+        *identity.root.write() = next;
         assert_eq!(identity.open(&state, &url, &sealed).unwrap().reveal(), "postgres://x");
     }
 

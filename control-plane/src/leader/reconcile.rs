@@ -200,11 +200,11 @@ async fn reconcile_pass(store: &Store, prefetcher: &mut Prefetcher, progress: &m
 #[allow(clippy::unwrap_used)]
 mod tests {
     use std::pin::Pin;
-    use std::sync::Mutex;
 
     use optimus_common::Span;
     use optimus_core::state::Proposal;
     use optimus_host::env::HostEnv;
+    use parking_lot::Mutex;
     use tokio::sync::watch;
     use tokio_util::sync::CancellationToken;
 
@@ -231,7 +231,7 @@ mod tests {
 
         fn propose_as_leader(&self, proposal: Proposal) -> Pin<Box<dyn Future<Output = Result<ApplyResult, ProposeError>> + Send + '_>> {
             let Some(late) = &self.late else { return self.inner.propose_as_leader(proposal) };
-            let mut all = late.lock().unwrap();
+            let mut all = late.lock();
             all.push(proposal.clone());
             let first = all.first().filter(|_| all.len() == 2).cloned();
             let is_first = all.len() == 1;
@@ -292,7 +292,7 @@ mod tests {
             // Wait for the delayed proposal and the one after it.
             progress = applied.wait_for(|index| *index >= 3) => drop(progress.unwrap()),
         }
-        let decided = proposed.lock().unwrap().iter().filter(|p| matches!(p.command, Command::Rebalance { .. })).count();
+        let decided = proposed.lock().iter().filter(|p| matches!(p.command, Command::Rebalance { .. })).count();
         assert_eq!(decided, 1);
     }
 }

@@ -3,7 +3,7 @@
 
 use std::path::Path;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use optimus_common::disk::Disk;
@@ -15,6 +15,7 @@ use optimus_host::clock::HostClock;
 use optimus_host::disk::HostDisk;
 use optimus_host::env::HostEnv;
 use optimus_raft::{LogEntry, MemoryNetwork, RaftConfig, RaftNode, Tuning};
+use parking_lot::Mutex;
 
 use super::archive::{Archive, ArchiveError, ArchiveFile, server_dir};
 use super::archiver::{Archiver, ArchiverError};
@@ -84,7 +85,7 @@ struct ManualClock(Mutex<Duration>);
 
 impl ManualClock {
     fn advance(&self, time: Duration) {
-        *self.0.lock().unwrap() += time;
+        *self.0.lock() += time;
     }
 }
 
@@ -93,7 +94,7 @@ impl Clock for ManualClock {
         HostClock.now() + Span::from(self.monotonic())
     }
     fn monotonic(&self) -> Duration {
-        *self.0.lock().unwrap()
+        *self.0.lock()
     }
     fn sleep(&self, _: Duration) -> Pin<Box<dyn Future<Output = ()> + Send>> {
         Box::pin(std::future::pending())

@@ -4,13 +4,14 @@
 use std::collections::VecDeque;
 use std::future::Future;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, RwLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use optimus_common::codec::MsgpackReadError;
 use optimus_common::{Bytes, Span};
 use optimus_core::state::{ApplyResult, Command, Proposal, State};
 use optimus_raft::{Machine, RaftNode};
+use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
 
 use crate::store::{Consensus, ConsensusStatus, ProposeError};
@@ -114,8 +115,8 @@ impl Machine for CoreMachine {
         self.unpublished = false;
         let newest = Arc::new(self.state.clone());
         // A poisoned lock is harmless: its other holders only read.
-        *self.published.state.write().unwrap_or_else(|e| e.into_inner()) = newest.clone();
-        let mut states = self.published.history.lock().unwrap_or_else(|e| e.into_inner());
+        *self.published.state.write() = newest.clone();
+        let mut states = self.published.history.lock();
         for state in self.batch_states.drain(..).chain([newest]) {
             if states.back().is_none_or(|last| last.index < state.index) {
                 push_bounded(&mut states, state);
@@ -181,11 +182,11 @@ impl Consensus for RaftConsensus {
     }
 
     fn state(&self) -> Arc<State> {
-        self.published.state.read().unwrap_or_else(|e| e.into_inner()).clone()
+        self.published.state.read().clone()
     }
 
     fn states_after(&self, after: u64) -> Vec<Arc<State>> {
-        let states = self.published.history.lock().unwrap_or_else(|e| e.into_inner());
+        let states = self.published.history.lock();
         let first = states.partition_point(|state| state.index <= after);
         states.range(first..).cloned().collect()
     }

@@ -2,10 +2,11 @@
 
 use std::future::Future;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use optimus_common::env::Env;
 use optimus_core::state::{ApplyResult, Proposal, State};
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use crate::store::{Consensus, ConsensusStatus, ProposeError, Store};
@@ -24,7 +25,7 @@ pub fn memory_store(env: Env) -> Store {
 impl Consensus for MemoryConsensus {
     fn propose(&self, proposal: Proposal) -> Pin<Box<dyn Future<Output = Result<ApplyResult, ProposeError>> + Send + '_>> {
         let (result, index) = {
-            let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut state = self.state.lock();
             let index = state.index + 1;
             (state.apply(index, proposal), index)
         };
@@ -33,7 +34,7 @@ impl Consensus for MemoryConsensus {
     }
 
     fn state(&self) -> Arc<State> {
-        Arc::new(self.state.lock().unwrap_or_else(PoisonError::into_inner).clone())
+        Arc::new(self.state.lock().clone())
     }
 
     fn applied(&self) -> watch::Receiver<u64> {

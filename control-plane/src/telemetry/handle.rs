@@ -1,7 +1,7 @@
 //! The handle through which the API and the leader's tasks read this server's observations.
 
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use optimus_analysis::Sample;
 use optimus_common::disk::sim::MemDisk;
@@ -9,6 +9,7 @@ use optimus_common::gauge::Gauge;
 use optimus_common::{Span, Timestamp};
 use optimus_core::observation::{Measured, Observation};
 use optimus_host::disk::HostDisk;
+use parking_lot::Mutex;
 
 use super::history::History;
 use super::usage::MAX_SAMPLE_AGE;
@@ -62,7 +63,7 @@ impl Telemetry {
 
     /// Returns the last recorded observation, unless its time differs from `now` by more than [`MAX_SAMPLE_AGE`].
     pub fn latest(&self, now: Timestamp) -> Option<Arc<Observation>> {
-        let latest = self.0.latest.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let latest = self.0.latest.lock().clone();
         latest.filter(|observation| Span(now.0.abs_diff(observation.at.0)).as_duration() <= MAX_SAMPLE_AGE)
     }
 
@@ -70,7 +71,7 @@ impl Telemetry {
     pub fn record(&self, observation: Observation) {
         let observation = Arc::new(observation);
         // The previous observation is large, so it is dropped outside the lock.
-        let _previous = self.0.latest.lock().unwrap_or_else(PoisonError::into_inner).replace(observation.clone());
+        let _previous = self.0.latest.lock().replace(observation.clone());
         self.0.history.record(&observation);
     }
 

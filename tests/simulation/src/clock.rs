@@ -1,11 +1,12 @@
 //! The clocks of a simulated machine: virtual time with its own skew, drift and jumps.
 
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use optimus_common::Timestamp;
 use optimus_common::env::{Clock, Entropy};
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::entropy::Rng;
@@ -34,22 +35,18 @@ impl SimClock {
         Self { start, skew: Arc::new(Mutex::new(Skew { offset_ms, drift_ppm })) }
     }
 
-    fn skew(&self) -> MutexGuard<'_, Skew> {
-        self.skew.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Steps the wall clock by `by_ms`.
     pub fn jump(&self, by_ms: i64) {
-        self.skew().offset_ms += by_ms;
+        self.skew.lock().offset_ms += by_ms;
     }
 
     /// Resets the wall clock to `off_ms` from true time.
     pub fn set_offset(&self, off_ms: i64) {
-        self.skew().offset_ms = off_ms;
+        self.skew.lock().offset_ms = off_ms;
     }
 
     fn apply_drift(&self, d: Duration, inverse: bool) -> Duration {
-        let ppm = self.skew().drift_ppm * if inverse { -1 } else { 1 };
+        let ppm = self.skew.lock().drift_ppm * if inverse { -1 } else { 1 };
         // Saturate, because an endless wait passes the maximum duration.
         Duration::try_from_secs_f64(d.as_secs_f64() * (1.0 + ppm as f64 / 1e6)).unwrap_or(Duration::MAX)
     }
@@ -58,7 +55,7 @@ impl SimClock {
 impl Clock for SimClock {
     fn now(&self) -> Timestamp {
         let elapsed = self.monotonic().as_millis() as i64;
-        Timestamp((EPOCH_MS + elapsed + self.skew().offset_ms).max(0) as u64)
+        Timestamp((EPOCH_MS + elapsed + self.skew.lock().offset_ms).max(0) as u64)
     }
 
     fn monotonic(&self) -> Duration {
@@ -82,7 +79,7 @@ impl SimEntropy {
 
 impl Entropy for SimEntropy {
     fn fill(&self, bytes: &mut [u8]) {
-        let mut rng = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut rng = self.0.lock();
         bytes.iter_mut().for_each(|b| *b = rng.u64() as u8);
     }
 }

@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::process::ExitCode;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
@@ -11,6 +10,7 @@ use clap::{Parser, Subcommand};
 use optimus_simulation::injected_bugs::{BUGS, recorded, regressions};
 use optimus_simulation::run::{self, Outcome};
 use optimus_simulation::runner::{Runner, Summary};
+use parking_lot::Mutex;
 
 /// Maximum number of seeds to try when searching for an injected bug.
 const BUG_SEARCH_SEEDS: u64 = 500;
@@ -162,7 +162,7 @@ fn replay_injected_bugs(binary: PathBuf, name: Option<String>, jobs: usize) -> a
     let is_clean = |seed: u64| baseline.failed.iter().all(|outcome| outcome.seed != seed);
 
     let remaining = Mutex::new(bugs.into_iter());
-    let next = || remaining.lock().unwrap_or_else(PoisonError::into_inner).next();
+    let next = || remaining.lock().next();
     let replay = || -> anyhow::Result<bool> {
         let mut passed = true;
         while let Some((bug, seed)) = next() {

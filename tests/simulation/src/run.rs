@@ -1,13 +1,14 @@
 //! A single run: bootstraps a cluster, injects faults, heals them and checks that everything converges.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use optimus_common::join_token::Role;
 use optimus_common::{ClusterId, NodeId, Timestamp, TokenId, WorkloadKey};
 use optimus_core::state::{Alloc, ApplyResult, Command, Plan, State, Workload};
 use optimus_core::state_compare::StateComparator;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
@@ -67,7 +68,7 @@ fn watch_panics() {
         let location = info.location().map(|l| format!("{}:{}", l.file(), l.line())).unwrap_or_default();
         if !location.contains("/redb-") {
             let text = info.to_string().replace('\n', " ");
-            PANICS.lock().unwrap_or_else(PoisonError::into_inner).push(format!("panic: {text}"));
+            PANICS.lock().push(format!("panic: {text}"));
         }
     }));
 }
@@ -94,7 +95,7 @@ async fn simulate(seed: u64, print: bool) -> Outcome {
         world.checks(|c| c.add(violation));
     }
     world.set_done();
-    for panic in PANICS.lock().unwrap_or_else(PoisonError::into_inner).drain(..) {
+    for panic in PANICS.lock().drain(..) {
         world.checks(|c| c.add(panic));
     }
     let named =

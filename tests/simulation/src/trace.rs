@@ -1,7 +1,8 @@
 //! The trace of a run: a hash of all events, and the most recent ones as text.
 
 use std::collections::VecDeque;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use parking_lot::Mutex;
 
 /// Number of lines kept to show with a violation.
 const TAIL: usize = 60;
@@ -26,16 +27,12 @@ impl Trace {
         Self { inner: Mutex::new(Inner { hash: 0xcbf2_9ce4_8422_2325, events: 0, tail: VecDeque::new() }), print }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Adds a line.
     pub fn line(&self, line: String) {
         if self.print {
             println!("{line}");
         }
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         for byte in line.bytes() {
             inner.hash = (inner.hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3);
         }
@@ -48,12 +45,12 @@ impl Trace {
 
     /// Returns the hash and the number of all lines so far.
     pub fn summary(&self) -> (u64, u64) {
-        let inner = self.lock();
+        let inner = self.inner.lock();
         (inner.hash, inner.events)
     }
 
     /// The last lines.
     pub fn tail(&self) -> Vec<String> {
-        self.lock().tail.iter().cloned().collect()
+        self.inner.lock().tail.iter().cloned().collect()
     }
 }

@@ -14,9 +14,10 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::net::UdpSocket;
 use tokio::sync::mpsc;
 use tokio::task::{AbortHandle, JoinHandle};
@@ -155,16 +156,12 @@ impl ChaosProxy {
 
     /// The address that new clients are forwarded to.
     pub fn upstream(&self) -> SocketAddr {
-        self.control().upstream
-    }
-
-    fn control(&self) -> MutexGuard<'_, Control> {
-        lock(&self.control)
+        self.control.lock().upstream
     }
 
     /// Sets the faults for one direction. Datagrams that are already queued are not affected.
     pub fn set(&self, direction: Direction, faults: Faults) {
-        self.control().faults.insert(direction, faults);
+        self.control.lock().faults.insert(direction, faults);
     }
 
     /// Sets the faults for both directions.
@@ -180,12 +177,12 @@ impl ChaosProxy {
 
     /// Forwards new clients to another address, as if the server had moved.
     pub fn redirect(&self, upstream: SocketAddr) {
-        self.control().upstream = upstream;
+        self.control.lock().upstream = upstream;
     }
 
     /// Returns the counters for one direction.
     pub fn counts(&self, direction: Direction) -> Counts {
-        self.control().counts.get(&direction).copied().unwrap_or_default()
+        self.control.lock().counts.get(&direction).copied().unwrap_or_default()
     }
 }
 
@@ -193,10 +190,6 @@ impl Drop for ChaosProxy {
     fn drop(&mut self) {
         self.task.abort();
     }
-}
-
-fn lock(control: &Mutex<Control>) -> MutexGuard<'_, Control> {
-    control.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// A queued datagram, ordered by delivery time.
@@ -259,7 +252,7 @@ impl Proxy {
             Direction::ToServer => &mut self.to_server,
             Direction::FromServer => &mut self.from_server,
         };
-        let mut control = lock(&self.control);
+        let mut control = self.control.lock();
         let faults = control.faults.get(&direction).copied().unwrap_or_default();
         let counts = control.counts.entry(direction).or_default();
         let plan = DeliveryPlan::draw(rng, &faults);
@@ -295,7 +288,7 @@ impl Proxy {
                 Direction::FromServer => self.socket.send_to(&datagram.bytes, datagram.client).await,
             };
             // A failed send (full buffer, server down) counts as loss, as on any network.
-            let mut control = lock(&self.control);
+            let mut control = self.control.lock();
             let counts = control.counts.entry(datagram.direction).or_default();
             match sent {
                 Ok(_) => counts.delivered += 1,
@@ -315,7 +308,7 @@ impl Proxy {
         {
             self.flows.remove(&oldest);
         }
-        let target = lock(&self.control).upstream;
+        let target = self.control.lock().upstream;
         let any = SocketAddr::new(if target.is_ipv4() { IpAddr::V4(Ipv4Addr::UNSPECIFIED) } else { [0u16; 8].into() }, 0);
         let upstream = Arc::new(UdpSocket::bind(any).await?);
         upstream.connect(target).await?;

@@ -5,8 +5,8 @@
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap, HashMap};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
@@ -20,6 +20,7 @@ use optimus_common::protocol::{
 };
 use optimus_common::reason::{Exit, Reason};
 use optimus_common::{AllocId, Span, Timestamp, WorkloadKey};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, mpsc};
 
 use super::proxy::SimProxy;
@@ -52,7 +53,7 @@ pub struct Shared {
 
 impl Shared {
     fn cached_release(&self, alloc: &DesiredAlloc) -> Arc<CachedRelease> {
-        let mut cache = self.releases.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut cache = self.releases.lock();
         let id = (alloc.key.clone(), alloc.release);
         if let Some(found) = cache.get(&id) {
             return Arc::clone(found);
@@ -154,7 +155,7 @@ impl Host {
     }
 
     fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.lock()
     }
 
     /// Returns the proxy. It receives tables only if the facts include one.

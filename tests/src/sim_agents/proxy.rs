@@ -1,13 +1,13 @@
 //! A simulated proxy. It acknowledges every routing table at once, and keeps only a summary of it.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
 use futures_util::future::BoxFuture;
 use optimus_agent::link::handler::RoutingHandler;
 use optimus_common::routing::{Entry, EntryKey, ProxyReport, TableUpdate, Traffic};
 use optimus_common::{NodeId, WorkloadKey};
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 /// The parts of a routing table that tests and benchmarks observe.
@@ -45,12 +45,8 @@ pub struct SimProxy {
 }
 
 impl SimProxy {
-    fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub fn with_table<T>(&self, read: impl FnOnce(&TableSummary) -> T) -> T {
-        read(&self.lock().table)
+        read(&self.inner.lock().table)
     }
 
     /// Returns the time at which a route for `host` arrived.
@@ -60,7 +56,7 @@ impl SimProxy {
 
     /// Reports requests as if the ingress had served them.
     pub fn serve(&self, traffic: Traffic) {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         inner.traffic.push(traffic);
         inner.has_report = true;
         self.wake.notify_one();
@@ -68,7 +64,7 @@ impl SimProxy {
 
     /// Stops or resumes reporting. A stalled proxy still receives tables.
     pub fn stall(&self, is_stalled: bool) {
-        self.lock().is_stalled = is_stalled;
+        self.inner.lock().is_stalled = is_stalled;
         self.wake.notify_one();
     }
 }
@@ -107,7 +103,7 @@ impl TableSummary {
 
 impl RoutingHandler for SimProxy {
     fn update_table(&self, update: TableUpdate) {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         inner.table.apply(update);
         inner.has_report = true;
         self.wake.notify_one();
@@ -117,7 +113,7 @@ impl RoutingHandler for SimProxy {
         Box::pin(async move {
             loop {
                 {
-                    let mut inner = self.lock();
+                    let mut inner = self.inner.lock();
                     if !inner.is_stalled && std::mem::take(&mut inner.has_report) {
                         return ProxyReport {
                             generation: inner.table.generation,

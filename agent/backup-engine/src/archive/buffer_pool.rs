@@ -3,7 +3,9 @@
 //! Thousands of chunk buffers are created and dropped. If they went back to the allocator, some would fragment the heap
 //! between long-lived allocations, and the rest would be requested from the kernel again each time.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
 
 /// Smaller buffers are not pooled, because the allocator serves them cheaply.
 const POOLED_MIN: usize = 256 << 10;
@@ -23,7 +25,7 @@ impl BufferPool {
 
     /// Returns a buffer with a capacity of at least `wanted` bytes. It may hold old contents.
     pub fn take(&self, wanted: usize) -> Vec<u8> {
-        let pooled = if wanted < POOLED_MIN { None } else { self.buffers.lock().unwrap_or_else(PoisonError::into_inner).pop() };
+        let pooled = if wanted < POOLED_MIN { None } else { self.buffers.lock().pop() };
         let mut buffer = pooled.unwrap_or_default();
         if buffer.capacity() < wanted {
             buffer.clear(); // avoid copying the old contents
@@ -34,7 +36,7 @@ impl BufferPool {
 
     pub fn release(&self, buffer: Vec<u8>) {
         if (POOLED_MIN..=self.max_capacity).contains(&buffer.capacity()) {
-            self.buffers.lock().unwrap_or_else(PoisonError::into_inner).push(buffer);
+            self.buffers.lock().push(buffer);
         }
     }
 }

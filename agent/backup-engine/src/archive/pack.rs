@@ -8,14 +8,15 @@
 
 use std::io::{self, BufWriter};
 use std::num::NonZeroU32;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::{JoinHandle, available_parallelism, spawn};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use optimus_common::backup::{BackupFailure, FailureKind};
+use parking_lot::Mutex;
 use ring::digest::{Context, SHA256};
 use rustic_core::Id;
 use rustic_core::repofile::{BlobType, ConfigFile};
@@ -211,10 +212,6 @@ struct WriteState {
     since: Instant,
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 fn thread_failure() -> BackupFailure {
     BackupFailure::new(FailureKind::Storage, "a backup thread failed")
 }
@@ -239,11 +236,11 @@ pub fn save(storage: &dyn Storage, cipher: &Cipher, kind: Kind, value: &impl Ser
 
 impl Shared {
     fn fail(&self, failure: BackupFailure) {
-        lock(&self.failed).get_or_insert(failure);
+        self.failed.lock().get_or_insert(failure);
     }
 
     fn is_aborted(&self) -> bool {
-        self.cancelled.load(Ordering::Relaxed) || lock(&self.failed).is_some()
+        self.cancelled.load(Ordering::Relaxed) || self.failed.lock().is_some()
     }
 
     /// Fails if the packer was cancelled or has failed.
@@ -251,7 +248,7 @@ impl Shared {
         if self.cancelled.load(Ordering::Relaxed) {
             return Err(BackupFailure::new(FailureKind::Cancelled, "cancelled"));
         }
-        lock(&self.failed).clone().map_or(Ok(()), Err)
+        self.failed.lock().clone().map_or(Ok(()), Err)
     }
 
     fn write_index(&self, packs: Vec<IndexedPack>) -> Result<(), BackupFailure> {
@@ -263,7 +260,7 @@ impl Shared {
 
     fn write(&self, FinishedPack { id, content, entries }: FinishedPack) -> Result<(), BackupFailure> {
         self.storage.write(Kind::Pack, &id, vec![content]).map_err(storage_failed)?;
-        let mut written = lock(&self.written);
+        let mut written = self.written.lock();
         for IndexedBlob { id: blob, kind, offset, length, uncompressed_length: plain_length } in &entries {
             let AddedBlobs { trees, bytes, stored_bytes } = &mut written.added;
             if *kind == BlobType::Tree {
@@ -286,7 +283,7 @@ impl Shared {
 
 /// Receives from a channel shared by several threads. Returns `None` once it is closed and empty.
 fn recv_shared<T>(mutex: &Mutex<Receiver<T>>) -> Option<T> {
-    lock(mutex).recv().ok()
+    mutex.lock().recv().ok()
 }
 
 type Batch = Vec<(Checksum, Vec<u8>)>;
@@ -452,7 +449,7 @@ impl Packer {
         self.join();
         self.shared.check()?;
         let (packs, added) = {
-            let mut written = lock(&self.shared.written);
+            let mut written = self.shared.written.lock();
             (std::mem::take(&mut written.packs), std::mem::take(&mut written.added))
         };
         self.shared.write_index(packs)?;
@@ -492,7 +489,7 @@ mod tests {
         let (unblock, unblocked) = mpsc::channel::<()>();
         let unblocked = Mutex::new(unblocked);
         let storage = hooked_storage(dir.path(), move |_| {
-            let _ = lock(&unblocked).recv(); // blocks until the sender is dropped
+            let _ = unblocked.lock().recv(); // blocks until the sender is dropped
         });
         storage.create().unwrap();
         let sizes = PackSizes { data: 1, trees: 1 };
@@ -538,6 +535,6 @@ mod tests {
             let entries = (0..10_000).map(entry).collect();
             shared.write(FinishedPack { id: id_of(&[n]), content: vec![n].into(), entries }).unwrap();
         }
-        assert_eq!((storage.list(Kind::Index).unwrap().len(), lock(&shared.written).packs.len()), (2, 2));
+        assert_eq!((storage.list(Kind::Index).unwrap().len(), shared.written.lock().packs.len()), (2, 2));
     }
 }

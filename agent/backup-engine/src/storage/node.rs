@@ -11,11 +11,11 @@ use std::os::fd::AsRawFd as _;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
 use optimus_common::codec;
+use parking_lot::Mutex;
 use rustic_core::Id;
 
 use super::throttle::{Throttle, split_into_chunks};
@@ -95,9 +95,9 @@ impl NodeStorage {
     }
 
     fn request(&self, storage_request: &StorageRequest, content: &[Bytes]) -> io::Result<Bytes> {
-        let mut connection = match self.connections.iter().find_map(|connection| connection.try_lock().ok()) {
+        let mut connection = match self.connections.iter().find_map(|connection| connection.try_lock()) {
             Some(connection) => connection,
-            None => self.connections[0].lock().unwrap_or_else(PoisonError::into_inner),
+            None => self.connections[0].lock(),
         };
         let mut delays = retry_delays();
         loop {

@@ -199,11 +199,11 @@ pub fn ship(request: &WalShippingParams, stop: &AtomicBool, clock: &dyn Clock, r
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
-    use std::sync::Mutex;
     use std::time::Instant;
 
     use optimus_common::time::Timestamp;
     use optimus_common::wal::{ENCRYPTED_SUFFIX, RECIPIENT};
+    use parking_lot::Mutex;
 
     use super::*;
     use crate::clock::testing::FakeClock;
@@ -328,7 +328,7 @@ mod tests {
         let mut shipper = Shipper::new(&request);
         shipper.storage = Some(slow_to_list(remote.path(), move || {
             if !is_first.swap(false, Ordering::Relaxed) {
-                let _ = unblocked.lock().unwrap().recv(); // blocks until the sender is dropped
+                let _ = unblocked.lock().recv(); // blocks until the sender is dropped
             }
         }));
         let write = |n: u64| put(local.path(), &WalFile { at: Timestamp(n), path: format!("7/{n}.zst.age"), size: 1 }, b"x").unwrap();

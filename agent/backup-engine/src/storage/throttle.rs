@@ -1,9 +1,10 @@
 //! Bandwidth limit for uploads over a shared network.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 
 /// Number of bytes sent at a time. The network is free for other traffic between chunks.
 const CHUNK_SIZE: usize = 64 << 10;
@@ -28,7 +29,7 @@ impl Throttle {
     /// Reserves `bytes` and returns how long to wait before sending them.
     pub fn reserve(&self, bytes: usize) -> Duration {
         let Some(rate) = &self.0 else { return Duration::ZERO };
-        let (mut next_send, now) = (rate.next_send.lock().unwrap_or_else(PoisonError::into_inner), Instant::now());
+        let (mut next_send, now) = (rate.next_send.lock(), Instant::now());
         let send_at = (*next_send).max(now);
         *next_send = send_at + Duration::from_secs_f64(bytes as f64 / rate.bytes_per_second as f64);
         send_at - now

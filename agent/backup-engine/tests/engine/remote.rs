@@ -6,8 +6,8 @@ use std::io::{self, Read, Write};
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use optimus_backup_engine::engine::Engine as _;
@@ -19,6 +19,7 @@ use optimus_common::backup::{
     WorkerTask,
 };
 use optimus_common::time::{Span, Timestamp};
+use parking_lot::Mutex;
 
 use crate::bucket::Server;
 use crate::support::*;
@@ -217,7 +218,7 @@ fn start_relay(socket: &Path, directory: &Path, breaks_after: usize) -> Arc<Rela
     impl Read for Breaks {
         fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
             let limit = into.len().min(self.1);
-            if limit == 0 || self.2.rejection.lock().unwrap().is_some() {
+            if limit == 0 || self.2.rejection.lock().is_some() {
                 return Err(io::ErrorKind::ConnectionReset.into());
             }
             let read = self.0.read(&mut into[..limit])?;
@@ -234,7 +235,7 @@ fn start_relay(socket: &Path, directory: &Path, breaks_after: usize) -> Arc<Rela
             // Each connection lasts longer than the previous one, so that the largest file eventually gets through.
             let byte_budget = breaks_after.saturating_mul(relay.opened.fetch_add(1, Ordering::Relaxed) + 1);
             std::thread::spawn(move || {
-                let shut = relay.rejection.lock().unwrap().clone();
+                let shut = relay.rejection.lock().clone();
                 stream.write_all(shut.as_deref().unwrap_or(&[1]))?;
                 if shut.is_some() {
                     return Ok(());
@@ -294,7 +295,7 @@ fn assert_fails_then_recovers(
             while packs() == before && !backup.is_finished() {
                 std::thread::sleep(Duration::from_millis(5));
             }
-            *relay.rejection.lock().unwrap() = Some([&[byte], reason.as_bytes()].concat());
+            *relay.rejection.lock() = Some([&[byte], reason.as_bytes()].concat());
         }
         backup.join().unwrap()
     });
@@ -302,7 +303,7 @@ fn assert_fails_then_recovers(
     assert!(refused.message.contains("node backup-1") && refused.message.contains(reason), "{refused}");
     assert!(packs() > before, "the backup must fail after writing some packs");
 
-    *relay.rejection.lock().unwrap() = None;
+    *relay.rejection.lock() = None;
     repair();
     let snapshot_ids = || open(&repo_config).snapshots().unwrap().into_iter().map(|snapshot| snapshot.id).collect::<Vec<_>>();
     assert_eq!(snapshot_ids(), [first.snapshot.as_str()]);

@@ -19,7 +19,6 @@ use crate::shared::Shared;
 use crate::table::backend::{Backend, Endpoint};
 use crate::table::body::{RequestBody, Upload};
 use crate::table::breaker::Outcome;
-use crate::table::lock;
 use crate::upstream::{self, Attempts};
 
 /// Maximum number of times that a request is repeated after it may have reached a replica.
@@ -103,7 +102,7 @@ pub async fn forward(shared: &Shared, mut attempts: Attempts, mut request: Reque
             }
             AttemptError::Broken | AttemptError::NodeLost => {
                 endpoint.report(if matches!(error, AttemptError::NodeLost) { Outcome::Unreachable } else { Outcome::Failure });
-                let Some(copy) = copy.filter(|_| lock(&backend.activity.records).retries.try_retry()) else {
+                let Some(copy) = copy.filter(|_| backend.activity.records.lock().retries.try_retry()) else {
                     return fail(StatusCode::BAD_GATEWAY, "the connection to the service failed");
                 };
                 repeats += 1;
@@ -122,7 +121,7 @@ pub async fn forward(shared: &Shared, mut attempts: Attempts, mut request: Reque
 }
 
 fn take_connection(endpoint: &Endpoint, version: Version, is_repeatable: bool) -> Option<Sender> {
-    let mut pool = lock(&endpoint.health.pool);
+    let mut pool = endpoint.health.pool.lock();
     match version {
         Version::HTTP_2 => pool.http2.clone().filter(|sender| !sender.is_closed()).map(Sender::Http2),
         _ => pool.take(is_repeatable, Instant::now()).map(Sender::Http1),
@@ -134,7 +133,7 @@ async fn connect(shared: &Shared, backend: &Backend, endpoint: &Endpoint, versio
     if version == Version::HTTP_2 {
         let (sender, connection) = http2::handshake(TokioExecutor::new(), io).await.map_err(io::Error::other)?;
         tokio::spawn(connection);
-        lock(&endpoint.health.pool).share(&sender);
+        endpoint.health.pool.lock().share(&sender);
         return Ok(Sender::Http2(sender));
     }
     let (sender, connection) = http1::Builder::new().max_buf_size(BUFFER_MAX).handshake(io).await.map_err(io::Error::other)?;

@@ -19,9 +19,9 @@ use super::forward::forward;
 use super::headers::{self, Origin};
 use super::response::{ResponseBody, error, text};
 use crate::shared::Shared;
+use crate::table::Table;
 use crate::table::backend::{Backend, Endpoint};
 use crate::table::body::RequestBody;
-use crate::table::{Table, lock};
 use crate::upstream::{Attempts, relay};
 
 const CHALLENGE_PATH: &str = "/.well-known/acme-challenge/";
@@ -163,7 +163,7 @@ fn check_policy(routed: &Routed, request: &Request<Incoming>, now: Instant) -> O
     if !backend.allows_client(client) {
         return Some(error(StatusCode::FORBIDDEN, "your address is not allowed"));
     }
-    if let Some(Err(wait)) = backend.policy.rate_limit.map(|limit| lock(&backend.activity.rate_limiter).check(limit, client, now)) {
+    if let Some(Err(wait)) = backend.policy.rate_limit.map(|limit| backend.activity.rate_limiter.lock().check(limit, client, now)) {
         let mut response = error(StatusCode::TOO_MANY_REQUESTS, "the rate limit is exceeded");
         response.headers_mut().insert(header::RETRY_AFTER, (wait.as_secs() + 1).into());
         return Some(response);
@@ -232,7 +232,7 @@ fn record(
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         (Timestamp(now.as_millis() as u64), format!("{client} {method} {host}{path} {} {}ms {name}", status.as_u16(), latency.as_millis()))
     });
-    let mut records = lock(&backend.activity.records);
+    let mut records = backend.activity.records.lock();
     records.retries.on_request();
     records.counts.entry(replica.map(|replica| replica.alloc)).or_default().record(status.as_u16(), latency);
     records.unlogged += u64::from(backend.policy.access_log && line.is_none());

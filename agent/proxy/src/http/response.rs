@@ -12,7 +12,6 @@ use hyper::client::conn::http1;
 
 use crate::table::backend::Lease;
 use crate::table::body::RequestBody;
-use crate::table::lock;
 
 pub enum ResponseBody {
     Text(Option<Bytes>),
@@ -74,7 +73,7 @@ impl Body for ResponseBody {
 impl Drop for ReplicaBody {
     fn drop(&mut self) {
         if let Some(connection) = self.connection.take().filter(|_| self.has_ended || self.body.is_end_stream()) {
-            lock(&self.lease.0.health.pool).put(connection, Instant::now());
+            self.lease.0.health.pool.lock().put(connection, Instant::now());
         }
     }
 }

@@ -20,7 +20,7 @@ use crate::control::{
 };
 use crate::listeners::{Listeners, Wanted};
 use crate::shared::Shared;
-use crate::table::{Table, lock};
+use crate::table::Table;
 use crate::upstream;
 use crate::workloads::LocalRun;
 
@@ -99,8 +99,8 @@ impl Controller {
         }
         let (table, now) = (self.shared.table.load_full(), Instant::now());
         for backend in table.services.values().chain(&table.api) {
-            lock(&backend.activity.rate_limiter).prune(now);
-            backend.endpoints.iter().for_each(|endpoint| lock(&endpoint.health.pool).prune(now));
+            backend.activity.rate_limiter.lock().prune(now);
+            backend.endpoints.iter().for_each(|endpoint| endpoint.health.pool.lock().prune(now));
         }
         self.open_listeners(BTreeMap::new()).await;
     }
@@ -209,7 +209,7 @@ impl Controller {
         self.shared.logged.store(0, Ordering::Relaxed);
         for (key, backend) in &self.shared.table.load().services {
             collected.in_use.extend(backend.take_in_use().then(|| key.clone()));
-            let mut records = lock(&backend.activity.records);
+            let mut records = backend.activity.records.lock();
             let traffic = take(&mut records.counts).into_iter().map(|(alloc, counts)| Traffic { service: key.clone(), alloc, counts });
             collected.traffic.extend(traffic);
             let mut lines = take(&mut records.access_log);

@@ -20,7 +20,6 @@ use self::controller::Controller;
 use crate::control::channel::{self, MESSAGE_MAX, SOCKET_FILE};
 use crate::control::{Request, Response};
 use crate::shared::Shared;
-use crate::table::lock;
 
 /// Interval at which exited runs, idle connections and unopened ports are checked.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(2);
@@ -135,7 +134,7 @@ impl Process {
             // The replica may still be in the table, in which case its idle connections are pooled.
             if let Some(backend) = self.shared.table.load().services.get(&local.run.workload) {
                 let endpoint = backend.endpoints.iter().find(|endpoint| endpoint.replica().is_some_and(|replica| replica.alloc == alloc));
-                endpoint.inspect(|endpoint| lock(&endpoint.health.pool).clear());
+                endpoint.inspect(|endpoint| endpoint.health.pool.lock().clear());
             }
             tokio::time::sleep(DRAIN_POLL_INTERVAL).await;
         }

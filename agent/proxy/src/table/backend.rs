@@ -1,18 +1,18 @@
 //! A service with the live state of its replicas: load, circuit breakers, idle connections and request counts.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
 use optimus_common::routing::{ApiRoute, Replica, RequestCounts, Service};
 use optimus_common::spec::network::IngressPolicy;
 use optimus_common::{AllocId, Span, Timestamp};
+use parking_lot::Mutex;
 
 use super::balance::{self, Candidate, Selector};
 use super::breaker::{Breaker, Outcome};
 use super::limits::{RateLimiter, RetryBudget};
-use super::lock;
 use super::pool::Pool;
 
 /// The API has long polls and slow operations, and bounds them itself.
@@ -86,7 +86,7 @@ impl Backend {
         };
         let mut endpoints: Vec<Endpoint> = service.replicas.iter().filter(|replica| replica.weight > 0).map(endpoint).collect();
         endpoints.sort_by_key(|endpoint| std::cmp::Reverse(endpoint.release()));
-        known.values().for_each(|removed| lock(&removed.health.pool).retire());
+        known.values().for_each(|removed| removed.health.pool.lock().retire());
         let activity = previous.map(|old| Arc::clone(&old.activity)).unwrap_or_default();
         Backend { policy: service.policy.clone(), service: Some(service), endpoints, activity }
     }
@@ -103,9 +103,9 @@ impl Backend {
         let balanced = || Selector::Balanced { turn: self.activity.turn.fetch_add(1, Ordering::Relaxed), random: rand::random() };
         let selector = sticky_key.map_or_else(balanced, Selector::Sticky);
         let is_new = |endpoint: &Endpoint| !tried.iter().any(|other| Arc::ptr_eq(&other.health, &endpoint.health));
-        let healthy = balance::choose(&self.endpoints, selector, |endpoint| is_new(endpoint) && lock(&endpoint.health.breaker).admits(now));
+        let healthy = balance::choose(&self.endpoints, selector, |endpoint| is_new(endpoint) && endpoint.health.breaker.lock().admits(now));
         let endpoint = healthy.or_else(|| balance::choose(&self.endpoints, selector, is_new))?;
-        lock(&endpoint.health.breaker).on_request(now);
+        endpoint.health.breaker.lock().on_request(now);
         endpoint.health.in_flight.fetch_add(1, Ordering::Relaxed);
         Some(Lease(endpoint.clone()))
     }
@@ -148,9 +148,9 @@ impl Endpoint {
     }
 
     pub fn report(&self, outcome: Outcome) {
-        lock(&self.health.breaker).on_outcome(outcome, Instant::now());
+        self.health.breaker.lock().on_outcome(outcome, Instant::now());
         if outcome == Outcome::Unreachable {
-            lock(&self.health.pool).clear();
+            self.health.pool.lock().clear();
         }
     }
 }

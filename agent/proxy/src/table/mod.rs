@@ -11,7 +11,7 @@ pub mod peer;
 mod pool;
 
 use std::collections::{BTreeMap, HashMap};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use optimus_common::routing::{Challenge, Entry, RoutingTable, Settings};
 use optimus_common::spec::network::Route;
@@ -49,7 +49,7 @@ impl Table {
             }
         }
         for (_, removed) in previous.services.iter().filter(|(key, _)| !table.services.contains_key(key)) {
-            removed.endpoints.iter().for_each(|endpoint| lock(&endpoint.health.pool).retire());
+            removed.endpoints.iter().for_each(|endpoint| endpoint.health.pool.lock().retire());
         }
         table
     }
@@ -107,9 +107,4 @@ impl Table {
     pub fn is_trusted_proxy(&self, address: std::net::IpAddr) -> bool {
         self.settings.trusted_proxies.iter().any(|network| network.contains(address))
     }
-}
-
-/// Locks a mutex. Its contents stay valid if a holder panics, so poisoning is ignored.
-pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -5,12 +5,13 @@ mod caller;
 use std::collections::HashMap;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, PoisonError, RwLock};
 
 pub use caller::SocketOwner;
 use optimus_common::{AllocId, Name};
 use optimus_host::net::namespace::NetworkNamespace;
+use parking_lot::RwLock;
 use tokio::net::{TcpSocket, TcpStream};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -64,19 +65,19 @@ pub struct Runs(RwLock<HashMap<AllocId, Arc<LocalRun>>>);
 
 impl Runs {
     pub fn get(&self, alloc: AllocId) -> Option<Arc<LocalRun>> {
-        self.0.read().unwrap_or_else(PoisonError::into_inner).get(&alloc).cloned()
+        self.0.read().get(&alloc).cloned()
     }
 
     pub fn matching(&self, filter: impl Fn(&LocalRun) -> bool) -> Vec<Arc<LocalRun>> {
-        self.0.read().unwrap_or_else(PoisonError::into_inner).values().filter(|local| filter(local)).cloned().collect()
+        self.0.read().values().filter(|local| filter(local)).cloned().collect()
     }
 
     pub fn insert(&self, local: Arc<LocalRun>) {
-        self.0.write().unwrap_or_else(PoisonError::into_inner).insert(local.run.alloc, local);
+        self.0.write().insert(local.run.alloc, local);
     }
 
     pub fn remove(&self, alloc: AllocId) {
-        if let Some(local) = self.0.write().unwrap_or_else(PoisonError::into_inner).remove(&alloc) {
+        if let Some(local) = self.0.write().remove(&alloc) {
             local.detached.cancel();
         }
     }

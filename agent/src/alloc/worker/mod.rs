@@ -19,7 +19,7 @@ mod scrape;
 
 use std::collections::VecDeque;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::StreamExt;
@@ -28,6 +28,7 @@ use futures_util::stream::FuturesUnordered;
 use optimus_common::protocol::{AllocStatus, DesiredAlloc, Phase};
 use optimus_common::reason::Reason;
 use optimus_common::spec::{Kind, WorkloadSpec};
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -124,7 +125,7 @@ impl Worker {
         updates: watch::Receiver<Arc<DesiredAlloc>>,
         checkpoint: AllocCheckpoint,
     ) -> Self {
-        let record = checkpoint.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let record = checkpoint.lock().clone();
         let end = |phase, status: &AllocStatus| status::final_state(phase, status.reason.clone());
         let ended_state = record.as_ref().and_then(|record| Some((end(record.over?, &record.status), spec.after_stop_spec()?)));
         let (ended_state, spec) = match ended_state {
@@ -412,7 +413,7 @@ impl Worker {
             over,
             status: self.status.clone(),
         };
-        *self.checkpoint.lock().unwrap_or_else(PoisonError::into_inner) = Some(record.clone());
+        *self.checkpoint.lock() = Some(record.clone());
         record
     }
 

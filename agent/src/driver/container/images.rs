@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bollard::models::ImageInspect;
@@ -15,6 +15,7 @@ use optimus_common::env::Env;
 use optimus_common::secret::SecretValue;
 use optimus_common::spec::{Container, PullPolicy};
 use optimus_common::time::Timestamp;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
 
@@ -99,10 +100,6 @@ impl Images {
         }
     }
 
-    fn ledger(&self) -> MutexGuard<'_, Ledger> {
-        self.ledger.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Ensures that the engine has the image, according to the pull policy.
     pub async fn ensure(&self, container: &Container) -> Result<(), StartError> {
         self.ensure_with_login(container, None).await
@@ -112,7 +109,7 @@ impl Images {
     pub async fn ensure_with_login(&self, container: &Container, secret: Option<&SecretValue>) -> Result<(), StartError> {
         let image = &container.image;
         let lock = {
-            let mut all = self.pull_locks.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut all = self.pull_locks.lock();
             all.retain(|_, lock| Arc::strong_count(lock) > 1); // drop locks that no one holds or waits for
             Arc::clone(all.entry(image.clone()).or_default())
         };
@@ -184,7 +181,7 @@ impl Images {
                     logged_at = self.env.clock.monotonic();
                     tracing::info!(image, progress = now, "still pulling image");
                 }
-                *progress.lock().unwrap_or_else(PoisonError::into_inner) = now;
+                *progress.lock() = now;
             }
             Ok(())
         };
@@ -192,7 +189,7 @@ impl Images {
         match self.engine.with_timeout(timeout, work).await {
             Some(done) => done,
             None => {
-                let last_progress = progress.lock().unwrap_or_else(PoisonError::into_inner).clone();
+                let last_progress = progress.lock().clone();
                 Err(format!("timed out after {pull_timeout} (`container.pull_timeout`); {last_progress}"))
             }
         }
@@ -200,7 +197,7 @@ impl Images {
 
     fn record_use(&self, reference: &str, id: &str) {
         let now = self.env.clock.now();
-        let mut ledger = self.ledger();
+        let mut ledger = self.ledger.lock();
         let found = ledger.images.iter_mut().find(|i| i.reference == reference && i.id == id);
         let Some(image) = found.filter(|i| now.0.saturating_sub(i.used_at.0) >= USE_UPDATE_INTERVAL_MS) else { return };
         image.used_at = now;
@@ -218,7 +215,7 @@ impl Images {
     /// Records a pulled image, unless the engine already had an unmanaged image under this name.
     fn record_pulled(&self, reference: &str, before: Option<&str>, id: String) {
         let now = self.env.clock.now();
-        let mut ledger = self.ledger();
+        let mut ledger = self.ledger.lock();
         let is_ours = |known: &str| ledger.images.iter().any(|i| i.reference == reference && i.id == known);
         if before.is_some_and(|before| !is_ours(before)) {
             return;
@@ -248,7 +245,7 @@ impl Images {
         if used_percent(&root).is_none_or(|used| used < watermarks.high) {
             return 0;
         }
-        let mut images = self.ledger().images.clone();
+        let mut images = self.ledger.lock().images.clone();
         images.sort_by_key(|i| i.used_at);
         let now = self.env.clock.now();
         let mut deleted_count = 0;
@@ -262,7 +259,7 @@ impl Images {
             match self.delete(&image).await {
                 Ok(deleted) => {
                     deleted_count += usize::from(deleted);
-                    let mut ledger = self.ledger();
+                    let mut ledger = self.ledger.lock();
                     ledger.images.retain(|i| *i != image);
                     self.save(&ledger);
                 }

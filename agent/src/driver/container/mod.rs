@@ -37,8 +37,8 @@ use std::collections::BTreeSet;
 use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bollard::models::ContainerInspectResponse;
@@ -49,6 +49,7 @@ use optimus_common::reason::Reason;
 use optimus_common::spec::{Resources, WorkloadSpec};
 use optimus_common::units::Bytes;
 use optimus_host::spawn::restart_on_panic;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Semaphore, watch};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -242,7 +243,7 @@ impl Shared {
         self.spawn(name, async move { restart_on_panic(name, &*shared.env.clock, &shared.close, begin).await });
     }
     fn leftovers(&self) -> MutexGuard<'_, sweep::Leftovers> {
-        self.leftovers.lock().unwrap_or_else(PoisonError::into_inner)
+        self.leftovers.lock()
     }
     fn run_dir(&self, alloc: AllocId, attempt: u32) -> PathBuf {
         alloc_dir(&self.config.allocs_dir, alloc).join(attempt.to_string())

@@ -4,8 +4,8 @@ use std::fs::File;
 use std::io;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bollard::query_parameters::{KillContainerOptionsBuilder, LogsOptionsBuilder, WaitContainerOptionsBuilder};
@@ -16,6 +16,7 @@ use optimus_common::env::Env;
 use optimus_common::reason::Reason;
 use optimus_common::time::{Span, Timestamp};
 use optimus_common::units::Bytes;
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -121,7 +122,7 @@ impl ContainerRun {
         if let Err(error) = written {
             tracing::warn!(alloc = %self.alloc, %error, "failed to record a container's exit");
         }
-        self.volume_locks.lock().unwrap_or_else(PoisonError::into_inner).clear();
+        self.volume_locks.lock().clear();
         self.ended.send_replace(Some(ended));
     }
 
@@ -311,7 +312,7 @@ impl ContainerRun {
     }
 
     fn set_degraded(&self, reason: Option<Reason>) {
-        *self.degraded.lock().unwrap_or_else(PoisonError::into_inner) = reason;
+        *self.degraded.lock() = reason;
     }
 
     /// Signals the main process through the engine, or directly if the engine is unavailable.
@@ -443,7 +444,7 @@ impl Run for ContainerHandle {
         self.0.dropped.load(Ordering::Relaxed)
     }
     fn degraded_reason(&self) -> Option<Reason> {
-        self.0.degraded.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.0.degraded.lock().clone()
     }
     fn extend_lease(&self, until: Duration) -> BoxFuture<'_, Result<(), RunError>> {
         match &self.0.watchdog {

@@ -9,7 +9,6 @@ use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use optimus_common::env::Clock;
@@ -19,6 +18,7 @@ use optimus_host::failpoint;
 use optimus_runner::{
     ExitRecord, LOCK_FILE, Request, RunOutcome, RunRecord, SOCKET, START_FILE, StartFile, Status, Step, boot_id, start_time,
 };
+use parking_lot::Mutex;
 use rustix::event::{PollFd, PollFlags};
 use rustix::process::{Pid, PidfdFlags, Signal, WaitId, WaitIdOptions};
 
@@ -319,12 +319,12 @@ pub fn reap(pidfd: BorrowedFd<'_>) {
     if !try_reap(pidfd)
         && let Ok(later) = pidfd.try_clone_to_owned()
     {
-        UNREAPED.lock().unwrap_or_else(PoisonError::into_inner).push(later);
+        UNREAPED.lock().push(later);
     }
 }
 
 fn reap_pending() {
-    UNREAPED.lock().unwrap_or_else(PoisonError::into_inner).retain(|pidfd| !try_reap(pidfd.as_fd()));
+    UNREAPED.lock().retain(|pidfd| !try_reap(pidfd.as_fd()));
 }
 
 /// Tries to reap a runner. Returns false if it is a child that is still alive.

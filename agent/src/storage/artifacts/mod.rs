@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use optimus_common::Bytes;
@@ -22,6 +22,7 @@ use optimus_common::artifact::Digest;
 use optimus_common::env::Env;
 use optimus_host::bundle::{UnpackLimits, unpack};
 use optimus_host::telemetry::ErrorChain;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 
 use crate::network::ServerLink;
@@ -91,7 +92,7 @@ impl Artifacts {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<Digest, Entry>> {
-        self.entries.lock().unwrap_or_else(PoisonError::into_inner)
+        self.entries.lock()
     }
 
     /// Returns the fetched and total bytes of an artifact that is being fetched, in steps of 10%.

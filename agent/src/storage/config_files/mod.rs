@@ -8,7 +8,7 @@ pub mod disk;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use optimus_common::env::Clock;
@@ -18,6 +18,7 @@ use optimus_common::spec::config_template::{self, Service, ServiceReplica, Templ
 use optimus_common::spec::{ConfigFile, OnChange, WorkloadSpec};
 use optimus_common::{AllocId, WorkloadKey};
 use optimus_host::files;
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use uuid::Uuid;
 use zeroize::Zeroizing;
@@ -85,7 +86,7 @@ impl ConfigFileRenderer {
     pub fn set_node(&self, facts: &NodeFingerprint) {
         let pool = facts.pool.as_ref().map_or_else(|| "default".to_owned(), ToString::to_string);
         let NodeFingerprint { name, address, arch, labels, .. } = facts.clone();
-        *self.node.lock().unwrap_or_else(PoisonError::into_inner) = TemplateNode { name, address, arch, pool, labels };
+        *self.node.lock() = TemplateNode { name, address, arch, pool, labels };
     }
 
     /// Subscribes to changes of service endpoints.
@@ -110,7 +111,7 @@ impl ConfigFileRenderer {
     /// Writes the latest service endpoints to the cache. Blocking.
     pub fn persist_services(&self) {
         let Some((path, sealer)) = &self.cache else { return };
-        let _one_at_a_time = self.writing.lock().unwrap_or_else(PoisonError::into_inner);
+        let _one_at_a_time = self.writing.lock();
         let services: Vec<Service> =
             self.services.borrow().iter().map(|(key, replicas)| Service { key: key.clone(), copies: replicas.clone() }).collect();
         let sealed = sealer.seal(KIND_SERVICES, AllocId(Uuid::nil()), &services);
@@ -129,7 +130,7 @@ impl ConfigFileRenderer {
             environment: alloc.key.environment.to_string(),
             workload: alloc.key.workload.to_string(),
             copy: TemplateReplica { id: alloc.id.to_string(), name, index: alloc.index },
-            node: self.node.lock().unwrap_or_else(PoisonError::into_inner).clone(),
+            node: self.node.lock().clone(),
             port: ports.first().map(|(_, port)| *port),
             ports: ports.into_iter().collect(),
             env: spec.env.clone(),

@@ -4,9 +4,10 @@
 //! CLI on the server trusts.
 
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::sync::Arc;
 use std::time::SystemTime;
 
+use parking_lot::{Mutex, RwLock};
 use rustls::client::verify_server_name;
 use rustls::server::{ClientHello, ParsedCertificate, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
@@ -65,20 +66,20 @@ impl CustomCertificate {
     /// Fails if the files have changed and are unusable.
     pub fn refresh(&self) -> Result<bool, CustomCertificateError> {
         let now = modification_times(&self.certificate, &self.key);
-        let mut before = self.modified.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut before = self.modified.lock();
         if *before == now {
             return Ok(false);
         }
         *before = now;
         let fresh = Arc::new(load_certified_key(&self.certificate, &self.key)?);
-        *self.current.write().unwrap_or_else(PoisonError::into_inner) = fresh;
+        *self.current.write() = fresh;
         Ok(true)
     }
 }
 
 impl ResolvesServerCert for CustomCertificate {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        let certified_key = self.current.read().unwrap_or_else(PoisonError::into_inner).clone();
+        let certified_key = self.current.read().clone();
         if hello.server_name().is_some_and(|name| is_valid_for_name(&certified_key, name)) {
             return Some(certified_key);
         }
@@ -134,15 +135,15 @@ mod tests {
         let (certificate, key) = (dir.path().join("cert.pem"), dir.path().join("key.pem"));
         write(dir.path(), "a.example");
         let custom = CustomCertificate::open(&certificate, &key, Arc::new(NoCertificate)).unwrap();
-        let is = |name: &str| is_valid_for_name(&custom.current.read().unwrap(), name);
+        let is = |name: &str| is_valid_for_name(&custom.current.read(), name);
         assert!(is("a.example") && !is("b.example"));
         assert!(!custom.refresh().unwrap(), "nothing changed");
         write(dir.path(), "b.example");
-        *custom.modified.lock().unwrap() = [None; 2]; // file system timestamps are coarse
+        *custom.modified.lock() = [None; 2]; // file system timestamps are coarse
         assert!(custom.refresh().unwrap());
         assert!(is("b.example"));
         std::fs::write(&key, "junk").unwrap();
-        *custom.modified.lock().unwrap() = [None; 2];
+        *custom.modified.lock() = [None; 2];
         assert!(custom.refresh().is_err());
         assert!(is("b.example"), "the previous certificate should stay in use");
     }

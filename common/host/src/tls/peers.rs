@@ -12,11 +12,12 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use optimus_common::env::Clock;
 use optimus_common::{ClusterId, NodeId};
+use parking_lot::RwLock;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{ResolvesClientCert, WebPkiServerVerifier};
 use rustls::{CertificateError, DigitallySignedStruct, Error, SignatureScheme};
@@ -61,21 +62,21 @@ impl PinTable {
 
     /// Replaces the whole member set.
     pub fn replace(&self, keys: impl IntoIterator<Item = (u64, [u8; 32])>) {
-        *self.0.write().unwrap_or_else(PoisonError::into_inner) = keys.into_iter().collect();
+        *self.0.write() = keys.into_iter().collect();
     }
 
     pub fn set(&self, server: u64, key: [u8; 32]) {
-        self.0.write().unwrap_or_else(PoisonError::into_inner).insert(server, key);
+        self.0.write().insert(server, key);
     }
 
     pub fn remove(&self, server: u64) {
-        self.0.write().unwrap_or_else(PoisonError::into_inner).remove(&server);
+        self.0.write().remove(&server);
     }
 }
 
 impl PinnedKeys for PinTable {
     fn server_key(&self, server: u64) -> Option<[u8; 32]> {
-        self.0.read().unwrap_or_else(PoisonError::into_inner).get(&server).copied()
+        self.0.read().get(&server).copied()
     }
 }
 

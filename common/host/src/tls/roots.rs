@@ -1,7 +1,8 @@
 //! The set of trusted CAs. Several can be trusted at once, so that the old and new CA overlap during a rotation.
 
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 
+use parking_lot::RwLock;
 use rustls::RootCertStore;
 use rustls_pki_types::CertificateDer;
 
@@ -23,13 +24,13 @@ impl TrustRoots {
     /// Replaces the trusted CAs. On error, the set is unchanged.
     pub fn replace<T: AsRef<[u8]>>(&self, certificates: &[T]) -> Result<(), TlsError> {
         let fresh = build_store(certificates)?;
-        *self.0.write().unwrap_or_else(PoisonError::into_inner) = fresh;
+        *self.0.write() = fresh;
         Ok(())
     }
 
     /// Returns the currently trusted CAs.
     pub fn current(&self) -> Arc<RootCertStore> {
-        self.0.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.0.read().clone()
     }
 }
 

@@ -18,7 +18,7 @@ use zeroize::Zeroizing;
 use super::credential::{Credential, CredentialKind};
 use super::oidc::{ProviderError, VerifiedIdentity};
 use super::password::{BadPassword, HasherBusy, PlainPassword, validate_new_password};
-use super::{Auth, AuthError, AuthRequest, lock, signing, throttle_key};
+use super::{Auth, AuthError, AuthRequest, signing, throttle_key};
 
 /// Lifetime of a browser session, regardless of activity.
 pub const BROWSER_TTL: Span = Span::secs(12 * 3600);
@@ -105,8 +105,8 @@ impl Auth {
         let client_network = throttle_key(attempt.address);
         let account = (user.chars().take(ACCOUNT_MAX).collect::<String>(), client_network);
         let throttled_error = |retry_after| AuthError::Throttled { retry_after };
-        lock(&self.failures).take(client_network, attempt.now).map_err(throttled_error)?;
-        lock(&self.password_failures).take(account.clone(), attempt.now).map_err(throttled_error)?;
+        self.failures.lock().take(client_network, attempt.now).map_err(throttled_error)?;
+        self.password_failures.lock().take(account.clone(), attempt.now).map_err(throttled_error)?;
         let name = UserName::new(user).ok();
         let state = store.read().await?;
         let row = name.as_ref().and_then(|name| state.access.users.get(name)).filter(|row| !row.disabled);
@@ -114,8 +114,8 @@ impl Auth {
         if !self.passwords.matches(plaintext, password).await? {
             return Err(LoginError::WrongCredentials);
         }
-        lock(&self.password_failures).reset(&account);
-        lock(&self.failures).refund(&client_network);
+        self.password_failures.lock().reset(&account);
+        self.failures.lock().refund(&client_network);
         name.ok_or(LoginError::WrongCredentials)
     }
 
@@ -133,10 +133,10 @@ impl Auth {
         log_in: impl Future<Output = Result<T, E>>,
     ) -> Result<T, E> {
         let client_network = throttle_key(attempt.address);
-        lock(&self.failures).take(client_network, attempt.now).map_err(|retry_after| AuthError::Throttled { retry_after })?;
+        self.failures.lock().take(client_network, attempt.now).map_err(|retry_after| AuthError::Throttled { retry_after })?;
         let outcome = log_in.await;
         if outcome.is_ok() {
-            lock(&self.failures).refund(&client_network);
+            self.failures.lock().refund(&client_network);
         }
         outcome
     }

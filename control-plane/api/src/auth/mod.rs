@@ -29,7 +29,7 @@ pub mod throttle;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use http::header::{AUTHORIZATION, ORIGIN, UPGRADE};
@@ -42,6 +42,7 @@ use optimus_control_plane::identity::jwt::{self, Claims};
 use optimus_control_plane::store::Store;
 use optimus_core::state::access::{Access, ApiKey};
 use optimus_core::state::{AccessChange, ApplyResult, Command, State, idempotent_request_id};
+use parking_lot::Mutex;
 
 pub use optimus_core::access::{Permission, Permissions, Scope};
 pub use optimus_core::grants::Grants;
@@ -325,10 +326,6 @@ fn record_use<T: Ord>(used: &mut BTreeSet<T>, id: T) {
     }
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl Auth {
     pub fn new(admin: &AdminToken, tokens: Arc<dyn TokenBox>) -> Self {
         Auth {
@@ -355,7 +352,7 @@ impl Auth {
 
     /// Records the nonce of a verified join exchange. A replay reveals no token, but many would fill the token table.
     pub(crate) fn use_join_nonce(&self, nonce: [u8; 32]) -> Result<(), JoinSecretError> {
-        let mut nonces = lock(&self.join_nonces);
+        let mut nonces = self.join_nonces.lock();
         if nonces.contains(&nonce) {
             return Err(JoinSecretError::Replayed);
         }
@@ -432,7 +429,7 @@ impl Auth {
     }
 
     fn record_failure(&self, attempt: AuthRequest<'_>) -> AuthError {
-        match lock(&self.failures).take(throttle_key(attempt.address), attempt.now) {
+        match self.failures.lock().take(throttle_key(attempt.address), attempt.now) {
             Ok(()) => AuthError::Invalid,
             Err(retry_after) => AuthError::Throttled { retry_after },
         }
@@ -446,7 +443,7 @@ impl Auth {
             return None;
         }
         if attempt.at.since(session.used_at) > LAST_USED_GRANULARITY {
-            record_use(&mut lock(&self.pending_usage).sessions, id);
+            record_use(&mut self.pending_usage.lock().sessions, id);
         }
         Some(Principal::for_user(session.user.clone(), AuthMethod::Session(id), self.grants_of(&state.access, &session.user)?, None))
     }
@@ -459,7 +456,7 @@ impl Auth {
             return None;
         }
         if key.used_at.is_none_or(|used| attempt.at.since(used) > LAST_USED_GRANULARITY) {
-            record_use(&mut lock(&self.pending_usage).keys, id);
+            record_use(&mut self.pending_usage.lock().keys, id);
         }
         Some(Principal::for_user(key.user.clone(), AuthMethod::Key(id), self.grants_of(&state.access, &key.user)?, Some(key.clone())))
     }
@@ -467,14 +464,14 @@ impl Auth {
     fn authenticate_token(&self, text: &str, attempt: AuthRequest<'_>, state: &State) -> Option<Principal> {
         let signing = &state.access.signing;
         let hash = *blake3::hash(text.as_bytes()).as_bytes();
-        let cached = lock(&self.verified).get(&hash).cloned();
+        let cached = self.verified.lock().get(&hash).cloned();
         let (claims, _) = match cached {
             Some((claims, key)) => {
                 Some((claims, key)).filter(|(c, key)| c.is_valid_at(attempt.at) && signing.iter().any(|k| k.id == *key))?
             }
             None => {
                 let fresh = jwt::verify(text, signing, state.cluster.as_ref()?.id, attempt.at)?;
-                let mut verified = lock(&self.verified);
+                let mut verified = self.verified.lock();
                 if verified.len() >= CACHE_MAX {
                     verified.clear();
                 }
@@ -491,7 +488,7 @@ impl Auth {
     /// Returns a user's grants, or `None` if the user is removed or disabled.
     fn grants_of(&self, access: &Access, user: &UserName) -> Option<Arc<Grants>> {
         access.users.get(user).filter(|row| !row.disabled)?;
-        let mut cache = lock(&self.grants);
+        let mut cache = self.grants.lock();
         if cache.0 != access.changed || cache.1.len() >= CACHE_MAX {
             *cache = (access.changed, BTreeMap::new());
         }
@@ -500,7 +497,7 @@ impl Auth {
 
     /// Returns the pending last-used updates for keys and sessions, if a flush is due.
     pub fn take_usage_update(&self, now: Duration) -> Option<AccessChange> {
-        let mut used = lock(&self.pending_usage);
+        let mut used = self.pending_usage.lock();
         let flushed = used.flushed_at.is_some_and(|flushed| now.saturating_sub(flushed) < USAGE_FLUSH_INTERVAL);
         if flushed || used.keys.is_empty() && used.sessions.is_empty() {
             return None;

@@ -11,7 +11,6 @@
 //! signed like a cookie, with a key of its own, and its use is recorded in the Raft log.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use base64::Engine;
@@ -21,6 +20,7 @@ use http::header::COOKIE;
 use optimus_common::Timestamp;
 use optimus_common::env::Entropy;
 use optimus_control_plane::identity::admin_token::AdminToken;
+use parking_lot::Mutex;
 
 /// Lifetime of a login code.
 pub const CODE_TTL: Duration = Duration::from_secs(5 * 60);
@@ -59,16 +59,12 @@ impl AdminSessions {
         AdminSessions { key, code_key, inner: Mutex::default() }
     }
 
-    fn inner(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Creates a code for one session, and returns it with its expiry time.
     pub fn issue_code(&self, now: Timestamp, entropy: &dyn Entropy) -> (String, Timestamp) {
         let mut bytes = [0u8; NONCE_BYTES];
         entropy.fill(&mut bytes);
         let (code, expires_at) = (URL_SAFE_NO_PAD.encode(bytes), now + CODE_TTL.into());
-        let mut inner = self.inner();
+        let mut inner = self.inner.lock();
         if inner.codes.len() >= CODES_MAX {
             inner.codes.remove(0);
         }
@@ -79,7 +75,7 @@ impl AdminSessions {
     /// Consumes a code and returns the session's cookie value and expiry time.
     pub fn redeem_code(&self, code: &str, now: Timestamp, entropy: &dyn Entropy) -> Option<(String, Timestamp)> {
         let hash = blake3::hash(code.as_bytes());
-        let mut inner = self.inner();
+        let mut inner = self.inner.lock();
         inner.codes.retain(|(_, until)| *until > now);
         // The comparison is constant-time, although the hash of a guess would reveal little.
         let at = inner.codes.iter().position(|(stored, _)| hash == *stored)?;
@@ -105,13 +101,13 @@ impl AdminSessions {
 
     /// Returns whether the cookie belongs to a valid session.
     pub fn is_valid(&self, cookie: &str, now: Timestamp) -> bool {
-        verify(&self.key, cookie).is_some_and(|(nonce, until)| until > now && !self.inner().logged_out.contains_key(&nonce))
+        verify(&self.key, cookie).is_some_and(|(nonce, until)| until > now && !self.inner.lock().logged_out.contains_key(&nonce))
     }
 
     /// Ends a session on this server. Other servers would still accept the cookie, but the browser has discarded it.
     pub fn end(&self, cookie: &str, now: Timestamp) {
         let Some((nonce, until)) = verify(&self.key, cookie) else { return };
-        let mut inner = self.inner();
+        let mut inner = self.inner.lock();
         inner.logged_out.retain(|_, until| *until > now);
         if inner.logged_out.len() >= LOGGED_OUT_MAX
             && let Some(soonest) = inner.logged_out.iter().min_by_key(|(_, until)| **until).map(|(nonce, _)| *nonce)

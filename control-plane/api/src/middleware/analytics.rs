@@ -4,13 +4,13 @@
 //! collections are bounded.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use http::{Method, StatusCode};
 use optimus_api_types::analytics::{ClientStats, RouteStats, SlowRequest};
 use optimus_common::Timestamp;
 use optimus_control_plane::telemetry::metrics::method_label;
+use parking_lot::Mutex;
 
 /// Length of one window.
 const WINDOW: Duration = Duration::from_secs(30 * 60);
@@ -120,7 +120,7 @@ fn round(ms: f64) -> f64 {
 impl Analytics {
     pub fn observe(&self, completed: CompletedRequest<'_>, now: Timestamp) {
         let CompletedRequest { method, route, status, duration: took, is_long_poll: waited, client, request_id } = completed;
-        let mut windows = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut windows = self.0.lock();
         windows.rotate(now);
         let window = &mut windows.current;
         let method = method_label(method);
@@ -154,7 +154,7 @@ impl Analytics {
 
     pub fn summary(&self, now: Timestamp) -> AnalyticsSummary {
         let (current_window, previous_window) = {
-            let mut windows = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut windows = self.0.lock();
             windows.rotate(now);
             (windows.current.clone(), windows.previous.clone())
         };

@@ -4,10 +4,11 @@
 //! counts as the user.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use http::StatusCode;
 use optimus_common::reason::code;
+use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::problem::{ApiError, RETRY_DEFAULT};
@@ -78,7 +79,7 @@ impl ConcurrencyLimiter {
     /// # Errors
     /// 429 if the user is at the per-user limit.
     pub fn assign(&self, permit: &mut Permit, user: &Arc<str>) -> Result<(), ApiError> {
-        let mut counts = self.user_counts.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut counts = self.user_counts.lock();
         let count = counts.get(user).copied().unwrap_or_default();
         if count >= self.per_user {
             let detail = format!("this credential has reached its limit of {count} concurrent {}", self.resource);
@@ -100,7 +101,7 @@ impl Permit {
     /// Stops counting the permit against its user's limit. It still counts against the total.
     pub fn unassign(&mut self) {
         let Some((user, counts)) = self.user.take() else { return };
-        let mut counts = counts.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut counts = counts.lock();
         match counts.get_mut(&user) {
             Some(count) if *count > 1 => *count -= 1,
             _ => drop(counts.remove(&user)),
@@ -124,6 +125,6 @@ mod tests {
         assert_eq!(status(limiter.try_acquire_for(&ben)), 503);
         drop((ana_permits, anonymous_permits));
         assert_eq!(status(limiter.try_acquire_for(&ana)), 200);
-        assert!(limiter.user_counts.lock().unwrap().is_empty());
+        assert!(limiter.user_counts.lock().is_empty());
     }
 }

@@ -6,13 +6,14 @@
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use optimus_common::cidr::client_prefix;
 use optimus_common::reason::code;
 use optimus_common::{KeyId, Name};
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::middleware::sliding_window::{RateDecision, RateQuota, SlidingWindow};
 use crate::problem::ApiError;
@@ -108,7 +109,7 @@ impl RateLimiter {
     }
 
     fn lock_counters(&self) -> MutexGuard<'_, BTreeMap<RateLimitKey, RateCounter>> {
-        self.counters.lock().unwrap_or_else(PoisonError::into_inner)
+        self.counters.lock()
     }
 
     /// Counts a request, and fails with 429 if the quota is exhausted.

@@ -10,7 +10,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::response::Response;
@@ -20,6 +20,7 @@ use http::request::Parts;
 use optimus_common::{Name, Timestamp};
 use optimus_control_plane::store::{AuditContext, Store};
 use optimus_core::state::{Actor, AuditEntry, AuditResult, Command, Wording};
+use parking_lot::Mutex;
 use utoipa::openapi::RefOr;
 use utoipa::openapi::path::Parameter;
 
@@ -237,7 +238,7 @@ impl AuditBuffer {
         // Unauthenticated callers share one entry, because they control every other field.
         let verb = if actor.who == "nobody known" { String::new() } else { actor.verb.clone() };
         let key = (actor.who.clone(), verb, result.describe(Wording::Display));
-        let mut pending = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut pending = self.0.lock();
         let full = pending.entries.len() >= AUDIT_BUFFER_MAX;
         match pending.entries.get_mut(&key) {
             Some(entry) => entry.times = entry.times.saturating_add(1),
@@ -257,7 +258,7 @@ async fn flush_audit_buffer(buffer: Arc<Mutex<PendingEntries>>, store: Store) {
     loop {
         store.env.clock.sleep(delay).await;
         let entries = {
-            let mut pending = buffer.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut pending = buffer.lock();
             pending.flushing = !pending.entries.is_empty();
             if !pending.flushing {
                 return;
@@ -267,7 +268,7 @@ async fn flush_audit_buffer(buffer: Arc<Mutex<PendingEntries>>, store: Store) {
         let sent: Vec<AuditEntry> = entries.clone();
         match store.propose(Command::Audit(entries)).await {
             Ok(_) => {
-                let mut pending = buffer.lock().unwrap_or_else(PoisonError::into_inner);
+                let mut pending = buffer.lock();
                 pending.entries.retain(|_, buffered| {
                     // Keep the occurrences that arrived during the proposal for the next flush.
                     let flushed = sent

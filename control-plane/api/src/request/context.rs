@@ -1,6 +1,6 @@
 //! The request context passed to handlers, with helpers for reading state and building responses.
 
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use axum::body::Body;
@@ -12,6 +12,7 @@ use http::{HeaderName, HeaderValue, Request, StatusCode};
 use optimus_common::{Name, Span, Timestamp, WorkloadKey};
 use optimus_control_plane::store::Store;
 use optimus_core::state::{ObjectRef, State};
+use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -140,7 +141,7 @@ impl Ctx {
     /// Returns whether the principal may see a workload. Lists call this for every row.
     pub fn can_see(&self, key: &WorkloadKey) -> bool {
         // Rows of the same environment are usually adjacent.
-        let mut last = self.visibility_cache.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = self.visibility_cache.lock();
         if let Some((cached_key, visible)) = &*last
             && cached_key.project == key.project
             && cached_key.environment == key.environment
@@ -192,7 +193,7 @@ impl Ctx {
 
     /// Takes the body, for use with [`crate::json`]. Later calls return an empty body.
     pub fn take_body(&mut self) -> Body {
-        self.body.get_mut().unwrap_or_else(|poisoned| poisoned.into_inner()).take().unwrap_or_else(Body::empty)
+        self.body.get_mut().take().unwrap_or_else(Body::empty)
     }
 
     /// Replaces the body that the handler sees. `original` is still used to recognize a retry of the request.

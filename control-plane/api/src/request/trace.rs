@@ -1,9 +1,10 @@
 //! The data that is collected about a request while it is handled.
 
 use std::net::{IpAddr, Ipv4Addr};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
 use axum::response::Response;
+use parking_lot::Mutex;
 
 use crate::auth::Principal;
 use crate::middleware::concurrency_limit::Permit;
@@ -84,7 +85,7 @@ impl RequestTrace {
     /// Assigns the in-flight permit to `user`, so that one user cannot hold all permits.
     pub fn assign_user(&self, shared: &ApiState, user: &Arc<str>) -> Result<(), ApiError> {
         // A sub-request of a batch has no permit of its own.
-        lock(&self.in_flight).as_mut().map_or(Ok(()), |permit| shared.in_flight.assign(permit, user))
+        self.in_flight.lock().as_mut().map_or(Ok(()), |permit| shared.in_flight.assign(permit, user))
     }
 
     /// Builds the response that reports `error` for this request.
@@ -94,7 +95,7 @@ impl RequestTrace {
 
     /// Releases the in-flight permit.
     pub fn release_permit(&self) {
-        drop(lock(&self.in_flight).take());
+        drop(self.in_flight.lock().take());
     }
 
     pub fn check_address_rate(&self, shared: &ApiState) -> Result<(), ApiError> {
@@ -109,13 +110,9 @@ impl RequestTrace {
             Err((error, status)) => (Some(status), Some(error)),
         };
         if let Some(new) = status {
-            let mut status = lock(&self.rate_status);
+            let mut status = self.rate_status.lock();
             *status = Some(status.map_or(new, |old| old.tighter(new)));
         }
         error.map_or(Ok(()), Err)
     }
-}
-
-pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

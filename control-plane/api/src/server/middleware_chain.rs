@@ -3,7 +3,7 @@
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::panic::AssertUnwindSafe;
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
 use axum::Router;
@@ -12,6 +12,7 @@ use axum::response::Response;
 use futures_util::FutureExt;
 use http::header::{CACHE_CONTROL, CONTENT_SECURITY_POLICY, REFERRER_POLICY, X_CONTENT_TYPE_OPTIONS, X_FRAME_OPTIONS};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request};
+use parking_lot::Mutex;
 use tower::ServiceExt;
 
 use crate::auth::Principal;
@@ -21,7 +22,7 @@ use crate::middleware::ingress::{Forwarded, Scheme};
 use crate::middleware::{allowed_hosts, client_ip, compress};
 use crate::problem::ApiError;
 use crate::request::state::ApiState;
-use crate::request::trace::{RequestTrace, lock, truncate_path};
+use crate::request::trace::{RequestTrace, truncate_path};
 
 pub const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
 pub const TRACEPARENT: HeaderName = HeaderName::from_static("traceparent");
@@ -49,7 +50,7 @@ pub(crate) async fn handle_request(shared: Arc<ApiState>, router: Router, peer: 
     let (client, root) = match (peer, forwarded) {
         (Peer::Network(_, permit), Some(forwarded)) => {
             // A proxy carries many clients' connections, so the limit for one address does not apply to it.
-            lock(&permit).unassign();
+            permit.lock().unassign();
             forwarded.adapt_request(request.headers_mut());
             (forwarded.client, None)
         }
@@ -96,7 +97,7 @@ pub(crate) async fn handle_request(shared: Arc<ApiState>, router: Router, peer: 
         forwarded.adapt_response(response.headers_mut(), is_localhost);
     }
     compress::weaken_etag(response.headers_mut());
-    if let Some(limit_status) = *lock(&trace.rate_status) {
+    if let Some(limit_status) = *trace.rate_status.lock() {
         limit_status.write_headers(response.headers_mut());
     }
     if let Some(id) = &trace.trace_id {
@@ -137,7 +138,7 @@ fn admit(shared: &ApiState, trace: &RequestTrace, request: &Request<Body>) -> Re
     if trace.root.is_some() {
         return Ok(());
     }
-    *lock(&trace.in_flight) = Some(shared.in_flight.try_acquire()?);
+    *trace.in_flight.lock() = Some(shared.in_flight.try_acquire()?);
     let is_api_domain = |host: &str| shared.deps.store.state().ingress.settings.api_domain.as_deref() == Some(host);
     if !ANY_HOST_PATHS.contains(&request.uri().path()) {
         shared.hosts.check(request.uri(), request.headers(), trace.scheme, is_api_domain)?;

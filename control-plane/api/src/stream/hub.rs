@@ -2,7 +2,7 @@
 //! channel.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use optimus_api_types::stream::{GapReason, Mode, Since, epoch_of};
@@ -12,6 +12,7 @@ use optimus_control_plane::store::Store;
 use optimus_core::state::State;
 use optimus_core::state_diff::{self, ChangedObject};
 use optimus_core::view::SummaryCache;
+use parking_lot::{Mutex, MutexGuard};
 use prometheus::{IntCounter, IntCounterVec, IntGauge, Opts};
 use tokio::sync::{Notify, watch};
 use tokio::time::MissedTickBehavior;
@@ -104,7 +105,7 @@ impl Hub {
     }
 
     fn inner(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.lock()
     }
 
     pub async fn run(&self, shutdown: CancellationToken) {

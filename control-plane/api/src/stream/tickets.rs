@@ -1,14 +1,13 @@
 //! Single-use tickets for opening a stream. A browser cannot send headers with a WebSocket, and must not put its API
 //! key in a URL, which ends up in logs.
 
-use std::sync::{Mutex, PoisonError};
-
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use http::HeaderMap;
 use optimus_api_types::stream::StreamTicket;
 use optimus_common::env::Entropy;
 use optimus_common::{Span, Timestamp};
+use parking_lot::Mutex;
 
 /// Lifetime of a ticket.
 pub const TICKET_TTL: Span = Span::secs(30);
@@ -31,7 +30,7 @@ impl Tickets {
         let mut bytes = [0u8; 24];
         entropy.fill(&mut bytes);
         let (ticket, expires_at) = (URL_SAFE_NO_PAD.encode(bytes), now + TICKET_TTL);
-        let mut tickets = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut tickets = self.0.lock();
         tickets.retain(|ticket| ticket.expires_at > now);
         if tickets.len() >= TICKETS_MAX {
             tickets.remove(0);
@@ -43,7 +42,7 @@ impl Tickets {
     /// Consumes a ticket and returns the credential that it stands for.
     pub fn redeem(&self, ticket: &str, now: Timestamp) -> Option<HeaderMap> {
         let hash = blake3::hash(ticket.as_bytes());
-        let mut tickets = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut tickets = self.0.lock();
         // Hashes are compared in constant time.
         let at = tickets.iter().position(|ticket| ticket.hash == hash && ticket.expires_at > now)?;
         Some(tickets.remove(at).credential)

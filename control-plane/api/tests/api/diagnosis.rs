@@ -19,7 +19,7 @@ async fn log_lines_need_the_logs_permission() {
     let (last_exit, reason) = (Some(exit.clone()), Some(Reason::Exited { exit }));
     let status = AllocStatus { seq: 1, phase: Phase::Backoff, last_exit, reason, ..AllocStatus::unknown(replica) };
     server.store.propose(Command::Report { node, statuses: vec![status], gone: vec![] }).await.unwrap();
-    server.agents.outputs.lock().unwrap().insert(replica, FakeLogs::Lines(vec![(at.0, "No module named 'hunter2'")]));
+    server.agents.outputs.lock().insert(replica, FakeLogs::Lines(vec![(at.0, "No module named 'hunter2'")]));
 
     let path = format!("{WEB}:diagnose");
     let diagnosis = server.get(&path).await.json();

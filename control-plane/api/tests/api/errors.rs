@@ -96,17 +96,17 @@ async fn store_failures_map_to_error_responses() {
         (ProposeError::Stopping, 503, "OPT-1113", "1"),
     ];
     for (fault, status, code, retry) in faults {
-        *server.memory.fault.lock().unwrap() = Some(fault);
+        *server.memory.fault.lock() = Some(fault);
         for response in [server.get("/v1/status").await, server.get("/v1/workloads").await, server.deploy(&["web"]).await] {
             let problem = response.assert_problem(status, code);
             assert_eq!(response.header("retry-after"), retry);
             assert_eq!(problem["retryable"], true);
         }
     }
-    *server.memory.fault.lock().unwrap() = Some(ProposeError::TooLarge { size: Bytes(3 << 20), most: Bytes(1 << 20) });
+    *server.memory.fault.lock() = Some(ProposeError::TooLarge { size: Bytes(3 << 20), most: Bytes(1 << 20) });
     let problem = server.deploy(&["web"]).await.assert_problem(413, "OPT-1107");
     assert_eq!(problem["retryable"], false, "an oversized request is not retryable");
-    *server.memory.fault.lock().unwrap() = Some(ProposeError::NoLeader { retry_after: Span::secs(1) });
+    *server.memory.fault.lock() = Some(ProposeError::NoLeader { retry_after: Span::secs(1) });
     let stale = server.get("/v1/status?consistency=stale").await;
     assert_eq!(stale.status, 200, "stale reads need no leader");
     assert_eq!(stale.header("optimus-leader"), "");
@@ -120,7 +120,7 @@ async fn handler_panic_returns_500_and_the_server_survives() {
     let server = start().await;
     server.deploy(&["web"]).await;
     let alloc = server.place_replica("web", 0).await;
-    server.agents.outputs.lock().unwrap().insert(alloc, FakeLogs::Panic);
+    server.agents.outputs.lock().insert(alloc, FakeLogs::Panic);
     let response =
         TestResponse::read(server.request("GET", &format!("{WEB}/logs")).header("x-request-id", "look-here").send().await.unwrap()).await;
     let problem = response.assert_problem(500, "OPT-1111");

@@ -1,12 +1,13 @@
 //! A fake OIDC identity provider whose tokens are controlled by the test.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use http_body_util::{BodyExt, Full};
 use hyper::body::{Bytes, Incoming};
 use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
 use ring::rand::SystemRandom;
 use ring::signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, KeyPair};
 use serde_json::{Value, json};
@@ -125,8 +126,7 @@ impl FakeProvider {
                             let (parts, body) = request.into_parts();
                             let form = String::from_utf8(body.collect().await?.to_bytes().to_vec()).unwrap();
                             let authorization = parts.headers.get("authorization").map_or("", |value| value.to_str().unwrap()).to_owned();
-                            let (status, body) =
-                                handle_request(&issuer, &mut provider_state.lock().unwrap(), parts.uri.path(), authorization, form);
+                            let (status, body) = handle_request(&issuer, &mut provider_state.lock(), parts.uri.path(), authorization, form);
                             let body = Full::new(Bytes::from(body.to_string()));
                             Ok::<_, hyper::Error>(hyper::Response::builder().status(status).body(body).unwrap())
                         }
@@ -140,24 +140,24 @@ impl FakeProvider {
 
     /// Sets overrides for the next token. The defaults are valid except for the nonce, which only the test knows.
     pub fn set_next_token(&self, claims: Value, header: Value, forged: bool) {
-        let mut state = self.state.lock().unwrap();
+        let mut state = self.state.lock();
         (state.claims, state.header, state.forged) = (claims, header, forged);
     }
 
     /// Issues a token for a program, like one that a CI pipeline receives.
     pub fn token(&self, claims: Value) -> String {
         self.set_next_token(claims, Value::Null, false);
-        self.state.lock().unwrap().token(&self.issuer)
+        self.state.lock().token(&self.issuer)
     }
 
     /// Replaces all published keys with a new one.
     pub fn rotate(&self) {
-        let mut state = self.state.lock().unwrap();
+        let mut state = self.state.lock();
         let name = format!("k{}", state.keys.len() + 1);
         state.keys = vec![(format!("{name}-{}", state.token_requests.len()), generate_key_pair())];
     }
 
     pub fn token_requests(&self) -> Vec<(String, String)> {
-        self.state.lock().unwrap().token_requests.clone()
+        self.state.lock().token_requests.clone()
     }
 }

@@ -50,7 +50,7 @@ fn fire(server: &TestServer, workload: &str) {
 }
 
 fn bodies(listener: &WebhookReceiver) -> Vec<Value> {
-    listener.received.lock().unwrap().iter().map(|(_, _, body)| body.clone()).collect()
+    listener.received.lock().iter().map(|(_, _, body)| body.clone()).collect()
 }
 
 async fn status(server: &TestServer, name: &str) -> Value {
@@ -87,7 +87,7 @@ async fn firing_alerts_reach_each_kind_of_new_receiver_on_their_route() {
 
     // Alertmanager gets the alerts again, so that they do not expire.
     wait_until(&server, "the repeat", async || bodies(&manager).len() >= 2).await;
-    for (path, _, body) in manager.received.lock().unwrap().iter() {
+    for (path, _, body) in manager.received.lock().iter() {
         assert_eq!((path.as_str(), &body[1]["labels"]["workload"]), ("/services/T0/hush/api/v2/alerts", &json!("web")));
     }
     server.stop().await;
@@ -98,7 +98,7 @@ async fn failing_receiver_delays_no_other_and_a_new_leader_retries_it() {
     let server = start_upgraded().await;
     let settings = json!({"kind": "webhook", "group_wait": "0s"});
     let (failing, healthy) = (add(&server, "failing", settings.clone()).await, add(&server, "healthy", settings).await);
-    *failing.response_status.lock().unwrap() = 404;
+    *failing.response_status.lock() = 404;
     let first_leader = start_task(&server);
     fire(&server, "web");
     wait_until(&server, "the failure", async || {
@@ -109,7 +109,7 @@ async fn failing_receiver_delays_no_other_and_a_new_leader_retries_it() {
     first_leader.abort();
     assert!(first_leader.await.unwrap_err().is_cancelled());
 
-    *failing.response_status.lock().unwrap() = 200;
+    *failing.response_status.lock() = 200;
     start_task(&server);
     wait_until(&server, "the retry", async || status(&server, "failing").await.get("failing_since").is_none()).await;
     assert_eq!(bodies(&failing)[0]["alerts"][0]["subject"], "shop/prod/web");
@@ -140,12 +140,12 @@ async fn heartbeat_needs_a_quorum_and_writes_nothing() {
     // A delivery to this receiver shows that the task has run.
     let witness = add(&server, "witness", json!({"kind": "webhook", "group_wait": "0s"})).await;
     fire(&server, "web");
-    *server.memory.fault.lock().unwrap() = Some(ProposeError::Overloaded { retry_after: Span::secs(1) });
+    *server.memory.fault.lock() = Some(ProposeError::Overloaded { retry_after: Span::secs(1) });
     start_task(&server);
     wait_until(&server, "the witness", async || !bodies(&witness).is_empty()).await;
     assert_eq!(bodies(&heartbeat).len(), 0);
 
-    *server.memory.fault.lock().unwrap() = None;
+    *server.memory.fault.lock() = None;
     wait_until(&server, "the witness's cursor", async || server.store.state().receivers.values().any(|row| row.progress.is_synced)).await;
     let index = server.store.state().index;
     wait_until(&server, "two heartbeats", async || bodies(&heartbeat).len() >= 2).await;
@@ -164,10 +164,10 @@ async fn receiver_is_tested_patched_and_removed_and_invalid_ones_are_rejected() 
 
     let test = async || TestResponse::read(server.request("POST", &format!("{path}:test")).send().await.unwrap()).await;
     assert_eq!(test().await.json(), json!({"delivered": true}));
-    let (_, headers, body) = listener.received.lock().unwrap()[0].clone();
+    let (_, headers, body) = listener.received.lock()[0].clone();
     assert!(headers["webhook-signature"].to_str().unwrap().starts_with("v1,"));
     assert_eq!(body["title"], "[INFO] test on cluster");
-    *listener.response_status.lock().unwrap() = 403;
+    *listener.response_status.lock() = 403;
     assert_eq!(test().await.json(), json!({"delivered": false, "reason": "the endpoint returned 403 Forbidden"}));
 
     let email = |to: &str| json!({"kind": "email", "from": "optimus@example.com", "to": [to]});

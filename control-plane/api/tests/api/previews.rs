@@ -1,7 +1,7 @@
 //! The leader tasks around pipelines: polling, commit statuses and the removal of previews.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 
 use http_body_util::{BodyExt, Full};
@@ -14,6 +14,7 @@ use optimus_core::state::command::Plan;
 use optimus_core::state::{
     ApplyResult, Command, PipelineChange, Preview, RepositoryCredentials, SecretVersion, State, VolumeKey, preview_environment,
 };
+use parking_lot::{Mutex, MutexGuard};
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
 
@@ -73,7 +74,7 @@ impl GitHost {
                     async move {
                         let (parts, body) = request.into_parts();
                         let body = body.collect().await?.to_bytes();
-                        let (status, text) = shared.lock().unwrap().respond(parts.uri.path(), &body);
+                        let (status, text) = shared.lock().respond(parts.uri.path(), &body);
                         let content_type =
                             if text.starts_with("00") { "application/x-git-upload-pack-advertisement" } else { "application/json" };
                         let response = hyper::Response::builder().status(status).header("content-type", content_type);
@@ -87,7 +88,7 @@ impl GitHost {
     }
 
     fn state(&self) -> MutexGuard<'_, HostState> {
-        self.state.lock().unwrap()
+        self.state.lock()
     }
 }
 

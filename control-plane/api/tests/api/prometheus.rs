@@ -40,7 +40,7 @@ async fn start_with_replicas() -> TestServer {
         }
     });
     let first = "# TYPE orders counter\norders{project=\"blog\"} 3\noptimus_scrape_up 0\n";
-    *server.agents.scrapes.lock().unwrap() = vec![scrape(ids[0], first), scrape(ids[1], "a 1\nb 1\nc 1\n"), scrape(ids[3], "orders 9\n")];
+    *server.agents.scrapes.lock() = vec![scrape(ids[0], first), scrape(ids[1], "a 1\nb 1\nc 1\n"), scrape(ids[3], "orders 9\n")];
     server
 }
 
@@ -58,7 +58,7 @@ async fn federate_serves_application_series_and_the_state_of_each_scrape() {
     let server = start_with_replicas().await;
     let token = server.token.expose();
     let take_requests = || -> Vec<_> {
-        server.agents.scrape_requests.lock().unwrap().drain(..).map(|request| (request.allocs.len(), request.with_samples)).collect()
+        server.agents.scrape_requests.lock().drain(..).map(|request| (request.allocs.len(), request.with_samples)).collect()
     };
     assert_eq!(federate(&server, token, "orders").await, [r#"orders{replica="web-0",release="1",exported_project="blog"} 3 7"#]);
     assert_eq!(take_requests(), [(3, true)]);

@@ -209,7 +209,7 @@ async fn logs_of_all_replicas_merge_in_time_order() {
     let (a, b, unreachable) =
         (server.place_replica("web", 0).await, server.place_replica("web", 1).await, server.place_replica("web", 2).await);
     {
-        let mut outputs = server.agents.outputs.lock().unwrap();
+        let mut outputs = server.agents.outputs.lock();
         outputs.insert(a, FakeLogs::Lines(vec![(1000, "a1"), (3000, "a2")]));
         outputs.insert(b, FakeLogs::Lines(vec![(2000, "b1"), (4000, "b2")]));
     }
@@ -223,20 +223,12 @@ async fn logs_of_all_replicas_merge_in_time_order() {
     assert_eq!(all[0]["copy"], "web-2");
     assert_eq!(all[1..].iter().map(|line| line["text"].as_str().unwrap()).collect::<Vec<_>>(), ["a1", "b1", "a2", "b2"]);
     assert_eq!(all[1]["copy"], "web-0");
-    assert!(
-        server
-            .agents
-            .log_requests
-            .lock()
-            .unwrap()
-            .iter()
-            .all(|request| request.tail == Some(10) && request.since.is_some() && !request.follow)
-    );
+    assert!(server.agents.log_requests.lock().iter().all(|request| request.tail == Some(10) && request.since.is_some() && !request.follow));
     let one = server.get(&format!("{WEB}/logs?copy=web-1")).await;
     assert_eq!(lines(&one).len(), 2);
 
     server.get(&format!("{WEB}/logs?copy=web-2")).await.assert_problem(503, "OPT-2004");
-    server.agents.outputs.lock().unwrap().insert(unreachable, FakeLogs::Refuse(AgentCallError::TimedOut));
+    server.agents.outputs.lock().insert(unreachable, FakeLogs::Refuse(AgentCallError::TimedOut));
     server.get(&format!("{WEB}/logs?copy=2")).await.assert_problem(504, "OPT-1108");
     server.get(&format!("{WEB}/logs?copy=web-9")).await.assert_problem(404, "OPT-1104");
     server.get(&format!("{WEB}/logs?since=yesterday")).await.assert_problem(400, "OPT-1101");
@@ -248,13 +240,13 @@ async fn followed_logs_add_new_replicas_and_reopen_broken_streams() {
     let server = start().await;
     server.deploy(&["web"]).await;
     let first = server.place_replica("web", 0).await;
-    server.agents.outputs.lock().unwrap().insert(first, FakeLogs::Lines(vec![(1000, "one")]));
+    server.agents.outputs.lock().insert(first, FakeLogs::Lines(vec![(1000, "one")]));
     let mut stream = server.request("GET", &format!("{WEB}/logs?follow=true")).send().await.unwrap();
     let mut rest = Vec::new();
     assert_eq!(next_line(&mut stream, &mut rest).await["text"], "one");
 
     let second = server.place_replica("web", 1).await;
-    server.agents.outputs.lock().unwrap().insert(second, FakeLogs::Lines(vec![(2000, "two")]));
+    server.agents.outputs.lock().insert(second, FakeLogs::Lines(vec![(2000, "two")]));
     // The node may not have the new replica at the first request. The server then sends a notice.
     let line = loop {
         let line = next_line(&mut stream, &mut rest).await;
@@ -265,11 +257,11 @@ async fn followed_logs_add_new_replicas_and_reopen_broken_streams() {
     assert_eq!((&line["copy"], &line["text"]), (&json!("web-1"), &json!("two")));
 
     // The first replica's stream breaks. It is reopened and resumes where it stopped.
-    server.agents.outputs.lock().unwrap().insert(first, FakeLogs::Lines(vec![(1000, "one"), (3000, "three")]));
-    server.agents.open.lock().unwrap().retain(|(alloc, _)| *alloc != first);
+    server.agents.outputs.lock().insert(first, FakeLogs::Lines(vec![(1000, "one"), (3000, "three")]));
+    server.agents.open.lock().retain(|(alloc, _)| *alloc != first);
     assert_eq!(next_line(&mut stream, &mut rest).await["text"], "three");
 
-    let sender = server.agents.open.lock().unwrap().iter().find(|(alloc, _)| *alloc == second).unwrap().1.clone();
+    let sender = server.agents.open.lock().iter().find(|(alloc, _)| *alloc == second).unwrap().1.clone();
     sender.send(chunk(&[(4000, "four")])).await.unwrap();
     assert_eq!(next_line(&mut stream, &mut rest).await["text"], "four");
 
@@ -284,7 +276,7 @@ async fn followed_logs_include_the_last_lines_of_a_replica_that_ended_while_its_
     let server = start().await;
     server.deploy(&["web"]).await;
     let replica = server.place_replica("web", 0).await;
-    server.agents.outputs.lock().unwrap().insert(replica, FakeLogs::Lines(vec![(1000, "one")]));
+    server.agents.outputs.lock().insert(replica, FakeLogs::Lines(vec![(1000, "one")]));
     let mut stream = server.request("GET", &format!("{WEB}/logs?follow=true")).send().await.unwrap();
     let mut rest = Vec::new();
     assert_eq!(next_line(&mut stream, &mut rest).await["allocation"], replica.to_string());
@@ -295,8 +287,8 @@ async fn followed_logs_include_the_last_lines_of_a_replica_that_ended_while_its_
     server.store.propose(Command::Plan(plan)).await.unwrap();
     server.store.propose(Command::Report { node, statuses: vec![stopped], gone: vec![] }).await.unwrap();
     assert!(server.store.state().allocs[&replica].has_ended());
-    server.agents.outputs.lock().unwrap().insert(replica, FakeLogs::Lines(vec![(1000, "one"), (1000, "last")]));
-    server.agents.open.lock().unwrap().clear();
+    server.agents.outputs.lock().insert(replica, FakeLogs::Lines(vec![(1000, "one"), (1000, "last")]));
+    server.agents.open.lock().clear();
     assert_eq!(next_line(&mut stream, &mut rest).await["text"], "last");
     server.stop().await;
 }

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::future::Future;
 use std::net::SocketAddr;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use optimus_api::auth::Auth;
@@ -45,6 +45,7 @@ use optimus_control_plane::telemetry::{
 use optimus_core::state::access::SigningKey;
 use optimus_core::state::command::{Placement, Plan};
 use optimus_core::state::{ApplyResult, Command, LEVEL, Proposal, Rewrap, SecretKey, SecretVersion, ServerFacts, State, WrappedDataKey};
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{mpsc, watch};
@@ -110,10 +111,10 @@ pub struct MemoryConsensus {
 
 impl MemoryConsensus {
     fn apply(&self, proposal: Proposal) -> ApplyResult {
-        let mut state = self.state.lock().unwrap();
+        let mut state = self.state.lock();
         let index = state.index + 1;
         let result = state.apply(index, proposal);
-        self.steps.lock().unwrap().push(state.clone());
+        self.steps.lock().push(state.clone());
         drop(state);
         self.applied.send_replace(index);
         result
@@ -126,9 +127,9 @@ impl MemoryConsensus {
     }
     /// Changes the state directly, bypassing the API.
     pub fn edit(&self, edit: impl FnOnce(&mut State)) {
-        let mut state = self.state.lock().unwrap();
+        let mut state = self.state.lock();
         edit(&mut state);
-        self.steps.lock().unwrap().push(state.clone());
+        self.steps.lock().push(state.clone());
         let index = state.index;
         drop(state);
         self.applied.send_replace(index);
@@ -138,21 +139,21 @@ impl MemoryConsensus {
 impl Consensus for MemoryConsensus {
     fn propose(&self, proposal: Proposal) -> Pin<Box<dyn Future<Output = Result<ApplyResult, ProposeError>> + Send + '_>> {
         Box::pin(async move {
-            let fault = self.fault.lock().unwrap().clone();
+            let fault = self.fault.lock().clone();
             fault.map_or_else(|| Ok(self.apply(proposal)), Err)
         })
     }
     fn state(&self) -> Arc<State> {
-        Arc::new(self.state.lock().unwrap().clone())
+        Arc::new(self.state.lock().clone())
     }
     fn states_after(&self, after: u64) -> Vec<Arc<State>> {
-        self.steps.lock().unwrap().iter().filter(|state| state.index > after).cloned().map(Arc::new).collect()
+        self.steps.lock().iter().filter(|state| state.index > after).cloned().map(Arc::new).collect()
     }
     fn applied(&self) -> watch::Receiver<u64> {
         self.applied.subscribe()
     }
     fn linearizable(&self) -> Pin<Box<dyn Future<Output = Result<(), ProposeError>> + Send + '_>> {
-        let fault = self.fault.lock().unwrap().clone();
+        let fault = self.fault.lock().clone();
         Box::pin(async move {
             if self.hangs.load(Ordering::Relaxed) {
                 std::future::pending::<()>().await;
@@ -161,8 +162,8 @@ impl Consensus for MemoryConsensus {
         })
     }
     fn status(&self) -> ConsensusStatus {
-        let has_leader = !matches!(*self.fault.lock().unwrap(), Some(ProposeError::NoLeader { .. }));
-        let index = self.state.lock().unwrap().index;
+        let has_leader = !matches!(*self.fault.lock(), Some(ProposeError::NoLeader { .. }));
+        let index = self.state.lock().index;
         ConsensusStatus {
             server: 1,
             leader: has_leader.then_some(1),
@@ -208,13 +209,13 @@ impl AgentCalls for FakeAgents {
     fn backup(&self, _node: NodeId, _request: BackupRequest) -> BackupCall<'_> {
         let (sender, receiver) = mpsc::channel(16);
         sender.try_send(BackupEvent::Piece(b"the beginning".to_vec())).unwrap();
-        self.archives.lock().unwrap().push(sender);
+        self.archives.lock().push(sender);
         Box::pin(async move { Ok(receiver) })
     }
     fn logs(&self, _node: NodeId, request: LogRequest) -> LogCall<'_> {
         Box::pin(async move {
-            self.log_requests.lock().unwrap().push(request.clone());
-            let output = self.outputs.lock().unwrap().get(&request.alloc).cloned();
+            self.log_requests.lock().push(request.clone());
+            let output = self.outputs.lock().get(&request.alloc).cloned();
             let lines = match output {
                 None => return Err(AgentCallError::NotConnected),
                 Some(FakeLogs::Refuse(error)) => return Err(error),
@@ -224,7 +225,7 @@ impl AgentCalls for FakeAgents {
             let (sender, receiver) = mpsc::channel(16);
             sender.try_send(chunk(&lines)).unwrap();
             if request.follow {
-                self.open.lock().unwrap().push((request.alloc, sender));
+                self.open.lock().push((request.alloc, sender));
             }
             Ok(receiver)
         })
@@ -249,8 +250,8 @@ impl AgentCalls for FakeAgents {
         NoAgents.history(node, request)
     }
     fn scrapes(&self, _node: NodeId, request: ScrapeRequest) -> ScrapeCall<'_> {
-        self.scrape_requests.lock().unwrap().push(request);
-        Box::pin(futures_util::stream::iter(self.scrapes.lock().unwrap().clone()))
+        self.scrape_requests.lock().push(request);
+        Box::pin(futures_util::stream::iter(self.scrapes.lock().clone()))
     }
     fn attach(&self, node: NodeId, request: Attach) -> AttachCall<'_> {
         NoAgents.attach(node, request)

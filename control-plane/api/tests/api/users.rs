@@ -244,7 +244,7 @@ async fn without_a_leader_only_the_servers_own_host_is_served() {
     let server = start_upgraded().await;
     server.add_user("ana", &[("admin", None, None)]).await;
     let key = server.create_api_key("ana", json!({})).await;
-    *server.memory.fault.lock().unwrap() = Some(ProposeError::NoLeader { retry_after: optimus_common::Span::secs(1) });
+    *server.memory.fault.lock() = Some(ProposeError::NoLeader { retry_after: optimus_common::Span::secs(1) });
     let stale = "/v1/workloads?consistency=stale";
     let refused = server.request_as(&key, "GET", stale).await;
     refused.assert_problem(503, "OPT-1110");
@@ -257,7 +257,7 @@ async fn without_a_leader_only_the_servers_own_host_is_served() {
     };
     assert_eq!(root("GET", stale).await.status, 200);
     root("DELETE", "/v1/users/ana").await.assert_problem(503, "OPT-1110");
-    *server.memory.fault.lock().unwrap() = None;
+    *server.memory.fault.lock() = None;
     assert_eq!(server.request_as(&key, "GET", stale).await.status, 200);
     assert_eq!(root("DELETE", "/v1/users/ana").await.status, 200);
     let audit = server.get("/v1/audit").await.json();

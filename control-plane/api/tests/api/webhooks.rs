@@ -1,6 +1,6 @@
 //! Webhooks: events are delivered in order and retried after failures.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use http_body_util::{BodyExt, Empty};
@@ -8,6 +8,7 @@ use hyper::body::{Bytes, Incoming};
 use hyper_util::rt::TokioIo;
 use optimus_control_plane::leader::driver;
 use optimus_control_plane::leader::webhooks::{WebhookSender, WebhookTask};
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
 
@@ -41,9 +42,9 @@ impl WebhookReceiver {
                         let bytes = body.collect().await?.to_bytes();
                         let body = if bytes.is_empty() { Value::Null } else { serde_json::from_slice(&bytes).unwrap() };
                         let is_too_long = body["text"].as_str().is_some_and(|text| text.chars().count() > 2000);
-                        let status = if is_too_long || body.to_string().contains("poison") { 400 } else { *status_code.lock().unwrap() };
+                        let status = if is_too_long || body.to_string().contains("poison") { 400 } else { *status_code.lock() };
                         if status == 200 {
-                            requests.lock().unwrap().push((parts.uri.path().to_owned(), parts.headers, body));
+                            requests.lock().push((parts.uri.path().to_owned(), parts.headers, body));
                         }
                         Ok::<_, hyper::Error>(hyper::Response::builder().status(status).body(Empty::<Bytes>::new()).unwrap())
                     }
@@ -55,7 +56,7 @@ impl WebhookReceiver {
     }
 
     fn events(&self) -> Vec<Value> {
-        let received = self.received.lock().unwrap();
+        let received = self.received.lock();
         received.iter().flat_map(|(_, _, body)| body["events"].as_array().cloned().unwrap_or_default()).collect()
     }
 }
@@ -83,12 +84,12 @@ async fn webhook_receives_matching_events_and_missed_ones_are_retried() {
     assert_eq!(server.deploy(&["web"]).await.status, 200);
     wait_until(&server, "nothing was told", async || !listener.events().is_empty()).await;
     assert!(listener.events().iter().all(|event| event["subject"] == "shop/prod/web"), "{:?}", listener.events());
-    let (path, headers, body) = listener.received.lock().unwrap()[0].clone();
+    let (path, headers, body) = listener.received.lock()[0].clone();
     assert_eq!((path.as_str(), &body["webhook"], &body["missed"]), ("/services/T0/hush", &json!("bot"), &json!(false)));
     assert!(headers["webhook-signature"].to_str().unwrap().starts_with("v1,"));
 
     // The receiver fails for a while.
-    *listener.response_status.lock().unwrap() = 500;
+    *listener.response_status.lock() = 500;
     let scale = async |copies: u32| server.post(&format!("{WEB}:scale"), &json!({"copies": copies})).await;
     assert_eq!(scale(4).await.status, 200);
     let delivery_status = async || server.get("/v1/webhooks").await.json()["items"][0].clone();
@@ -99,7 +100,7 @@ async fn webhook_receives_matching_events_and_missed_ones_are_retried() {
     assert_eq!(scale(5).await.status, 200);
     let breaker_is_open = async || server.get("/v1/analytics").await.json()["breakers"][0]["of"] == "webhook/bot";
     wait_until(&server, "it is asked again and again", breaker_is_open).await;
-    *listener.response_status.lock().unwrap() = 200;
+    *listener.response_status.lock() = 200;
     let scaled = || listener.events().iter().filter(|event| event["kind"] == "workload_scaled").count();
     wait_until(&server, "what was missed is not told", async || scaled() >= 2).await;
     wait_until(&server, "it still fails", async || delivery_status().await.get("failing_since").is_none()).await;
@@ -120,7 +121,7 @@ async fn long_backlog_and_rejected_event_do_not_block_a_chat() {
     let sender = WebhookSender::new(Arc::new(ReversingCipher), true);
     tokio::spawn(driver::run(server.store.clone(), WebhookTask::new(sender, server.breakers.clone()), server.shutdown.clone()));
 
-    let text = || listener.received.lock().unwrap().iter().map(|(_, _, body)| body["text"].as_str().unwrap()).collect::<String>();
+    let text = || listener.received.lock().iter().map(|(_, _, body)| body["text"].as_str().unwrap()).collect::<String>();
     let is_complete = async || {
         let text = text();
         text.contains("Some earlier events were lost.") && names[1..].iter().all(|name| text.contains(name))
@@ -137,9 +138,9 @@ async fn webhook_test_is_delivered_and_invalid_webhooks_are_rejected() {
     assert_eq!(server.put("/v1/webhooks/chat", &json!({"url": listener.url, "form": "text"})).await.status, 200);
     let test = async || TestResponse::read(server.request("POST", "/v1/webhooks/chat:test").send().await.unwrap()).await;
     assert_eq!(test().await.json(), json!({"taken": true, "delivered": true}));
-    let text = listener.received.lock().unwrap()[0].2["text"].as_str().unwrap().to_owned();
+    let text = listener.received.lock()[0].2["text"].as_str().unwrap().to_owned();
     assert_eq!(text, "webhook/chat: this is a test event; no action is needed");
-    *listener.response_status.lock().unwrap() = 404;
+    *listener.response_status.lock() = 404;
     assert_eq!(
         test().await.json(),
         json!({"taken": false, "delivered": false, "why": "the endpoint returned 404 Not Found", "reason": "the endpoint returned 404 Not Found"})

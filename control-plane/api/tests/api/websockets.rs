@@ -252,14 +252,14 @@ async fn disconnecting_from_a_log_stream_releases_its_permit() {
     let server = start_with(Limits { waiters: 1, ..Limits::default() }).await;
     server.deploy(&["web"]).await;
     let replica = server.place_replica("web", 0).await;
-    server.agents.outputs.lock().unwrap().insert(replica, FakeLogs::Lines(vec![(1000, "one")]));
+    server.agents.outputs.lock().insert(replica, FakeLogs::Lines(vec![(1000, "one")]));
     let mut socket = Socket::connect(&server, hello()).await;
     assert_eq!(socket.subscribe("logs/shop/prod/web", json!("snapshot")).await.0, Mode::Live);
     assert_eq!(socket.next_keys().await.0, ["line"]);
     assert_eq!(server.get(&format!("{WEB}/logs")).await.status, 503, "the log stream must hold the only permit");
 
     // Write logs until every buffer between the replica and the stalled client is full.
-    let sender = server.agents.open.lock().unwrap()[0].1.clone();
+    let sender = server.agents.open.lock()[0].1.clone();
     let long = "x".repeat(256 << 10);
     let mut at = 2000;
     while let Ok(sent) = tokio::time::timeout(Duration::from_secs(1), sender.send(chunk(&[(at, long.as_str())]))).await {

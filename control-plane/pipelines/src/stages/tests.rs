@@ -3,7 +3,7 @@
 #![allow(clippy::unwrap_used)]
 
 use std::future::ready;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use optimus_api_types::environments::PromoteRequest;
@@ -25,6 +25,7 @@ use optimus_core::state::{
     State, VolumeKey, WrappedDataKey, idempotent_request_id,
 };
 use optimus_host::env::HostEnv;
+use parking_lot::Mutex;
 
 use super::Stage;
 use crate::{Call, CallError, Caller, PipelineApi, PipelineDeps};
@@ -42,8 +43,8 @@ struct FakeApi {
 
 impl FakeApi {
     fn record<T: Send + 'static>(&self, call: String, response: T) -> Call<T> {
-        self.calls.lock().unwrap().push(call);
-        let error = self.error.lock().unwrap().take();
+        self.calls.lock().push(call);
+        let error = self.error.lock().take();
         Box::pin(ready(error.map_or(Ok(response), Err)))
     }
 }
@@ -203,7 +204,7 @@ impl Fixture {
     }
 
     fn fail_next_call(&self, status: http::StatusCode, message: &str) {
-        *self.api.error.lock().unwrap() = Some(CallError { status, message: message.into(), retryable: status.is_server_error() });
+        *self.api.error.lock() = Some(CallError { status, message: message.into(), retryable: status.is_server_error() });
     }
 
     fn run(&self) -> Arc<PipelineRun> {
@@ -211,7 +212,7 @@ impl Fixture {
     }
 
     fn calls(&self) -> Vec<String> {
-        self.api.calls.lock().unwrap().clone()
+        self.api.calls.lock().clone()
     }
 }
 

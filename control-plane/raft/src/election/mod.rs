@@ -14,7 +14,7 @@
 pub(crate) mod transfer;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::StreamExt;
@@ -23,6 +23,7 @@ use openraft::error::{Fatal as RaftFatal, RaftError};
 use openraft::raft::{VoteRequest, VoteResponse};
 use openraft::storage::Snapshot;
 use openraft::{AsyncRuntime, ServerState};
+use parking_lot::Mutex;
 use rand_core_06::RngCore;
 use tokio::sync::watch;
 
@@ -267,13 +268,13 @@ impl Elector {
     /// Permits one vote for `target` within `ttl`, despite the lease of `leader`.
     pub(crate) fn allow(&self, leader: Vote, target: u64, ttl: Duration) {
         let allowed = TransferPermission { leader, target, until: self.clock.now() + ttl };
-        *self.transfer_permission.lock().unwrap_or_else(PoisonError::into_inner) = Some(allowed);
+        *self.transfer_permission.lock() = Some(allowed);
     }
 
     /// Consumes the permission from `leader` for `target`, if there is one.
     fn take_permission(&self, leader: Vote, target: u64) -> bool {
         let now = self.clock.now();
-        let mut allowed = self.transfer_permission.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut allowed = self.transfer_permission.lock();
         allowed.take_if(|a| a.leader == leader && a.target == target && now <= a.until).is_some()
     }
 

@@ -20,13 +20,14 @@ mod writer;
 
 use std::fmt::Debug;
 use std::ops::{Bound, RangeBounds};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 
 use openraft::storage::{LogFlushed, LogState, RaftLogStorage};
 use openraft::{AsyncRuntime, ErrorSubject, ErrorVerb, OptionalSend, RaftLogReader, StorageIOError};
 use optimus_common::disk::Disk;
 use optimus_common::injected_bugs::is_injected;
+use parking_lot::{Mutex, MutexGuard, RwLock};
 use rand_core_06::RngCore;
 use redb::Database;
 use tokio::sync::{mpsc, oneshot};
@@ -92,15 +93,15 @@ impl Drop for BusyGuard<'_> {
 
 impl Shared {
     fn view(&self) -> MutexGuard<'_, DurableView> {
-        self.view.lock().unwrap_or_else(PoisonError::into_inner)
+        self.view.lock()
     }
 
     fn committed(&self) -> MutexGuard<'_, Option<LogId>> {
-        self.committed.lock().unwrap_or_else(PoisonError::into_inner)
+        self.committed.lock()
     }
 
     fn close(&self) {
-        let db = self.db.write().unwrap_or_else(PoisonError::into_inner).take();
+        let db = self.db.write().take();
         // redb writes its allocator state on close, which saves a repair at the next start. If that fails, the next
         // start repairs.
         let closed = tables::without_panic(|| match db.map(Database::close) {
@@ -140,7 +141,7 @@ impl Shared {
                 _ => (start..=end - 1, Vec::new()),
             }
         };
-        let db = self.db.read().unwrap_or_else(PoisonError::into_inner);
+        let db = self.db.read();
         let db = db.as_ref().ok_or_else(|| StoreError::Stopped("the store is closed".to_owned()))?;
         let mut entries = tables::without_panic(|| tables::read(db, range, max_bytes)).inspect_err(|e| self.fatal.raise(chain(e)))?;
         entries.extend(after);

@@ -8,8 +8,8 @@
 //! After any failure, the writer raises the fatal signal and fails all operations. A failed flush must not be retried,
 //! because the kernel may have dropped the pages and report success the second time.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, PoisonError};
 
 use optimus_common::disk::Disk;
 use optimus_common::injected_bugs::is_injected;
@@ -179,7 +179,7 @@ impl Writer {
             let shared = self.shared.clone();
             let purged = shared.view().purged.map(|p| p.index);
             let stepped = {
-                let db = shared.db.read().unwrap_or_else(PoisonError::into_inner);
+                let db = shared.db.read();
                 let Some(db) = db.as_ref() else { return Ok(false) };
                 self.compactor.step(&*self.disk, db, self.live, purged)?
             };
@@ -187,7 +187,7 @@ impl Writer {
                 StepOutcome::Idle => Ok(false),
                 StepOutcome::More => Ok(true),
                 StepOutcome::Replaced(db) => {
-                    let old = shared.db.write().unwrap_or_else(PoisonError::into_inner).replace(db);
+                    let old = shared.db.write().replace(db);
                     self.close_replaced(old)?;
                     Ok(true)
                 }
@@ -326,7 +326,7 @@ impl Writer {
             self.journaled.entries.retain(|entry| entry.index > upto.index);
         }
         let shared = self.shared.clone();
-        let db = shared.db.read().unwrap_or_else(PoisonError::into_inner);
+        let db = shared.db.read();
         let db: &Database = db.as_ref().ok_or_else(|| StoreError::Stopped("the store is closed".to_owned()))?;
         let write = db.begin_write().map_err(|e| StoreError::redb("write", FILE, e))?;
         let mut changes = PendingChanges::new(&shared, self.live);

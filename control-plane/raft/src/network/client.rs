@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::future::Future;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::error::{Fatal, RPCError, RaftError, ReplicationClosed, StreamingError, Unreachable};
@@ -10,6 +10,7 @@ use openraft::network::{Backoff, RPCOption, RaftNetwork, RaftNetworkFactory};
 use openraft::raft::{AppendEntriesResponse, SnapshotResponse, VoteRequest, VoteResponse};
 use openraft::storage::Snapshot;
 use openraft::{AsyncRuntime, BasicNode, OptionalSend};
+use parking_lot::Mutex;
 
 use super::wire::{Reply, Request};
 use super::{AppendPipeline, Peer, PeerError, PeerRpc, PeerTransport, SnapshotThrottle, check_append};
@@ -60,14 +61,14 @@ struct Contact {
 impl Contacts {
     fn record_success(&self, peer: &Peer) {
         let now = Contact { last_response: Some(Instant::now()), unreachable: false };
-        let before = self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(peer.id, now);
+        let before = self.0.lock().insert(peer.id, now);
         if before.is_some_and(|contact| contact.unreachable) {
             tracing::info!(peer = peer.id, address = %peer.addr, "server is responding again");
         }
     }
 
     fn record_failure(&self, peer: &Peer, error: &PeerError) {
-        let mut contacts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut contacts = self.0.lock();
         let contact = contacts.entry(peer.id).or_default();
         if contact.unreachable || contact.last_response.is_some_and(|at| Instant::now() - at < UNREACHABLE_AFTER) {
             return;
@@ -80,7 +81,7 @@ impl Contacts {
     /// Milliseconds since each peer last responded.
     pub(crate) fn ages_ms(&self) -> BTreeMap<u64, u64> {
         let now = Instant::now();
-        let contacts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let contacts = self.0.lock();
         let age = |at: Instant| u64::try_from((now - at).as_millis()).unwrap_or(u64::MAX);
         contacts.iter().filter_map(|(peer, contact)| Some((*peer, age(contact.last_response?)))).collect()
     }

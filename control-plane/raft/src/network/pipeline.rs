@@ -20,13 +20,14 @@
 //! information, so the notification waits briefly for them and shares their response.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::Shared;
 use openraft::AsyncRuntime;
 use openraft::raft::{AppendEntriesResponse, VoteRequest, VoteResponse};
+use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 
 use super::wire::{Reply, Request};
@@ -99,10 +100,6 @@ impl AppendPipeline {
         Self { id, transport, clock, followers: Mutex::default() }
     }
 
-    fn followers(&self) -> MutexGuard<'_, BTreeMap<u64, FollowerState>> {
-        self.followers.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Whether `entries` were created by this server as leader under the stored `vote`, and some follower is ready for
     /// them.
     pub(crate) fn should_send(&self, vote: Option<Vote>, prev: Option<LogId>, entries: &[Entry]) -> bool {
@@ -110,7 +107,7 @@ impl AppendPipeline {
         let own = |e: &Entry| e.log_id.leader_id.term == vote.leader_id.term && e.log_id.leader_id.node_id == self.id;
         !entries.is_empty()
             && entries.iter().all(own)
-            && self.followers().values().any(|follower| follower.vote == vote && follower.matching == prev)
+            && self.followers.lock().values().any(|follower| follower.vote == vote && follower.matching == prev)
     }
 
     /// Sends `entries`, which follow `prev`, to every follower that has confirmed `prev` under `vote`.
@@ -121,7 +118,7 @@ impl AppendPipeline {
             return; // openraft's own attempt will get the error
         }
         let ttl = self.clock.call_ttl();
-        for follower in self.followers().values_mut().filter(|follower| follower.vote == vote && follower.matching == prev) {
+        for follower in self.followers.lock().values_mut().filter(|follower| follower.vote == vote && follower.matching == prev) {
             let body = Request::encode_append(follower.peer.id, &request);
             let call = self.transport.call(follower.peer.clone(), PeerRpc::Append, body, ttl);
             let (accepted_tx, accepted_rx) = oneshot::channel();
@@ -146,7 +143,7 @@ impl AppendPipeline {
             Some(last) => {
                 let max_age = self.clock.call_ttl();
                 let inflight = {
-                    let states = self.followers();
+                    let states = self.followers.lock();
                     let follower = states.get(&peer)?;
                     let local = follower.local_response(request, last.log_id, max_age);
                     if local.is_some() {
@@ -164,9 +161,9 @@ impl AppendPipeline {
     /// Waits for entries that are sent after this empty request and that carry at least its commit index.
     async fn piggyback(&self, peer: u64, request: &AppendRequest) -> Option<InflightAppend> {
         let confirmed = |follower: &&FollowerState| follower.vote == request.vote && follower.matching == request.prev_log_id;
-        let sent = self.followers().get(&peer).filter(confirmed)?.sent.clone();
+        let sent = self.followers.lock().get(&peer).filter(confirmed)?.sent.clone();
         Runtime::timeout(PIGGYBACK_WAIT, sent.notified()).await.ok()?;
-        let inflight = self.followers().get(&peer)?.in_flight.clone()?;
+        let inflight = self.followers.lock().get(&peer)?.in_flight.clone()?;
         let covers = inflight.vote == request.vote && inflight.prev == request.prev_log_id && inflight.commit >= request.leader_commit;
         covers.then_some(inflight)
     }
@@ -186,7 +183,7 @@ impl AppendPipeline {
         let vote = Vote::new_committed(request.vote.leader_id.term, request.vote.leader_id.node_id);
         let new =
             || FollowerState { peer: peer.clone(), vote, matching: None, vote_requested_at: None, in_flight: None, sent: Arc::default() };
-        let mut states = self.followers();
+        let mut states = self.followers.lock();
         let follower = states.entry(peer.id).or_insert_with(new);
         // Ignore a late response if more is already known.
         if follower.vote > vote || (follower.vote == vote && follower.matching >= Some(voter_last)) {
@@ -198,7 +195,7 @@ impl AppendPipeline {
 
     /// Records the position that `peer` has confirmed under the request's vote.
     pub(crate) fn on_append_response(&self, peer: &Peer, request: (Vote, Option<LogId>), response: &AppendEntriesResponse<u64>) {
-        let mut states = self.followers();
+        let mut states = self.followers.lock();
         let (vote, matching) = request;
         match (states.get_mut(&peer.id), response) {
             (Some(follower), AppendEntriesResponse::Success) => {

@@ -7,11 +7,11 @@
 //! for 0. A lost, duplicated or late chunk therefore costs only that chunk, and the sender keeps no state between
 //! transfers.
 
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use openraft::AsyncRuntime;
 use openraft::storage::Snapshot;
+use parking_lot::Mutex;
 
 use super::client::{PeerClient, RETRY_DELAY};
 use super::wire::{Reply, Request, SnapshotChunk, SnapshotKey};
@@ -47,7 +47,7 @@ impl SnapshotThrottle {
     pub(crate) async fn acquire(&self, bytes: usize) {
         let cost = Duration::from_secs_f64(bytes as f64 / self.bytes_per_second as f64);
         let send_at = {
-            let mut free = self.next_send_at.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut free = self.next_send_at.lock();
             let send_at = free.map_or_else(Moment::now, |f| f.max(Moment::now()));
             *free = Some(send_at + cost);
             send_at

@@ -10,12 +10,13 @@
 //! affect only the response, which always gives the next offset. Nothing survives a restart; the sender is then told to
 //! start over.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use openraft::AsyncRuntime;
 use openraft::storage::Snapshot;
 use optimus_common::disk::{Disk, DiskFile};
+use parking_lot::Mutex;
 
 use crate::error::{StoreError, chain};
 use crate::fatal::FatalSignal;
@@ -149,7 +150,7 @@ impl SnapshotReceiver {
 
     /// Moves to state `next` and removes the file, unless it has been renamed to become the newest snapshot.
     fn reset(&self, next: State) -> Result<(), StoreError> {
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.state.lock();
         *state = next;
         self.remove()
     }
@@ -165,7 +166,7 @@ impl SnapshotReceiver {
     pub(crate) async fn tick(self: &Arc<Self>) {
         // The lock is held only while a chunk is being written, which is not idle time.
         let abandoned = match self.state.try_lock().as_deref_mut() {
-            Ok(State::Receiving(incoming)) => {
+            Some(State::Receiving(incoming)) => {
                 incoming.idle_secs += 1;
                 incoming.idle_secs >= IDLE_TIMEOUT_SECS
             }
@@ -180,7 +181,7 @@ impl SnapshotReceiver {
     }
 
     fn abandon(&self) -> Result<(), StoreError> {
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.state.lock();
         match &*state {
             State::Receiving(incoming) if incoming.idle_secs >= IDLE_TIMEOUT_SECS => {
                 tracing::info!(
@@ -196,7 +197,7 @@ impl SnapshotReceiver {
     }
 
     fn accept(&self, vote: Vote, chunk: &SnapshotChunk) -> Result<Outcome, Failure> {
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.state.lock();
         match &mut *state {
             State::Done(key) if *key == chunk.key => return Ok(Outcome::Done),
             State::Finishing(key) if *key == chunk.key => return Ok(Outcome::NextOffset(chunk.key.total)),

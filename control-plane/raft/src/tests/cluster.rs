@@ -78,11 +78,11 @@ impl Cluster {
 
     pub(super) async fn converged(&self) -> State {
         eventually("all servers have the same state", || {
-            let states: Vec<_> = self.nodes.values().map(|(_, s)| s.lock().unwrap().clone()).collect();
+            let states: Vec<_> = self.nodes.values().map(|(_, s)| s.lock().clone()).collect();
             states.windows(2).all(|w| w[0] == w[1])
         })
         .await;
-        self.nodes.values().next().unwrap().1.lock().unwrap().1.clone()
+        self.nodes.values().next().unwrap().1.lock().1.clone()
     }
 
     pub(super) async fn stop(self) {
@@ -257,7 +257,7 @@ async fn large_snapshot_arrives_over_an_unreliable_network_during_writes() {
         leader.propose(set(&format!("after {n}"), n)).await.unwrap();
         slowest = slowest.max(started.elapsed());
     }
-    let same = || learner_state.lock().unwrap().1 == published.lock().unwrap().1;
+    let same = || learner_state.lock().1 == published.lock().1;
     eventually("the learner has the leader's state", same).await;
     let (parts, largest) = (parts.load(std::sync::atomic::Ordering::Relaxed), largest.load(std::sync::atomic::Ordering::Relaxed));
     println!("{parts} parts, the largest of {largest} bytes; slowest write meanwhile {slowest:?}");
@@ -332,7 +332,7 @@ async fn servers_join_as_learners_become_voters_and_leave() {
     nodes[&1].0.propose(set("a", 1)).await.unwrap();
     for id in 2..=3 {
         nodes[&1].0.add_learner(id, &format!("s{id}:1")).await.unwrap();
-        eventually("the learner has caught up", || nodes[&id].1.lock().unwrap().1.values.get("a") == Some(&1)).await;
+        eventually("the learner has caught up", || nodes[&id].1.lock().1.values.get("a") == Some(&1)).await;
     }
     let up_to_date = || nodes.values().map(|(node, _)| node.is_up_to_date()).collect::<Vec<_>>();
     assert_eq!(up_to_date(), [true, false, false], "only the sole voter may count as up to date");

@@ -29,7 +29,7 @@ impl Cluster {
 
     /// Returns the value of `key` that server `id` has published.
     pub(super) fn published_value(&self, id: u64, key: &str) -> Option<u64> {
-        self.nodes[&id].1.lock().unwrap().1.values.get(key).copied()
+        self.nodes[&id].1.lock().1.values.get(key).copied()
     }
 }
 

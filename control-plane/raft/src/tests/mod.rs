@@ -12,10 +12,11 @@ mod suite;
 mod transfer;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use optimus_common::codec;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use crate::{Capture, Machine, RaftConfig, RaftNode, Tuning};
@@ -107,7 +108,7 @@ impl Machine for Kv {
     }
 
     fn published(&mut self, index: u64) {
-        *self.published.lock().unwrap() = (index, self.state.clone());
+        *self.published.lock() = (index, self.state.clone());
     }
 }
 

@@ -43,8 +43,8 @@ async fn seeded_server_leads_continues_at_its_index_and_accepts_learners() {
     node.change_voters([INDEX, index].into()).await.unwrap();
     let (last, _) = node.propose(add("k", 1)).await.unwrap();
     learner.wait_applied(last).await.unwrap();
-    eventually("both servers have the same state", || learner_state.lock().unwrap().1 == published.lock().unwrap().1).await;
-    assert_eq!(published.lock().unwrap().1.values["k"], 9);
+    eventually("both servers have the same state", || learner_state.lock().1 == published.lock().1).await;
+    assert_eq!(published.lock().1.values["k"], 9);
 
     node.shutdown().await;
     learner.shutdown().await;

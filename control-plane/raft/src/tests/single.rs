@@ -28,7 +28,7 @@ async fn single_server_bootstraps_and_leads_immediately_after_a_restart() {
     let (index, responses) = node.propose_many(vec![add("a", 2), add("a", 3)]).await.unwrap();
     assert_eq!(responses, [Answer { before: Some(1), after: 3 }, Answer { before: Some(3), after: 6 }]);
     assert_eq!(node.linearizable().await.unwrap(), index);
-    let before = published.lock().unwrap().clone();
+    let before = published.lock().clone();
     assert_eq!(before.0, index);
     node.shutdown().await;
     node.shutdown().await;
@@ -47,7 +47,7 @@ async fn single_server_bootstraps_and_leads_immediately_after_a_restart() {
     eventually("leads", || *node.is_leader().borrow()).await;
     println!("start {opened:?}, leader after {:?}", started.elapsed());
     node.linearizable().await.unwrap();
-    let after = published.lock().unwrap().1.clone();
+    let after = published.lock().1.clone();
     assert_eq!(after, before.1, "a replay gives the same state");
     let status = node.status();
     assert_eq!((status.role, status.leader, status.voters, status.fatal), (Role::Leader, Some(1), vec![1], None));
@@ -70,7 +70,7 @@ async fn sole_voter_knows_its_state_is_up_to_date() {
     eventually("the server is up to date", || node.is_up_to_date()).await;
     for _ in 0..20 {
         let (index, _) = node.propose(add("n", 1)).await.unwrap();
-        assert!(node.is_up_to_date() && published.lock().unwrap().0 >= index);
+        assert!(node.is_up_to_date() && published.lock().0 >= index);
     }
     // After a power cut, the disk has no commit mark for the last write.
     disk.crash(Crash::LoseAll);
@@ -79,7 +79,7 @@ async fn sole_voter_knows_its_state_is_up_to_date() {
 
     let (node, published) = start_single(disk).await;
     eventually("the restarted server is up to date", || node.is_up_to_date()).await;
-    assert_eq!(published.lock().unwrap().1.values["n"], 20, "the whole log must be applied before the server is up to date");
+    assert_eq!(published.lock().1.values["n"], 20, "the whole log must be applied before the server is up to date");
     node.shutdown().await;
 }
 
@@ -105,7 +105,7 @@ async fn concurrent_proposers_share_entries_and_get_their_own_responses() {
         done.unwrap();
     }
     let took = started.elapsed();
-    let state = published.lock().unwrap().1.clone();
+    let state = published.lock().1.clone();
     println!("1280 durable commands of 64 proposers in {took:?}, {} entries", node.status().last_log.unwrap());
     assert_eq!(state.history.len(), 64 * 20);
     assert!((0..64).all(|c| state.values[&format!("c{c}")] == 210));
@@ -148,14 +148,14 @@ async fn snapshots_purge_the_log_and_a_restart_begins_with_them() {
             node.propose(add("n", n)).await.unwrap();
         }
         eventually("purges", || node.status().purged.is_some_and(|p| p > 100)).await;
-        let before = published.lock().unwrap().1.clone();
+        let before = published.lock().1.clone();
         drop(node);
         disk.crash(Crash::LoseAll);
         let (node, published) = start(1, disk, tuning, Arc::new(NoPeers)).await.unwrap();
-        assert!(published.lock().unwrap().0 > 100, "restored from a snapshot before the log is read");
+        assert!(published.lock().0 > 100, "restored from a snapshot before the log is read");
         eventually("leads", || *node.is_leader().borrow()).await;
         node.linearizable().await.unwrap();
-        assert_eq!(published.lock().unwrap().1, before);
+        assert_eq!(published.lock().1, before);
         node.shutdown().await;
     }
 }
@@ -180,7 +180,7 @@ async fn failed_flush_stops_the_node_with_its_reason() {
     let (node, published) = start_single(disk).await;
     eventually("leads", || *node.is_leader().borrow()).await;
     node.linearizable().await.unwrap();
-    assert_eq!(published.lock().unwrap().1.values["a"], 1);
+    assert_eq!(published.lock().1.values["a"], 1);
     node.shutdown().await;
 }
 
@@ -243,7 +243,7 @@ async fn state_that_needs_a_newer_binary_stops_the_server_unpublished() {
     let failed = with_timeout(node.propose(set("newer", 1))).await;
     assert!(matches!(&failed, Err(ProposeError::Fatal(reason)) if reason.contains("a later version")), "{failed:?}");
     assert!(with_timeout(node.fatal()).await.contains("a later version"));
-    assert!(!published.lock().unwrap().1.values.contains_key("newer"));
+    assert!(!published.lock().1.values.contains_key("newer"));
     node.shutdown().await;
     assert!(matches!(salvage(Arc::new(disk), Kv::default()), Err(SalvageError::Outgrown(_))));
 }
@@ -323,10 +323,10 @@ async fn dead_or_hung_core_stops_the_server() {
         node.initialize_single("here:1").await.unwrap();
         eventually("leads", || *node.is_leader().borrow()).await;
         let (release, held) = std::sync::mpsc::channel::<()>();
-        let (raft, held) = (node.raft().clone(), std::sync::Mutex::new(held));
+        let (raft, held) = (node.raft().clone(), parking_lot::Mutex::new(held));
         let inside = tokio::spawn(async move {
             let hang = move |_: &_| match hangs {
-                true => drop(held.lock().unwrap().recv()),
+                true => drop(held.lock().recv()),
                 false => panic!("a bug in the core"),
             };
             raft.with_raft_state(hang).await
@@ -351,7 +351,7 @@ async fn dead_or_hung_core_stops_the_server() {
 }
 
 /// Whether flushes are blocked.
-type FlushGate = Arc<(std::sync::Mutex<bool>, std::sync::Condvar)>;
+type FlushGate = Arc<(parking_lot::Mutex<bool>, parking_lot::Condvar)>;
 
 /// A disk whose snapshot flushes block while the gate is held.
 #[derive(Debug)]
@@ -377,7 +377,7 @@ impl optimus_common::disk::DiskFile for SlowFile {
         self.0.set_len(len)
     }
     fn sync_data(&self) -> std::io::Result<()> {
-        drop(self.1.1.wait_while(self.1.0.lock().unwrap(), |held| *held).unwrap());
+        self.1.1.wait_while(&mut self.1.0.lock(), |held| *held);
         self.0.sync_data()
     }
 }
@@ -407,7 +407,7 @@ impl Disk for SlowDisk {
 
 #[tokio::test]
 async fn writes_continue_while_a_snapshot_is_written() {
-    let held: FlushGate = Arc::new((std::sync::Mutex::new(true), std::sync::Condvar::new()));
+    let held: FlushGate = Arc::new((parking_lot::Mutex::new(true), parking_lot::Condvar::new()));
     let disk = SlowDisk { disk: MemDisk::new(), gate: held.clone() };
     let tuning = Tuning { snapshot_every: 50, keep_logs: 5, ..Tuning::default() };
     let (node, _) = start(1, disk, tuning, Arc::new(NoPeers)).await.unwrap();
@@ -418,7 +418,7 @@ async fn writes_continue_while_a_snapshot_is_written() {
     }
     let status = node.status();
     assert_eq!((status.snapshot, status.purged), (None, None), "the snapshot is not durable, so nothing is purged");
-    *held.0.lock().unwrap() = false;
+    *held.0.lock() = false;
     held.1.notify_all();
     eventually("purges", || node.status().purged.is_some_and(|p| p > 40)).await;
     // The slow snapshot did not stop the snapshot policy (upstream d0e245a2), so later ones follow.
@@ -460,13 +460,13 @@ async fn a_restored_state_is_shown_to_readers() {
     node.trigger_snapshot().await.unwrap();
     eventually("the snapshot is taken", || node.status().snapshot == node.status().applied).await;
     node.shutdown().await;
-    let expected = published.lock().unwrap().clone();
+    let expected = published.lock().clone();
 
     let (snapshots, newest) = SnapshotStore::open(Arc::new(disk)).unwrap();
     let (machine, applied) = (Kv::default(), tokio::sync::watch::Sender::new(0));
     let (published, index) = (machine.published.clone(), applied.subscribe());
     StateMachine::new(machine, newest, Arc::new(snapshots), applied, FatalSignal::new(), IoMode::Inline).unwrap();
-    assert_eq!(*published.lock().unwrap(), expected);
+    assert_eq!(*published.lock(), expected);
     assert_eq!(*index.borrow(), expected.0);
 }
 

@@ -65,11 +65,11 @@ impl Cluster {
     /// Waits until all servers have the same state, and returns it.
     async fn converged(&self) -> State {
         eventually("all servers have the same state", || {
-            let states: Vec<_> = self.nodes.values().map(|(_, s)| s.lock().unwrap().clone()).collect();
+            let states: Vec<_> = self.nodes.values().map(|(_, s)| s.lock().clone()).collect();
             states.windows(2).all(|w| w[0] == w[1])
         })
         .await;
-        self.nodes.values().next().unwrap().1.lock().unwrap().1.clone()
+        self.nodes.values().next().unwrap().1.lock().1.clone()
     }
 }
 
@@ -445,7 +445,7 @@ async fn partitioned_server_does_not_depose_the_leader() {
         node.propose(set("n", n)).await.unwrap();
     }
     cluster.network.heal();
-    eventually("the partitioned server catches up", || cluster.nodes[&away].1.lock().unwrap().1.values.get("n") == Some(&n)).await;
+    eventually("the partitioned server catches up", || cluster.nodes[&away].1.lock().1.values.get("n") == Some(&n)).await;
     assert_eq!((cluster.leader().await, cluster.term()), (leader, term), "no election");
     cluster.stop().await;
 }
@@ -553,7 +553,7 @@ struct SeededHooks(Mutex<u64>);
 
 impl crate::runtime::Hooks for SeededHooks {
     fn random(&self) -> u64 {
-        let mut x = self.0.lock().unwrap();
+        let mut x = self.0.lock();
         *x ^= *x << 13;
         *x ^= *x >> 7;
         *x ^= *x << 17;

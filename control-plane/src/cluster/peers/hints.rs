@@ -3,9 +3,9 @@
 //! A hint needs no trust: a connection is used only if the peer proves the expected server's identity.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use optimus_common::join_token::is_host_port;
+use parking_lot::Mutex;
 
 use super::LINKS_MAX;
 
@@ -22,13 +22,9 @@ struct Hints {
 }
 
 impl AddressHints {
-    fn lock(&self) -> MutexGuard<'_, Hints> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Sets the addresses from the configuration, of which at most [`LINKS_MAX`] are used.
     pub fn set_configured(&self, addresses: impl Iterator<Item = String>) {
-        self.lock().configured = addresses.take(LINKS_MAX).collect();
+        self.0.lock().configured = addresses.take(LINKS_MAX).collect();
     }
 
     /// Records the address that `server` announced for itself, unless it is malformed.
@@ -36,7 +32,7 @@ impl AddressHints {
         if !is_host_port(&address) {
             return;
         }
-        let announced = &mut self.lock().announced;
+        let announced = &mut self.0.lock().announced;
         announced.insert(server, address);
         // Ids increase, so the first entry is the most likely to belong to a removed server.
         if announced.len() > LINKS_MAX {
@@ -46,7 +42,7 @@ impl AddressHints {
 
     /// Returns the distinct addresses to try for `server`, other than `registered`.
     pub(super) fn candidates(&self, server: u64, registered: &str) -> Vec<String> {
-        let hints = self.lock();
+        let hints = self.0.lock();
         let mut all: Vec<String> = hints.announced.get(&server).into_iter().chain(&hints.configured).cloned().collect();
         all.retain(|address| address != registered);
         all.sort();

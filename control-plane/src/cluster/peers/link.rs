@@ -10,8 +10,8 @@
 //! peer's registered address does not work, that task also tries the [`AddressHints`].
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -23,6 +23,7 @@ use optimus_host::resolve::resolve;
 use optimus_host::tls::SERVER_NAME;
 use optimus_host::transport::{self, close};
 use optimus_raft::{Peer, PeerError, PeerRpc};
+use parking_lot::Mutex;
 use quinn::{Connection, ConnectionError, Endpoint, VarInt};
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, timeout, timeout_at};
@@ -177,7 +178,7 @@ impl Link {
     fn record_call(&self, address: &str) {
         let now = u64::try_from(self.created_at.elapsed().as_millis()).unwrap_or(u64::MAX);
         self.last_call.store(now, Ordering::Relaxed);
-        let mut held = self.address.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut held = self.address.lock();
         if **held != *address {
             tracing::info!(peer = self.id, from = %held, to = address, "peer address changed");
             *held = address.into();
@@ -224,7 +225,7 @@ impl Link {
     fn record_unanswered(&self, live: &LiveConnection) {
         let (id, packets) = (live.connection.stable_id(), live.connection.stats().udp_rx.datagrams);
         let now = Instant::now();
-        let mut silence = self.silence.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut silence = self.silence.lock();
         match *silence {
             Some((since, connection_id, packets_then)) if connection_id == id && packets_then == packets => {
                 if now - since >= SILENCE_THRESHOLD.max(live.connection.rtt() * 2) {
@@ -317,7 +318,7 @@ impl Link {
     }
 
     fn address(&self) -> Arc<str> {
-        self.address.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.address.lock().clone()
     }
 
     /// Dials until connected, or returns `None` once the link is idle. Refusals increase the backoff, and an incoming

@@ -21,7 +21,7 @@ mod tests;
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -30,6 +30,7 @@ use optimus_common::protocol::ALPN_RAFT;
 use optimus_host::tls::{self, ExpectedServer, TlsError};
 use optimus_host::transport::{self, SetupError, close};
 use optimus_raft::{Peer, PeerError, PeerRpc, PeerTransport};
+use parking_lot::{Mutex, MutexGuard};
 use quinn::{Endpoint, VarInt};
 use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
@@ -97,7 +98,7 @@ impl QuicPeers {
     }
 
     fn links(&self) -> MutexGuard<'_, BTreeMap<u64, (Arc<Link>, CancellationToken)>> {
-        self.links.lock().unwrap_or_else(PoisonError::into_inner)
+        self.links.lock()
     }
 
     fn link(&self, peer: &Peer) -> Result<Arc<Link>, PeerError> {

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
@@ -10,6 +10,7 @@ use optimus_common::ClusterId;
 use optimus_host::tls::{PeerIdentity, PinnedKeys, Role};
 use optimus_host::transport::{self, PEER_STREAMS, close};
 use optimus_raft::{PeerHandler, PeerRpc};
+use parking_lot::{Mutex, MutexGuard};
 use quinn::{Connection, RecvStream, SendStream, VarInt};
 use rustls_pki_types::CertificateDer;
 use tokio::runtime::Handle;
@@ -111,7 +112,7 @@ impl PeerServe for PeerServer {
 
 impl Shared {
     fn connections(&self) -> MutexGuard<'_, BTreeMap<u64, VecDeque<Connection>>> {
-        self.connections.lock().unwrap_or_else(PoisonError::into_inner)
+        self.connections.lock()
     }
 
     /// Returns the id of the server at the other end. The handshake has already verified its certificate.

@@ -7,11 +7,10 @@
 //! The length prefix lets the reader proceed without waiting for the end of the stream, and detect a truncated body. A
 //! caller that gives up resets the stream and never reuses it.
 
-use std::sync::{Mutex, PoisonError};
-
 use bytes::{Bytes, BytesMut};
 use futures_util::FutureExt as _;
 use optimus_raft::{PeerError, PeerRpc};
+use parking_lot::Mutex;
 use quinn::{Connection, ConnectionError, ReadError, RecvStream, SendStream, VarInt, WriteError};
 
 /// Maximum size of a request or response body.
@@ -94,7 +93,7 @@ pub(super) struct StreamPool(Mutex<Vec<(SendStream, RecvStream)>>);
 impl StreamPool {
     fn take(&self) -> Option<(SendStream, RecvStream)> {
         loop {
-            let mut streams = self.0.lock().unwrap_or_else(PoisonError::into_inner).pop()?;
+            let mut streams = self.0.lock().pop()?;
             // Discard a stream with anything to read: it has either ended or holds an unsolicited response.
             if streams.1.read_chunk(1, true).now_or_never().is_none() {
                 return Some(streams);
@@ -103,7 +102,7 @@ impl StreamPool {
     }
 
     fn put(&self, streams: (SendStream, RecvStream)) {
-        let mut pool = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut pool = self.0.lock();
         if pool.len() < POOL_MAX {
             pool.push(streams);
         }

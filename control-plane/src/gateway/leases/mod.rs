@@ -14,7 +14,7 @@ mod tests;
 mod wire;
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -23,6 +23,7 @@ use imbl::ordmap::DiffItem;
 use optimus_common::NodeId;
 use optimus_core::state::{ApplyResult, Command, State};
 use optimus_raft::{Machine, PeerError, PeerHandler, PeerRpc, RaftNode};
+use parking_lot::Mutex;
 use quinn::Connection;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
@@ -97,10 +98,6 @@ pub struct Leases<L = Connection> {
     changed: Notify,
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(|e| e.into_inner())
-}
-
 /// Whether this server is the leader and a quorum has recently confirmed it.
 fn is_confirmed_leader(status: &ConsensusStatus) -> bool {
     status.is_leader && status.leader_age.is_none_or(|age| age <= LEADER_CONTACT_TIMEOUT)
@@ -125,13 +122,13 @@ impl<L: AgentConnection> Leases<L> {
     }
 
     fn record_contact(&self, at: Duration) {
-        let mut serving_state = lock(&self.serving);
+        let mut serving_state = self.serving.lock();
         serving_state.contact = serving_state.contact.max(Some(at));
     }
 
     /// Returns since when this server has been accepting sessions, or `None` if it must not accept them.
     pub fn serving_since(&self, now: Duration, status: &ConsensusStatus) -> Option<Duration> {
-        let mut serving_state = lock(&self.serving);
+        let mut serving_state = self.serving.lock();
         // Without a transport to the leader, it is enough to know that there is one.
         if is_confirmed_leader(status) || (self.peers.get().is_none() && status.leader.is_some() && !status.is_leader) {
             serving_state.contact = serving_state.contact.max(Some(now));
@@ -146,19 +143,19 @@ impl<L: AgentConnection> Leases<L> {
 
     /// Resets the tracking after this process was suspended, because nothing is known about the time in between.
     fn reset_after_suspend(&self, now: Duration) {
-        let mut serving_state = lock(&self.serving);
+        let mut serving_state = self.serving.lock();
         serving_state.serving_since = serving_state.serving_since.and(Some(now));
-        *lock(&self.table) = None;
+        *self.table.lock() = None;
     }
 
     /// Returns the other server that reports a session with `node`. Only the leader knows this.
     pub fn holder(&self, node: NodeId) -> Option<u64> {
-        lock(&self.table).as_ref()?.holder(node)
+        self.table.lock().as_ref()?.holder(node)
     }
 
     /// Records that a session started on this server.
     pub fn session_opened(&self, node: NodeId, began: Duration) {
-        if let Some(table) = &mut *lock(&self.table) {
+        if let Some(table) = &mut *self.table.lock() {
             table.session_began(None, node, began);
         }
         self.changed.notify_one();
@@ -214,12 +211,12 @@ pub async fn expiry_loop<L: AgentConnection>(leases: Arc<Leases<L>>) {
         // Runs on every server, so that a revoked node is disconnected within one check.
         leases.sessions.prune(&state);
         let (Some(serving_since), true) = (serving, is_confirmed_leader(&status)) else {
-            *lock(&leases.table) = None;
+            *leases.table.lock() = None;
             before = Arc::default();
             continue;
         };
         let down = {
-            let mut table_guard = lock(&leases.table);
+            let mut table_guard = leases.table.lock();
             let is_new_table = table_guard.is_none();
             let table = table_guard.get_or_insert_with(|| LeaseTable::new(now, serving_since));
             // Nodes that were already up when this leadership began get no new lease; their heartbeats decide.
@@ -374,7 +371,7 @@ fn handle_report<L: AgentConnection>(leases: &Leases<L>, from: u64, kind: PeerRp
     let joined: Vec<NodeId> = match &report.content {
         ReportContent::Full { nodes: joined, .. } | ReportContent::Changes { joined, .. } => joined.iter().map(|(node, _)| *node).collect(),
     };
-    let mut table_guard = lock(&leases.table);
+    let mut table_guard = leases.table.lock();
     let table = table_guard.get_or_insert_with(|| LeaseTable::new(now, serving_since));
     let response = table.apply_report(now, report);
     if matches!(response, LeaseResponse::Taken { .. }) {

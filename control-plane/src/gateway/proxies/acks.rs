@@ -4,8 +4,8 @@
 //! number of proxies. It writes only when something may be waiting, or when its router row is about to expire.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use optimus_common::model::deployments::DeploymentPhase;
@@ -14,6 +14,7 @@ use optimus_common::{AllocId, Span, WorkloadKey};
 use optimus_core::endpoints::{PROXY_ROUTER_PREFIX, ROUTER_TIMEOUT};
 use optimus_core::routing_table::awaited_generation;
 use optimus_core::state::{ApplyResult, Command, Feature, Sample, State};
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use crate::gateway::Shared;
@@ -40,17 +41,13 @@ pub(super) struct Acks {
     changed: Notify,
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl Acks {
     pub fn next_id(&self) -> u64 {
         self.next_id.fetch_add(1, Ordering::Relaxed)
     }
 
     pub fn set_connected(&self, session: u64, is_connected: bool) {
-        let mut generations = lock(&self.generations);
+        let mut generations = self.generations.lock();
         if is_connected {
             generations.insert(session, 0);
         } else if generations.remove(&session).is_none() {
@@ -60,11 +57,11 @@ impl Acks {
     }
 
     pub fn has_proxies(&self) -> bool {
-        !lock(&self.generations).is_empty()
+        !self.generations.lock().is_empty()
     }
 
     pub fn acknowledge(&self, session: u64, generation: u64) {
-        if let Some(served) = lock(&self.generations).get_mut(&session).filter(|served| **served != generation) {
+        if let Some(served) = self.generations.lock().get_mut(&session).filter(|served| **served != generation) {
             *served = generation;
             self.changed.notify_one();
         }
@@ -72,7 +69,7 @@ impl Acks {
 
     /// Adds the requests to the replicas of deployments that are comparing two releases.
     pub fn count_canary_traffic(&self, traffic: &[Traffic], state: &State) {
-        let mut samples = lock(&self.samples);
+        let mut samples = self.samples.lock();
         for Traffic { alloc, counts, .. } in traffic {
             let Some(alloc) = alloc.and_then(|id| state.allocs.get(&id)) else { continue };
             let deployment = state.workload(&alloc.key).and_then(|workload| state.deployments.get(&workload.deployment?));
@@ -164,18 +161,18 @@ struct Router {
 impl Router {
     fn next_command(&mut self, shared: &Shared) -> Option<Command> {
         let (acks, clock, state) = (&shared.proxies.acks, &shared.store.env.clock, shared.store.state());
-        let served = lock(&acks.generations).values().min().copied();
+        let served = acks.generations.lock().values().min().copied();
         let row = state.routers.get(&self.name).map(|row| (row.generation, clock.now().since(row.heard_at)));
         let row = row.filter(|(_, age)| *age < ROUTER_TIMEOUT);
         if !state.supports(Feature::ProxyRouters) || state.is_in_recovery_hold() || (served.is_none() && row.is_none()) {
-            lock(&acks.samples).clear();
+            acks.samples.lock().clear();
             (self.seen, self.awaited) = (None, 0);
             return None;
         }
         let before = self.seen.replace(state.clone()).unwrap_or_default();
         self.awaited = self.awaited.max(awaited_generation(&before, &state));
         let due = RouterStatus { row, served, awaited: self.awaited, is_needed: shared.proxies.table.is_needed() }.due();
-        let mut samples = lock(&acks.samples);
+        let mut samples = acks.samples.lock();
         if samples.is_empty() || clock.monotonic() < self.count_at {
             return due.map(|generation| Command::AckEndpoints { router: self.name.clone(), generation });
         }

@@ -5,7 +5,7 @@
 //! would then cause another.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use optimus_common::routing::{Certificate, Entry, EntryKey, SecretBytes};
@@ -14,6 +14,7 @@ use optimus_core::ingress::{CertificateInUse, certificates_in_use};
 use optimus_core::routing_table;
 use optimus_core::state::State;
 use optimus_host::telemetry::ErrorChain;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 
 use super::frames::{self, Entries};
@@ -67,7 +68,7 @@ impl NodeTable {
         if from == Some(self.id) {
             return None;
         }
-        let mut diffs = self.version.diffs.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut diffs = self.version.diffs.lock();
         if let Some(cached) = diffs.get(&(from, self.id)) {
             return Some(cached.clone());
         }
@@ -185,7 +186,7 @@ pub(super) struct SharedTable {
 
 impl SharedTable {
     fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.lock()
     }
 
     pub fn subscribe(&self) -> watch::Receiver<()> {

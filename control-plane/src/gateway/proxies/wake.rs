@@ -3,13 +3,14 @@
 //! Proxies repeat their report every second while the use lasts, so a change that is dropped or fails needs no retry.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use futures_util::future::join_all;
 use optimus_common::routing::Traffic;
 use optimus_common::{Timestamp, WorkloadKey};
 use optimus_core::autoscaler::on_use;
 use optimus_core::state::{Command, State};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
 use crate::gateway::Shared;
@@ -38,7 +39,7 @@ impl UsedServices {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeSet<WorkloadKey>> {
-        self.pending.lock().unwrap_or_else(PoisonError::into_inner)
+        self.pending.lock()
     }
 }
 

@@ -7,10 +7,11 @@ mod host_api;
 mod remotes;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use optimus_common::model::pipelines::GitHostKind;
 use optimus_common::secret::SecretValue;
+use parking_lot::Mutex;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_util::task::AbortOnDropHandle;
@@ -74,7 +75,7 @@ impl StandIn {
                 let mut stream = BufReader::new(listener.accept().await.unwrap().0);
                 let Some(request) = read_request(&mut stream).await else { continue };
                 let Response { status, headers, body } = respond(&request);
-                recorded.lock().unwrap().push(request);
+                recorded.lock().push(request);
                 let headers = headers.iter().map(|(name, value)| format!("{name}: {value}\r\n")).collect::<Vec<_>>().concat();
                 let head = format!("HTTP/1.1 {status} Status\r\n{headers}content-length: {}\r\nconnection: close\r\n\r\n", body.len());
                 let _ = stream.write_all(&[head.into_bytes(), body].concat()).await; // the client may have stopped reading
@@ -90,7 +91,7 @@ impl StandIn {
     }
 
     fn take_requests(&self) -> Vec<Request> {
-        std::mem::take(&mut *self.requests.lock().unwrap())
+        std::mem::take(&mut *self.requests.lock())
     }
 }
 

@@ -1,11 +1,12 @@
 //! Tests of the driver's timing, on a paused clock.
 #![allow(clippy::unwrap_used)]
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 
 use optimus_core::state::Command;
 use optimus_host::env::HostEnv;
+use parking_lot::Mutex;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
@@ -32,7 +33,7 @@ impl<const WATCHES: bool> RecordingTask<WATCHES> {
     }
 
     fn record(&self, call: &'static str) {
-        self.calls.lock().unwrap().push((self.started.elapsed().as_secs(), call));
+        self.calls.lock().push((self.started.elapsed().as_secs(), call));
     }
 
     fn start(self) -> RunningTask {
@@ -87,7 +88,7 @@ impl RunningTask {
         sleep(Duration::from_secs(seconds)).await;
         self.shutdown.cancel();
         self.driver.await.unwrap();
-        self.calls.lock().unwrap().clone()
+        self.calls.lock().clone()
     }
 }
 

@@ -12,13 +12,13 @@ mod tiers;
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::{Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use optimus_analysis::Sample;
 use optimus_common::disk::Disk;
 use optimus_common::gauge::Gauge;
 use optimus_common::{NodeId, Span, Timestamp, WorkloadKey};
 use optimus_core::observation::{Measured, Observation};
+use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 
 use self::row::{Aggregate, Row, RowBuilder};
 use self::segment::{Segment, TEMPORARY_FILE};
@@ -69,22 +69,18 @@ impl History {
     }
 
     fn read(&self) -> RwLockReadGuard<'_, Contents> {
-        self.contents.read().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn write(&self) -> RwLockWriteGuard<'_, Contents> {
-        self.contents.write().unwrap_or_else(PoisonError::into_inner)
+        self.contents.read()
     }
 
     pub fn record(&self, observation: &Observation) {
-        let mut is_failing = self.writer.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut is_failing = self.writer.lock();
         let now = minute_of(observation.at);
         if self.read().minute != now {
             self.close_minute(now, &mut is_failing);
         }
         let nodes = observation.nodes.iter().map(|(node, gauges)| (node_id(*node), gauges));
         let workloads = observation.workloads.iter().map(|(key, gauges)| (workload_id(key), gauges));
-        let rows = &mut self.write().open_rows;
+        let rows = &mut self.contents.write().open_rows;
         for (id, gauges) in nodes.chain(workloads) {
             if rows.len() < SUBJECTS_MAX || rows.contains_key(&id) {
                 rows.entry(id).or_default().observe(gauges);
@@ -94,7 +90,7 @@ impl History {
 
     /// Writes the minute in progress. Later observations of that minute are merged into it.
     pub fn flush(&self) {
-        let mut is_failing = self.writer.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut is_failing = self.writer.lock();
         let now = self.read().minute;
         if !self.read().open_rows.is_empty() {
             self.close_minute(now, &mut is_failing);
@@ -105,7 +101,7 @@ impl History {
     fn close_minute(&self, now: u32, is_failing: &mut bool) {
         let written = self.write_open_rows();
         let result = {
-            let mut contents = self.write();
+            let mut contents = self.contents.write();
             contents.minute = now;
             contents.open_rows.clear();
             written.map(|segment| contents.segments.0.extend(segment))
@@ -141,7 +137,7 @@ impl History {
                 let sequence = sources.iter().map(|source| source.sequence).max().unwrap_or(0);
                 (key, self.build(key, sequence, &sources, &BTreeMap::new())?)
             };
-            self.write().segments.0.insert(key, segment);
+            self.contents.write().segments.0.insert(key, segment);
         }
     }
 
@@ -171,7 +167,7 @@ impl History {
     fn prune(&self) -> io::Result<()> {
         loop {
             let Some(key) = self.read().segments.next_to_delete(self.budget) else { return Ok(()) };
-            self.write().segments.0.remove(&key);
+            self.contents.write().segments.0.remove(&key);
             self.disk.remove(&key.file_name())?;
         }
     }

@@ -7,8 +7,8 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use optimus_agent::alloc::machine::{Action, Event as Happened, Machine, Now, Policy, State as CopyState};
@@ -25,6 +25,7 @@ use optimus_control_plane::gateway::{HEARTBEAT, LEASE};
 use optimus_core::reconciler::{desired_allocs, encode_desired};
 use optimus_core::state::{ApplyResult, Command, SecretKey, SecretVersion};
 use optimus_raft::runtime::spawn_in;
+use parking_lot::Mutex;
 use tokio::time::{sleep, timeout};
 
 use super::World;
@@ -223,18 +224,14 @@ impl Host {
         Command::NodeUp { node: self.node, facts: self.facts() }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Disconnects the agent from all servers, or reconnects it.
     pub fn cut_off(&self, cut: bool) {
-        self.lock().cut_off = cut;
+        self.inner.lock().cut_off = cut;
     }
 
     /// Returns the allocations whose process is running.
     pub fn running(&self) -> Vec<AllocId> {
-        self.lock().allocs.iter().filter(|(_, c)| c.running_attempt.is_some()).map(|(id, _)| *id).collect()
+        self.inner.lock().allocs.iter().filter(|(_, c)| c.running_attempt.is_some()).map(|(id, _)| *id).collect()
     }
 
     fn time(&self) -> Now {
@@ -244,7 +241,7 @@ impl Host {
     /// Simulates an instant power cycle: all processes die, and the agent restarts its allocations.
     pub fn power_cycle(&self, world: &World) {
         let now = self.time();
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         if let Some(connected) = inner.connected.take() {
             connected.link.disconnect(0, "");
         }
@@ -266,7 +263,7 @@ impl Host {
     /// Delivers the events that are due to every allocation.
     fn tick(&self, world: &World) {
         let now = self.time();
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         let Inner { allocs: sim_allocs, rng, .. } = &mut *inner;
         let healed = world.is_healed();
         // Deliver exits first, so that a process has released its port when another starts at the same instant.
@@ -315,7 +312,7 @@ impl Host {
     /// Applies a desired set, unless it is older than the current one.
     fn apply_desired_set(&self, world: &World, generation: u64, allocs: &[DesiredAlloc]) {
         let now = self.time();
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         let Inner { allocs: sim_allocs, rng, generation: current_generation, specs, gone, .. } = &mut *inner;
         if generation < *current_generation {
             world.mark_reached("older desired set refused");
@@ -372,12 +369,12 @@ impl Host {
     }
 
     fn pending_reports(&self) -> (Vec<AllocStatus>, Vec<AllocId>) {
-        let inner = self.lock();
+        let inner = self.inner.lock();
         (inner.allocs.values().filter(|c| c.status.seq > c.acked_seq).map(|c| c.status.clone()).collect(), inner.gone.clone())
     }
 
     fn acknowledge(&self, statuses: &[AllocStatus], gone: &[AllocId]) {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         for status in statuses {
             if let Some(sim_alloc) = inner.allocs.get_mut(&status.id) {
                 sim_alloc.acked_seq = sim_alloc.acked_seq.max(status.seq);
@@ -390,7 +387,7 @@ impl Host {
     pub async fn run(self: Arc<Self>, world: Arc<World>) {
         while !world.is_done() {
             let (pause, cut_off) = {
-                let mut inner = self.lock();
+                let mut inner = self.inner.lock();
                 (Duration::from_millis(inner.rng.range(80..250)), inner.cut_off)
             };
             sleep(pause).await;
@@ -404,10 +401,10 @@ impl Host {
     /// Fetches the desired set from the connected server and reports status changes to it.
     async fn sync_with_server(self: &Arc<Self>, world: &Arc<World>) {
         let servers = world.servers();
-        let existing = self.lock().connected.clone();
+        let existing = self.inner.lock().connected.clone();
         let time_limit = if existing.is_some() { RESPONSE_TIMEOUT } else { CONNECT_TIMEOUT };
         let new_connection = || {
-            let server = self.lock().rng.pick(&servers)?.id;
+            let server = self.inner.lock().rng.pick(&servers)?.id;
             Some(ServerConnection { server, link: Link::default(), unanswered: UNANSWERED_MAX })
         };
         let Some(ServerConnection { server: id, link, unanswered }) = existing.or_else(new_connection) else { return };
@@ -430,7 +427,7 @@ impl Host {
                 (None, None)
             }
         };
-        self.lock().connected = connected;
+        self.inner.lock().connected = connected;
         let Some((generation, allocs)) = desired_set else { return };
         self.apply_desired_set(world, generation, &allocs);
         self.report(world, &server).await;
@@ -439,7 +436,7 @@ impl Host {
     /// Reports status changes. The timeout is short, because heartbeats must continue; an unacknowledged report is sent
     /// again.
     async fn report(self: &Arc<Self>, world: &Arc<World>, server: &Arc<Server>) {
-        let confused = !world.is_healed() && self.lock().rng.chance(0.5);
+        let confused = !world.is_healed() && self.inner.lock().rng.chance(0.5);
         let (statuses, gone) = self.pending_reports();
         if statuses.is_empty() && gone.is_empty() && !confused {
             return;

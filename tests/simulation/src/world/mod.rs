@@ -7,11 +7,12 @@ pub mod server;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use optimus_common::{NodeId, Timestamp};
 use optimus_core::state::State;
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use self::agents::Host;
@@ -62,10 +63,6 @@ pub struct World {
     done: AtomicBool,
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl World {
     pub fn new(seed: u64, print: bool) -> Arc<Self> {
         Arc::new_cyclic(|world: &Weak<World>| Self {
@@ -103,7 +100,7 @@ impl World {
 
     /// Checks an event against all invariants.
     pub fn observe(&self, event: &Event<'_>) {
-        let found = lock(&self.checks).observe(event);
+        let found = self.checks.lock().observe(event);
         for violation in found {
             self.log(format!("VIOLATION {violation}"));
         }
@@ -111,7 +108,7 @@ impl World {
 
     /// Runs a closure with access to the invariants and their model.
     pub fn checks<T>(&self, inspect: impl FnOnce(&mut Checks) -> T) -> T {
-        inspect(&mut lock(&self.checks))
+        inspect(&mut self.checks.lock())
     }
 
     /// Runs a closure on the newest state that any server has applied, if there is one.
@@ -121,28 +118,28 @@ impl World {
 
     /// Counts an injected fault and adds it to the trace.
     pub fn fault(&self, kind: &'static str, detail: impl AsRef<str>) {
-        *lock(&self.faults).entry(kind).or_default() += 1;
+        *self.faults.lock().entry(kind).or_default() += 1;
         self.log(format!("FAULT {kind} {}", detail.as_ref()));
     }
 
     /// Counts an injected fault that is too frequent to trace.
     pub fn count_fault(&self, kind: &'static str) {
-        *lock(&self.faults).entry(kind).or_default() += 1;
+        *self.faults.lock().entry(kind).or_default() += 1;
     }
 
     pub fn faults(&self) -> BTreeMap<&'static str, u64> {
-        lock(&self.faults).clone()
+        self.faults.lock().clone()
     }
 
     /// Counts a notable condition that arose without being injected.
     pub fn mark_reached(&self, kind: &'static str) {
-        *lock(&self.reached).entry(kind).or_default() += 1;
+        *self.reached.lock().entry(kind).or_default() += 1;
     }
 
     /// Returns the counts of those conditions, and how often each chance-dependent invariant was exercised.
     pub fn reached(&self) -> BTreeMap<&'static str, u64> {
-        let mut reached = lock(&self.reached).clone();
-        reached.extend(lock(&self.checks).exercise_counts());
+        let mut reached = self.reached.lock().clone();
+        reached.extend(self.checks.lock().exercise_counts());
         reached
     }
 
@@ -168,7 +165,7 @@ impl World {
     pub fn start_server(self: &Arc<Self>, id: u64) {
         if self.server(id).is_none() {
             let server = Server::new(self, id);
-            lock(&self.servers).insert(id, server.clone());
+            self.servers.lock().insert(id, server.clone());
             server.start(self);
         }
     }
@@ -183,25 +180,25 @@ impl World {
 
     /// Returns all servers that have not been retired.
     pub fn servers(&self) -> Vec<Arc<Server>> {
-        lock(&self.servers).values().filter(|s| !s.is_retired()).cloned().collect()
+        self.servers.lock().values().filter(|s| !s.is_retired()).cloned().collect()
     }
 
     pub fn server(&self, id: u64) -> Option<Arc<Server>> {
-        lock(&self.servers).get(&id).cloned()
+        self.servers.lock().get(&id).cloned()
     }
 
     pub fn add_host(&self, host: Arc<Host>) {
-        lock(&self.hosts).push(host);
+        self.hosts.lock().push(host);
     }
 
     pub fn hosts(&self) -> Vec<Arc<Host>> {
-        lock(&self.hosts).clone()
+        self.hosts.lock().clone()
     }
 
     /// Records that a server received a heartbeat from a node.
     pub fn record_heartbeat(&self, server: u64, node: NodeId) {
         let now = self.start.elapsed();
-        let mut heartbeat_times = lock(&self.heartbeats);
+        let mut heartbeat_times = self.heartbeats.lock();
         let (since, last) = heartbeat_times.entry((server, node)).or_insert((now, now));
         if now.saturating_sub(*last) > HEARTBEAT_GAP_MAX {
             *since = now;
@@ -211,16 +208,16 @@ impl World {
 
     /// Records that a server's contact with the others was disturbed.
     pub fn disturb(&self, server: u64) {
-        lock(&self.disturbed).insert(server, self.start.elapsed());
+        self.disturbed.lock().insert(server, self.start.elapsed());
     }
 
     /// Returns a server whose view of the node's heartbeats must have reached the leader, if there is one.
     pub fn heartbeat_witness(&self, leader: u64, node: NodeId) -> Option<u64> {
         let now = self.start.elapsed();
-        let disturbed = lock(&self.disturbed).clone();
+        let disturbed = self.disturbed.lock().clone();
         let is_undisturbed = |server: u64| disturbed.get(&server).is_none_or(|at| now.saturating_sub(*at) > UNDISTURBED_MIN);
         let is_in_touch = |server: u64| is_undisturbed(server) && !self.net.is_cut(server, leader) && !self.net.is_cut(leader, server);
-        let heartbeat_times = lock(&self.heartbeats);
+        let heartbeat_times = self.heartbeats.lock();
         let witnesses = heartbeat_times.iter().filter(|((_, sender), (since, last))| {
             *sender == node && now.saturating_sub(*last) <= HEARTBEAT_GAP_MAX && now.saturating_sub(*since) > HEARTBEAT_STREAK_MIN
         });
@@ -229,14 +226,14 @@ impl World {
 
     /// Drops a server's heartbeat records, which are lost with its process.
     pub fn forget_heartbeats(&self, server: u64) {
-        lock(&self.heartbeats).retain(|(by, _), _| *by != server);
+        self.heartbeats.lock().retain(|(by, _), _| *by != server);
     }
 
     pub fn record(&self, op: Op) {
-        lock(&self.history).push(op);
+        self.history.lock().push(op);
     }
 
     pub fn history(&self) -> Vec<Op> {
-        lock(&self.history).clone()
+        self.history.lock().clone()
     }
 }

@@ -3,7 +3,7 @@
 
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
@@ -20,6 +20,7 @@ use optimus_control_plane::store::consensus::{CoreMachine, Observer, RaftConsens
 use optimus_core::state::{ApplyResult, Command, LEVEL, Proposal, ServerFacts, State};
 use optimus_raft::runtime::{Hooks, StoreEvent, spawn_in};
 use optimus_raft::{IoMode, RaftConfig, RaftNode, Tuning};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
 use tokio::task::AbortHandle;
 use tokio_util::sync::CancellationToken;
@@ -92,7 +93,7 @@ impl Server {
     }
 
     fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.lock()
     }
 
     /// Returns the process, if it is running.
@@ -289,7 +290,7 @@ struct ApplyObserver {
 impl Observer for ApplyObserver {
     fn applied(&self, index: u64, proposal: &Proposal, result: &ApplyResult, after: &State) {
         let Some(world) = self.world.upgrade() else { return };
-        let mut previous = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut previous = self.state.lock();
         let n = if previous.1 == index { previous.2 } else { 0 };
         let command = match &proposal.command {
             Command::Acted { command, .. } => &**command,
@@ -310,7 +311,7 @@ impl Observer for ApplyObserver {
         let Some(world) = self.world.upgrade() else { return };
         world.log(format!("s{} restores {}", self.server, state.index));
         world.observe(&Event::Restored { server: self.server, state });
-        *self.state.lock().unwrap_or_else(PoisonError::into_inner) = (state.clone(), 0, 0);
+        *self.state.lock() = (state.clone(), 0, 0);
     }
 }
 
@@ -356,7 +357,7 @@ impl NodeHooks {
     }
 
     fn lock(&self) -> MutexGuard<'_, HookState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     fn rng_for_env(&self) -> Rng {

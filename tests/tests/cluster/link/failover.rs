@@ -6,8 +6,8 @@ use std::future::Future;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -22,6 +22,7 @@ use optimus_control_plane::identity::{Identity, ServerNames};
 use optimus_control_plane::store::{Consensus, ConsensusStatus, ProposeError, Store};
 use optimus_core::state::{ApplyResult, Command, Proposal, ServerRow, State};
 use optimus_raft::{PeerError, PeerHandler, PeerRpc};
+use parking_lot::Mutex;
 use tokio::net::UdpSocket;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -53,7 +54,7 @@ impl Consensus for ServerView {
     fn propose(&self, proposal: Proposal) -> Pin<Box<dyn Future<Output = Result<ApplyResult, ProposeError>> + Send + '_>> {
         Box::pin(async move {
             tokio::task::yield_now().await;
-            if self.shared.cut.lock().unwrap().contains(&self.id) {
+            if self.shared.cut.lock().contains(&self.id) {
                 return Err(ProposeError::NoLeader { retry_after: optimus_common::Span::millis(10) });
             }
             if matches!(proposal.command, Command::NodeDown { .. }) {
@@ -63,20 +64,20 @@ impl Consensus for ServerView {
         })
     }
     fn state(&self) -> Arc<State> {
-        Arc::new(self.shared.lagging.lock().unwrap().get(&self.id).cloned().unwrap_or_else(|| self.shared.store.now()))
+        Arc::new(self.shared.lagging.lock().get(&self.id).cloned().unwrap_or_else(|| self.shared.store.now()))
     }
     fn applied(&self) -> watch::Receiver<u64> {
         self.shared.store.applied()
     }
     fn linearizable(&self) -> Pin<Box<dyn Future<Output = Result<(), ProposeError>> + Send + '_>> {
         Box::pin(async {
-            self.shared.lagging.lock().unwrap().remove(&self.id);
+            self.shared.lagging.lock().remove(&self.id);
             Ok(())
         })
     }
     fn status(&self) -> ConsensusStatus {
         let leader = self.shared.leader.load(Ordering::Relaxed);
-        let members = self.shared.members.lock().unwrap().clone();
+        let members = self.shared.members.lock().clone();
         ConsensusStatus { server: self.id, leader: Some(leader), is_leader: leader == self.id, members, ..ConsensusStatus::default() }
     }
 }
@@ -85,8 +86,8 @@ impl LeaseTransport for ServerView {
     fn call_leader(&self, body: Bytes, _ttl: Duration) -> BoxFuture<'_, Result<Bytes, PeerError>> {
         Box::pin(async move {
             let leader = self.shared.leader.load(Ordering::Relaxed);
-            let cut = |id: u64| self.shared.cut.lock().unwrap().contains(&id);
-            let handler = self.shared.handlers.lock().unwrap().get(&leader).cloned();
+            let cut = |id: u64| self.shared.cut.lock().contains(&id);
+            let handler = self.shared.handlers.lock().get(&leader).cloned();
             match handler.filter(|_| !cut(leader) && !cut(self.id)) {
                 Some(handler) => handler.handle(self.id, PeerRpc::Leases, body).await,
                 None => Err(PeerError::Unreachable(format!("server {leader}"))),
@@ -167,7 +168,7 @@ impl Cluster {
             let (address_tx, target) = watch::channel(None);
             let wire = UdpRelay::to(target).await;
             let address = wire.address.to_string();
-            world.members.lock().unwrap().insert(id, address.clone());
+            world.members.lock().insert(id, address.clone());
             world.store.edit(|state| {
                 let row = ServerRow {
                     id,
@@ -201,7 +202,7 @@ impl Cluster {
             let gateway = Gateway::bind(store, identity, config).unwrap();
             address_tx.send_replace(Some(gateway.local_addr()));
             gateway.set_peers(Arc::new(view));
-            world.handlers.lock().unwrap().insert(id, gateway.lease_handler());
+            world.handlers.lock().insert(id, gateway.lease_handler());
             let stop = CancellationToken::new();
             let task = tokio::spawn({
                 let (gateway, stop) = (gateway.clone(), stop.clone());
@@ -235,7 +236,7 @@ impl Cluster {
     /// Silently cuts a server off from both agents and other servers.
     fn kill(&self, id: u64) {
         self.servers[&id].relay.cut.store(true, Ordering::Relaxed);
-        self.shared.cut.lock().unwrap().insert(id);
+        self.shared.cut.lock().insert(id);
     }
 
     /// Asserts that the node stays up for longer than a lease.
@@ -313,7 +314,7 @@ async fn server_partitioned_from_the_leader_sends_its_agents_elsewhere() {
     let first = cluster.connected(&agent).await;
     cluster.lead(3 - first);
     until("the leader knows which server holds the session", || cluster.servers[&(3 - first)].gateway.holder(node) == Some(first)).await;
-    cluster.shared.cut.lock().unwrap().insert(first);
+    cluster.shared.cut.lock().insert(first);
     let cut = Instant::now();
     until("the agent has moved", || cluster.server_of(&agent) == Some(3 - first)).await;
     let took = cut.elapsed();
@@ -333,7 +334,7 @@ async fn lagging_server_sends_the_agent_elsewhere() {
     cluster.lead(3 - first);
     // Freeze the first server's state here, and give the agent a newer generation.
     let frozen = cluster.shared.store.now();
-    cluster.shared.lagging.lock().unwrap().insert(first, frozen);
+    cluster.shared.lagging.lock().insert(first, frozen);
     let alloc = cluster.shared.store.place(identity.node);
     let workloads = Arc::new(FakeWorkloads::default());
     workloads.generation.store(cluster.shared.store.now().index, Ordering::Relaxed);
@@ -363,7 +364,7 @@ async fn retried_join_yields_the_same_node_on_a_lagging_server() {
     let first = join(&token_for(1, &token.secret), "host-1", node_dir.path(), &test.env).await.unwrap();
     std::fs::remove_file(node_dir.path().join("identity/agent")).unwrap();
     optimus_host::files::write_private(&pending, &key).unwrap();
-    cluster.shared.lagging.lock().unwrap().insert(2, before);
+    cluster.shared.lagging.lock().insert(2, before);
 
     let second = join(&token_for(2, &token.secret), "host-1", node_dir.path(), &test.env).await.unwrap();
     assert_eq!(second.node, first.node);

@@ -26,7 +26,7 @@ async fn a_desired_set_reaches_the_node_and_its_report_comes_back() {
     let node = identity.node;
     let first = server.store.place(node);
     let workloads = Arc::new(FakeWorkloads::default());
-    workloads.full_statuses.lock().unwrap().push(status(first, 1));
+    workloads.full_statuses.lock().push(status(first, 1));
     let agent = Agent::start(identity, workloads.clone(), &test.env);
     agent.connected().await;
     assert!(server.store.is_up(node));
@@ -248,13 +248,13 @@ async fn new_boot_gets_no_lease_until_the_previous_lease_expires() {
     let server = Server::start(&test, dir.path()).await;
     let identity = joined(&server, &test, node_dir.path()).await;
     let first = Agent::start(identity.clone(), FakeWorkloads::exclusive("first"), &test.env);
-    let leases = |agent: &Agent| agent.workloads.leases.lock().unwrap().clone();
+    let leases = |agent: &Agent| agent.workloads.leases.lock().clone();
     until("the first boot has a lease", || !leases(&first).is_empty()).await;
     let first_workloads = first.workloads.clone();
     first.stop().await;
     let second = Agent::start(identity, FakeWorkloads::exclusive("second"), &test.env);
     second.connected().await;
-    let (_, first_expiry) = *first_workloads.leases.lock().unwrap().last().unwrap();
+    let (_, first_expiry) = *first_workloads.leases.lock().last().unwrap();
     until("the second boot has a lease", || !leases(&second).is_empty()).await;
     assert!(leases(&second)[0].0 >= first_expiry, "the leases overlap: {:?}, {first_expiry:?}", leases(&second)[0]);
     second.stop().await;
@@ -362,7 +362,7 @@ async fn logs_stream_with_backpressure_and_stop_when_the_reader_leaves() {
 
     // With 5 MB of logs and a stalled reader, the agent must not read ahead by more than the flow-control windows.
     const LINES: u32 = 5000;
-    *agent.workloads.lines.lock().unwrap() = Some((alloc, LINES));
+    *agent.workloads.lines.lock() = Some((alloc, LINES));
     let mut lines = server.gateway.logs(node, request(alloc, false)).await.unwrap();
     let sent = || agent.workloads.lines_sent.load(Ordering::Relaxed);
     let mut before = u64::MAX;
@@ -386,7 +386,7 @@ async fn logs_stream_with_backpressure_and_stop_when_the_reader_leaves() {
     assert_eq!(received, LINES);
 
     // Following an idle log starts immediately, and dropping the stream stops it on the agent.
-    *agent.workloads.lines.lock().unwrap() = Some((alloc, 0));
+    *agent.workloads.lines.lock() = Some((alloc, 0));
     let followers = || Arc::strong_count(&agent.workloads.log_followers) - 1;
     let following = server.gateway.logs(node, request(alloc, true)).await.unwrap();
     assert_eq!(followers(), 1, "the agent follows");

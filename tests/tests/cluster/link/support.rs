@@ -6,8 +6,8 @@ use std::future::Future;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU32, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use futures_util::future::BoxFuture;
@@ -28,6 +28,7 @@ use optimus_control_plane::store::{Consensus, ConsensusStatus, ProposeError, Sto
 use optimus_core::state::{Alloc, ApplyResult, Proposal, Release, State};
 use optimus_host::clock::HostClock;
 use optimus_host::env::HostEnv;
+use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
@@ -128,14 +129,14 @@ impl TestStore {
     }
     /// Modifies the state directly and advances the index, as a command would.
     pub fn edit(&self, change: impl FnOnce(&mut State)) {
-        let mut state = self.state.lock().unwrap();
+        let mut state = self.state.lock();
         change(&mut state);
         state.reindex();
         state.index += 1;
         self.applied.send_replace(state.index);
     }
     pub fn now(&self) -> State {
-        self.state.lock().unwrap().clone()
+        self.state.lock().clone()
     }
     pub fn status_of(&self, alloc: AllocId) -> Option<Arc<AllocStatus>> {
         self.now().allocs.get(&alloc)?.status.clone()
@@ -188,7 +189,7 @@ impl TestStore {
 impl TestStore {
     /// Applies a proposal as a leader would.
     pub fn commit(&self, proposal: Proposal) -> ApplyResult {
-        let mut state = self.state.lock().unwrap();
+        let mut state = self.state.lock();
         let index = state.index + 1;
         let result = state.apply(index, proposal);
         self.applied.send_replace(index);
@@ -310,14 +311,14 @@ impl FakeWorkloads {
         Arc::new(FakeWorkloads { boot_id: boot_id.to_owned(), exclusive: true, ..FakeWorkloads::default() })
     }
     pub fn report(&self, status: AllocStatus) {
-        self.queue.lock().unwrap().push_back(status);
+        self.queue.lock().push_back(status);
         self.wake.notify_one();
     }
     pub fn ids(&self) -> Vec<AllocId> {
-        self.accepted.lock().unwrap().last().map(|d| d.allocs.iter().map(|a| a.id).collect()).unwrap_or_default()
+        self.accepted.lock().last().map(|d| d.allocs.iter().map(|a| a.id).collect()).unwrap_or_default()
     }
     pub fn sets(&self) -> usize {
-        self.accepted.lock().unwrap().len()
+        self.accepted.lock().len()
     }
     fn batch(&self, statuses: Vec<AllocStatus>) -> Report {
         let statuses = statuses.iter().map(Blob::encode).collect();
@@ -379,17 +380,17 @@ impl AllocHandler for FakeWorkloads {
                 return Err(OlderGeneration { offered: desired.generation, held });
             }
             self.generation.store(desired.generation, Ordering::Relaxed);
-            self.accepted.lock().unwrap().push(desired);
+            self.accepted.lock().push(desired);
             Ok(())
         })
     }
     fn full_report(&self) -> Report {
-        self.batch(self.full_statuses.lock().unwrap().clone())
+        self.batch(self.full_statuses.lock().clone())
     }
     fn next_report(&self) -> BoxFuture<'_, Report> {
         Box::pin(async move {
             loop {
-                let waiting: Vec<_> = self.queue.lock().unwrap().drain(..).collect();
+                let waiting: Vec<_> = self.queue.lock().drain(..).collect();
                 if !waiting.is_empty() {
                     return self.batch(waiting);
                 }
@@ -418,7 +419,7 @@ impl LeaseHandler for FakeWorkloads {
         if self.exclusive { Box::pin(std::future::ready(())) } else { Box::pin(std::future::pending()) }
     }
     fn on_lease_granted(&self, until: Duration) {
-        self.leases.lock().unwrap().push((HostClock.monotonic(), until));
+        self.leases.lock().push((HostClock.monotonic(), until));
     }
 }
 
@@ -426,7 +427,7 @@ impl LogHandler for FakeWorkloads {
     fn logs(&self, request: LogRequest, out: mpsc::Sender<LogChunk>) -> BoxFuture<'_, Result<(), LogError>> {
         Box::pin(async move {
             let _follower = request.follow.then(|| Arc::clone(&self.log_followers));
-            let available = *self.lines.lock().unwrap();
+            let available = *self.lines.lock();
             let Some((_, count)) = available.filter(|(id, _)| *id == request.alloc) else {
                 return Err(LogError::NoSuchAlloc(request.alloc));
             };

@@ -1,10 +1,11 @@
 //! Continuous requests and open WebSockets through the ingress.
 
 use std::net::{Ipv4Addr, TcpStream};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use optimus_tests::harness::{WAIT_TIMEOUT, wait_for};
+use parking_lot::Mutex;
 use tokio::runtime::Runtime;
 use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
@@ -67,7 +68,7 @@ impl Load {
                 tokio::spawn(async move {
                     let result = send(request.header("host", host), &body).await;
                     let method = if is_post { "POST" } else { "GET" };
-                    tally.lock().unwrap().record(result.map_err(|error| format!("{} {method} {url}: {error}", jiff::Timestamp::now())));
+                    tally.lock().record(result.map_err(|error| format!("{} {method} {url}: {error}", jiff::Timestamp::now())));
                     drop(permit);
                 });
             }
@@ -78,9 +79,9 @@ impl Load {
     /// Waits until only `version` responds, and asserts that no request has failed so far.
     #[track_caller]
     pub fn expect_served_by(&self, version: &str, step: &str) {
-        self.tally.lock().unwrap().streak = Default::default();
+        self.tally.lock().streak = Default::default();
         wait_for(&format!("responses of {version} after {step}"), || {
-            let tally = self.tally.lock().unwrap();
+            let tally = self.tally.lock();
             (tally.failed > 0 || (tally.streak.0 == version && tally.streak.1 >= SAMPLE)).then_some(())
         });
         self.expect_no_failure(step);
@@ -93,7 +94,7 @@ impl Load {
     }
 
     fn totals(&self) -> (u64, u64, Vec<String>) {
-        let tally = self.tally.lock().unwrap();
+        let tally = self.tally.lock();
         (tally.finished, tally.failed, tally.failures.clone())
     }
 

@@ -3,14 +3,15 @@
 use std::fs;
 use std::net::IpAddr;
 use std::process::Command;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 
 use http_body_util::{BodyExt, Empty};
 use hyper::body::{Bytes, Incoming};
 use hyper_util::rt::TokioIo;
 use optimus_tests::cluster::Cluster;
 use optimus_tests::harness::*;
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 /// Starts a server that may send to loopback addresses, and trusts the mail server's certificate.
@@ -141,7 +142,7 @@ impl Endpoint {
                     async move {
                         let body = request.into_body().collect().await?.to_bytes();
                         if is_open {
-                            endpoint.accepted.lock().unwrap().push(serde_json::from_slice(&body).unwrap());
+                            endpoint.accepted.lock().push(serde_json::from_slice(&body).unwrap());
                         }
                         let response = hyper::Response::builder().status(if is_open { 200 } else { 503 });
                         Ok::<_, hyper::Error>(response.body(Empty::<Bytes>::new()).unwrap())
@@ -174,7 +175,7 @@ async fn notification_arrives_although_the_leader_dies_while_the_receiver_refuse
     endpoint.is_open.store(true, Ordering::SeqCst);
 
     wait_for("the new leader to deliver the notification", || {
-        let accepted = endpoint.accepted.lock().unwrap();
+        let accepted = endpoint.accepted.lock();
         let mut alerts = accepted.iter().flat_map(|body| body["alerts"].as_array().unwrap());
         alerts.any(|alert| alert["subject"] == "node/host-0" && alert["state"] == "firing").then_some(())
     });
@@ -196,7 +197,7 @@ async fn webhook_receives_the_end_of_a_deployment() {
     let dir = sandbox.project("web", &[("optimus.toml", "name = \"web\"\nproject = \"shop\"\nrun = \"exec sleep 1000\"\n")]);
     sandbox.run(&["deploy", dir.to_str().unwrap(), "--env", "prod"]).expect(0);
     wait_for("the event to arrive", || {
-        let accepted = endpoint.accepted.lock().unwrap();
+        let accepted = endpoint.accepted.lock();
         let mut events = accepted.iter().flat_map(|body| body["events"].as_array().unwrap());
         events.any(|event| event["kind"] == "deployment_ended" && event["subject"] == "shop/prod/web").then_some(())
     });

@@ -3,12 +3,12 @@
 //! This module knows no metadata address. The agent passes the one that the node's operator configured.
 
 use std::io;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use optimus_common::backup::{RoleEndpoint, S3Credentials};
 use optimus_common::secret::SecretValue;
 use optimus_common::time::{Span, Timestamp};
+use parking_lot::Mutex;
 use reqwest::{Client, RequestBuilder, StatusCode, header, redirect};
 use rusty_s3::Credentials;
 use serde::Deserialize;
@@ -77,7 +77,7 @@ impl CredentialProvider {
             Self::Role(role) => role,
         };
         // The lock is held during a renewal, so that concurrent requests share its result.
-        let mut cached = role.cached.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut cached = role.cached.lock();
         if let Some(current) = cached.as_ref().filter(|current| now < current.renew_at.min(current.expires_at)) {
             return Ok(current.credentials.clone());
         }
@@ -101,7 +101,7 @@ impl CredentialProvider {
     /// Discards credentials that the server rejected as expired. Returns whether new ones can be fetched.
     pub fn discard(&self) -> bool {
         let Self::Role(role) = self else { return false };
-        *role.cached.lock().unwrap_or_else(PoisonError::into_inner) = None;
+        *role.cached.lock() = None;
         true
     }
 }

@@ -3,12 +3,13 @@
 
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::TcpListener;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 
 use optimus_common::backup::{RoleEndpoint, S3Credentials};
 use optimus_common::secret::SecretValue;
 use optimus_common::time::Span;
+use parking_lot::Mutex;
 
 use super::*;
 
@@ -146,13 +147,13 @@ fn container_credentials_are_replaced_when_the_bucket_rejects_them() {
     let heads = Arc::new(Mutex::new(Vec::new()));
     let seen = Arc::clone(&heads);
     let url = serve(move |head, _| {
-        let mut seen = seen.lock().unwrap();
+        let mut seen = seen.lock();
         seen.push(head.to_owned());
         (200, credentials_document(seen.len() as u64, wall_time() + Span::secs(3600)))
     });
     let endpoint = RoleEndpoint::Container { url: format!("{url}/v1/credentials"), token: None, token_file: Some(token_file) };
     assert_eq!(storage(bucket_accepting("token2"), S3Credentials::Role(endpoint)).get("config", None).unwrap(), "content");
-    let heads = heads.lock().unwrap();
+    let heads = heads.lock();
     assert_eq!(heads.len(), 2);
     assert!(
         heads.iter().all(|head| head.starts_with("get /v1/credentials ") && head.contains("authorization: pod-token\r\n")),

@@ -13,7 +13,7 @@ mod fetch;
 pub mod id_token;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use base64::Engine;
@@ -25,6 +25,7 @@ use optimus_common::{Name, Span, Timestamp, UserName};
 use optimus_control_plane::breakers::breaker::{Breaker, BreakerOpen};
 use optimus_control_plane::identity::TokenBox;
 use optimus_core::state::access::IdentityProviderRow;
+use parking_lot::Mutex;
 use serde_json::Value;
 use sha2::{Digest, Sha256};
 use subtle::ConstantTimeEq;
@@ -150,7 +151,7 @@ struct BreakerGuard<'a> {
 
 impl Drop for BreakerGuard<'_> {
     fn drop(&mut self) {
-        let mut breakers = self.breakers.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut breakers = self.breakers.lock();
         let Some(breaker) = breakers.get_mut(self.name) else { return };
         match self.succeeded {
             Some(success) => breaker.record(success, self.clock.monotonic()),
@@ -314,14 +315,14 @@ impl OidcClient {
 
     /// Returns a provider's discovery document and keys, fetching them if they are not cached.
     async fn discover(&self, name: &Name, provider: &Arc<IdentityProviderRow>, clock: &dyn Clock) -> Result<CachedProvider, ProviderError> {
-        let lock_cache = || self.cache.lock().unwrap_or_else(PoisonError::into_inner);
+        let lock_cache = || self.cache.lock();
         let now = clock.monotonic();
         let fresh = |cached: &&CachedProvider| cached.config == *provider && now.saturating_sub(cached.fetched_at) < DISCOVERY_TTL;
         if let Some(cached) = lock_cache().get(name).filter(fresh) {
             return Ok(cached.clone());
         }
         let _permit = self.permits.try_acquire().map_err(|_| ProviderError::Busy)?;
-        let breaker_result = self.breakers.lock().unwrap_or_else(PoisonError::into_inner).entry(name.clone()).or_default().try_acquire(now);
+        let breaker_result = self.breakers.lock().entry(name.clone()).or_default().try_acquire(now);
         breaker_result.map_err(|BreakerOpen(pause)| {
             ProviderError::Unavailable(format!("it failed repeatedly; the circuit breaker allows a retry in {}", Span::from(pause)))
         })?;
@@ -355,14 +356,14 @@ impl OidcClient {
         }
         let keys = Arc::new(fetch::keys(&cached.client, &cached.discovery).await?);
         let next = CachedProvider { keys: keys.clone(), keys_refreshed_at: Some(now), ..cached.clone() };
-        self.cache.lock().unwrap_or_else(PoisonError::into_inner).insert(name.clone(), next);
+        self.cache.lock().insert(name.clone(), next);
         Ok(keys)
     }
 
     /// Drops the cached data of providers that have been removed.
     pub fn retain(&self, exists: impl Fn(&Name) -> bool) {
-        self.cache.lock().unwrap_or_else(PoisonError::into_inner).retain(|name, _| exists(name));
-        self.breakers.lock().unwrap_or_else(PoisonError::into_inner).retain(|name, _| exists(name));
+        self.cache.lock().retain(|name, _| exists(name));
+        self.breakers.lock().retain(|name, _| exists(name));
     }
 }
 

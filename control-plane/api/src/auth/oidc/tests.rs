@@ -100,7 +100,7 @@ async fn abandoned_login_does_not_block_later_ones() {
     let (name, providers) = (Name::new("okta").unwrap(), OidcClient::default());
     let mut failed = Breaker::default();
     (0..FAILURE_THRESHOLD).for_each(|_| failed.record(false, Duration::ZERO));
-    providers.breakers.lock().unwrap().insert(name.clone(), failed);
+    providers.breakers.lock().insert(name.clone(), failed);
     let early = providers.discover(&name, &config, &FrozenClock(Duration::ZERO)).await.err().unwrap();
     assert!(early.to_string().contains("allows a retry in"), "{early}");
     for _ in 0..3 {

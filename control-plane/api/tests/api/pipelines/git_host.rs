@@ -1,11 +1,12 @@
 //! A stand-in for a Gitea server with one repository, `acme/shop`, whose default branch is `trunk`.
 
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 
 use http_body_util::{BodyExt, Full};
 use hyper::body::{Bytes, Incoming};
 use hyper::{Request, Response};
 use hyper_util::rt::TokioIo;
+use parking_lot::{Mutex, MutexGuard};
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
 
@@ -52,7 +53,7 @@ impl GitHost {
     }
 
     pub fn state(&self) -> MutexGuard<'_, HostState> {
-        self.state.lock().unwrap()
+        self.state.lock()
     }
 }
 
@@ -60,11 +61,11 @@ async fn handle(state: Arc<Mutex<HostState>>, request: Request<Incoming>) -> Res
     let (parts, body) = request.into_parts();
     let body = body.collect().await?.to_bytes();
     let is_git = parts.uri.path() == "/acme/shop.git/info/refs";
-    let stalls = is_git && state.lock().unwrap().stalls_git;
+    let stalls = is_git && state.lock().stalls_git;
     if stalls {
         std::future::pending::<()>().await;
     }
-    let mut state = state.lock().unwrap();
+    let mut state = state.lock();
     state.saw_credentials |= parts.headers.contains_key("authorization");
     let (status, text) = match (parts.method.as_str(), parts.uri.path().trim_start_matches("/api/v1/repos/acme/shop/")) {
         _ if state.is_down => (503, String::new()),

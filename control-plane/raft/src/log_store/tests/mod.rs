@@ -89,7 +89,7 @@ impl PeerTransport for RecordingTransport {
     fn call(&self, _: Peer, _: PeerRpc, _: Bytes, _: Duration) -> BoxFuture<'static, Result<Bytes, PeerError>> {
         let (disk, written) = (self.disk.clone(), self.written.clone());
         Box::pin(async move {
-            *written.lock().unwrap() = Some(disk.changes());
+            *written.lock() = Some(disk.changes());
             std::future::pending().await
         })
     }
@@ -108,7 +108,7 @@ async fn entries_are_sent_to_followers_before_they_are_written() {
     a.store.set_pipeline(Arc::new(pipeline));
     let before = disk.changes();
     a.store.blocking_append([entry(5, 0, 10)]).await.unwrap();
-    assert_eq!(*written.lock().unwrap(), Some(before));
+    assert_eq!(*written.lock(), Some(before));
     assert!(disk.changes() > before);
 }
 
@@ -227,7 +227,7 @@ async fn truncated_and_purged_entries_are_gone_for_readers_at_once() {
     // Purged entries are deleted in slices while the writer is idle.
     let deadline = tokio::time::Instant::now() + Duration::from_secs(20);
     let oldest = || {
-        let db = a.store.shared.db.read().unwrap();
+        let db = a.store.shared.db.read();
         let read = db.as_ref().unwrap().begin_read().unwrap();
         redb::ReadableTable::first(&read.open_table(tables::LOG).unwrap()).unwrap().unwrap().0.value()
     };

@@ -36,7 +36,7 @@ impl Machine for KvMachine {
         Ok(())
     }
     fn published(&mut self, _: u64) {
-        *self.published.lock().unwrap() = self.values.clone();
+        *self.published.lock() = self.values.clone();
     }
 }
 
@@ -136,7 +136,7 @@ impl ThreeServers {
     }
 
     async fn wait_for_keys(&self, count: usize) {
-        eventually("all servers have every key", || self.members.values().all(|m| m.published.lock().unwrap().len() == count)).await;
+        eventually("all servers have every key", || self.members.values().all(|m| m.published.lock().len() == count)).await;
     }
 
     pub async fn stop(self) {

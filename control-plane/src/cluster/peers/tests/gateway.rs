@@ -39,7 +39,7 @@ async fn servers_reach_each_other_on_the_agent_port() {
     let caller = QuicPeers::new(one.peer_settings(pins.clone())).unwrap();
     let peer = |gateway: &Gateway| Peer { id: 2, addr: gateway.local_addr().to_string() };
     assert_eq!(append(&caller, &peer(&gateway), "through the gateway").await.unwrap(), "through the gateway");
-    assert_eq!(*echo.calls.lock().unwrap(), [(1, PeerRpc::Append)]);
+    assert_eq!(*echo.calls.lock(), [(1, PeerRpc::Append)]);
 
     let other = QuicPeers::new(one.peer_settings(pins)).unwrap();
     let reason = expect_refusal(&other, &peer(&alone)).await;

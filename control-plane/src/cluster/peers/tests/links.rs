@@ -18,7 +18,7 @@ async fn bodies_of_any_size_round_trip_over_one_connection() {
     }
     let refused = one.call(two.peer(), PeerRpc::Transfer, Bytes::new(), TTL).await;
     assert_eq!(refused, Err(PeerError::Refused("not today".to_owned())));
-    assert!(echo.calls.lock().unwrap().iter().all(|(from, _)| *from == 1), "the caller must be identified by its certificate");
+    assert!(echo.calls.lock().iter().all(|(from, _)| *from == 1), "the caller must be identified by its certificate");
     eventually("all calls used one connection", || two.used() == 1).await;
     one.close_endpoint().await;
 }

@@ -9,8 +9,8 @@ mod hostile;
 mod links;
 
 use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -23,6 +23,7 @@ use optimus_host::env::HostEnv;
 use optimus_host::tls::{self, Key, PinTable, TrustRoots};
 use optimus_host::transport;
 use optimus_raft::{Peer, PeerError, PeerHandler, PeerRpc, PeerTransport as _};
+use parking_lot::Mutex;
 use quinn::Endpoint;
 use rustls::client::ResolvesClientCert;
 use rustls::server::{ClientHello, ResolvesServerCert};
@@ -230,13 +231,13 @@ struct Echo {
 
 impl Echo {
     fn calls(&self) -> usize {
-        self.calls.lock().unwrap().len()
+        self.calls.lock().len()
     }
 }
 
 impl PeerHandler for Echo {
     fn handle(&self, from: u64, kind: PeerRpc, body: Bytes) -> BoxFuture<'static, Result<Bytes, PeerError>> {
-        self.calls.lock().unwrap().push((from, kind));
+        self.calls.lock().push((from, kind));
         Box::pin(async move {
             match kind {
                 PeerRpc::Propose => std::future::pending().await,
