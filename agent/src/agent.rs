@@ -299,17 +299,21 @@ impl Agent {
     /// Spawns the task that reports container engine availability, node conditions, proxy facts and installed toolchains
     /// to the control plane. The toolchain scan runs in the background, so only workloads that need a toolchain wait for it.
     fn spawn_fingerprint_task(&self, node_info: ConfiguredFacts, toolchains: Arc<Toolchains>, published: Arc<NodeFacts>) {
-        let (process, container) = (Arc::clone(&self.process), Arc::clone(&self.container));
-        let (detach, leave) = (self.ctx.runtime.detach.clone(), self.ctx.runtime.leave.clone());
+        let process = Arc::clone(&self.process);
+        let container = Arc::clone(&self.container);
+        let detach = self.ctx.runtime.detach.clone();
+        let leave = self.ctx.runtime.leave.clone();
         let clock = Arc::clone(&self.ctx.runtime.env.clock);
         let proxy_facts = self.proxy_facts();
         self.ctx.runtime.spawn("facts", async move {
             let drivers = || [process.fingerprint(), container.fingerprint()];
             let gather = || fingerprint::gather(&node_info, process.cgroup(), &drivers(), toolchains.attributes());
             let update_loop = || async {
-                let (mut changes, mut proxy_facts) = (container.changes(), proxy_facts.clone());
+                let mut changes = container.changes();
+                let mut proxy_facts = proxy_facts.clone();
                 let mut search: BoxFuture<'_, ()> = Box::pin(toolchains.scan_once());
-                let (mut facts, mut conditions) = (gather(), Conditions::default());
+                let mut facts = gather();
+                let mut conditions = Conditions::default();
                 let mut load_sampled_at = clock.monotonic();
                 loop {
                     let engine = container.engine_available();
@@ -319,7 +323,8 @@ impl Agent {
                     tokio::select! {
                         () = &mut search => {
                             facts = gather();
-                            let (clock, toolchains) = (Arc::clone(&clock), Arc::clone(&toolchains));
+                            let clock = Arc::clone(&clock);
+                            let toolchains = Arc::clone(&toolchains);
                             search = Box::pin(async move {
                                 clock.sleep(TOOLCHAIN_SCAN_INTERVAL).await;
                                 toolchains.scan().await;
@@ -332,7 +337,8 @@ impl Agent {
                             Err(_) => return,
                         },
                         () = clock.sleep(conditions::SAMPLE_INTERVAL) => if clock.monotonic() >= load_sampled_at + LOAD_REPORT_INTERVAL {
-                            (facts.load, load_sampled_at) = (fingerprint::load(), clock.monotonic());
+                            facts.load = fingerprint::load();
+                            load_sampled_at = clock.monotonic();
                         },
                         () = detach.cancelled() => return,
                         () = leave.cancelled() => return,

@@ -60,7 +60,8 @@ impl Cidr {
     pub fn contains(&self, address: IpAddr) -> bool {
         let (network, bits) = self.0;
         let prefix_matches = |network: &[u8], candidate: &[u8]| {
-            let (full_bytes, extra_bits) = (usize::from(bits / 8), bits % 8);
+            let full_bytes = usize::from(bits / 8);
+            let extra_bits = bits % 8;
             network[..full_bytes] == candidate[..full_bytes]
                 && (extra_bits == 0 || (network[full_bytes] ^ candidate[full_bytes]) >> (8 - extra_bits) == 0)
         };

@@ -220,7 +220,8 @@ mod tests {
     #[test]
     fn envelope_length_is_not_capped() {
         let mut bytes = envelope(3, 1, &7u64);
-        let (found, length) = (bytes.len(), 300 << 20);
+        let found = bytes.len();
+        let length = 300 << 20;
         bytes[8..ENVELOPE_HEAD].copy_from_slice(&(length as u32).to_le_bytes());
         assert_eq!(open_envelope(&bytes), Err(DecodeError::Truncated { found, needed: ENVELOPE_HEAD + length + 4 }));
     }

@@ -168,7 +168,8 @@ impl EnvironmentRules {
             *own_cpu = cpu;
         }
         if let Some((request, limit)) = memory_request.or(memory_limit).zip(memory_limit.or(memory_request)).filter(|_| inherited.memory) {
-            (*own_request, *own_limit) = (request, limit);
+            *own_request = request;
+            *own_limit = limit;
         }
     }
 

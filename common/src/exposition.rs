@@ -312,7 +312,8 @@ fn closing_quote(text: &str) -> Option<usize> {
 
 /// Resolves escape sequences, and replaces NUL, which [`Labels`] cannot hold.
 fn unescape(text: &str) -> String {
-    let (mut out, mut chars) = (String::with_capacity(text.len()), text.chars().peekable());
+    let mut out = String::with_capacity(text.len());
+    let mut chars = text.chars().peekable();
     while let Some(c) = chars.next() {
         out.push(match c {
             '\\' => chars.next_if(|next| matches!(next, 'n' | '\\' | '"')).map_or(c, |next| if next == 'n' { '\n' } else { next }),

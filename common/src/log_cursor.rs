@@ -45,7 +45,8 @@ impl LogCursor {
             Some((newest, _)) if at == newest => {}
             _ => self.occurrences.clear(),
         }
-        (self.last, self.repeats_left) = (Some((at, text)), 0);
+        self.last = Some((at, text));
+        self.repeats_left = 0;
         *self.occurrences.entry(text).or_default() += 1;
         true
     }

@@ -123,7 +123,8 @@ impl FromStr for Span {
         if rest.is_empty() {
             return Err(bad());
         }
-        let (mut total, mut previous) = (0u64, u64::MAX);
+        let mut total = 0u64;
+        let mut previous = u64::MAX;
         while !rest.is_empty() {
             let digits = rest.find(|c: char| !c.is_ascii_digit()).ok_or_else(bad)?;
             let number: u64 = rest[..digits].parse().map_err(|_| bad())?;

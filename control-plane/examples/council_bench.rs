@@ -30,13 +30,15 @@ const TICK: Duration = Duration::from_millis(1);
 #[tokio::main(flavor = "current_thread")]
 async fn main() {
     let workloads = std::env::args().nth(1).map_or(10_000, |count| count.parse().unwrap());
-    let (store, dir) = (memory_store(HostEnv::new()), tempfile::tempdir().unwrap());
+    let store = memory_store(HostEnv::new());
+    let dir = tempfile::tempdir().unwrap();
     create_cluster(&store).await;
     deploy(&store, workloads).await;
     let telemetry = Telemetry::open(dir.path());
     record_history(&store, &telemetry);
     for name in ["first round", "second round"] {
-        let (started, mut delay) = (Instant::now(), Duration::ZERO);
+        let started = Instant::now();
+        let mut delay = Duration::ZERO;
         let mut round = Box::pin(run_round(&store, &NoAgents, &telemetry, all_subjects(&store.state())));
         let (round, _) = loop {
             let before = Instant::now();
@@ -46,7 +48,9 @@ async fn main() {
                 break result.unwrap();
             }
         };
-        let (subjects, recorded, elapsed) = (round.subjects, round.recorded, started.elapsed());
+        let subjects = round.subjects;
+        let recorded = round.recorded;
+        let elapsed = started.elapsed();
         println!(
             "{name}: {subjects} subjects in {elapsed:.2?}, {recorded} recommendations written, other tasks delayed by at most {delay:.1?}"
         );
@@ -54,7 +58,8 @@ async fn main() {
 }
 
 async fn create_cluster(store: &Store) {
-    let (token, expires_at) = (TokenId(store.env.new_id()), store.env.clock.now() + Span::secs(600));
+    let token = TokenId(store.env.new_id());
+    let expires_at = store.env.clock.now() + Span::secs(600);
     let server = ServerFacts { name: "s".into(), address: "h:1".into(), api: "h:2".into(), version: "1".into(), level: LEVEL };
     let mut commands = vec![
         Command::CreateCluster { id: ClusterId(store.env.new_id()), ca_certificate: vec![], ca_key_sealed: vec![] },
@@ -63,9 +68,12 @@ async fn create_cluster(store: &Store) {
         Command::CreateToken { id: token, secret_hash: vec![], expires_at, uses: NODES, role: Role::Agent },
     ];
     for n in 0..NODES {
-        let (node, name) = (NodeId(store.env.new_id()), format!("host-{n}"));
+        let node = NodeId(store.env.new_id());
+        let name = format!("host-{n}");
         commands.push(Command::AdmitNode { token, node, name: name.clone(), key_fingerprint: vec![], certificate_expires_at: expires_at });
-        let (cpu, memory, drivers) = (Millicores(256_000), Bytes(1 << 40), vec!["process".into()]);
+        let cpu = Millicores(256_000);
+        let memory = Bytes(1 << 40);
+        let drivers = vec!["process".into()];
         commands.push(Command::NodeUp { node, facts: NodeFingerprint { name, cpu, memory, drivers, ..NodeFingerprint::default() } });
     }
     for command in commands {
@@ -98,17 +106,20 @@ async fn deploy(store: &Store, workloads: u32) {
 }
 
 fn record_history(store: &Store, telemetry: &Telemetry) {
-    let (state, now) = (store.state(), store.env.clock.now());
+    let state = store.state();
+    let now = store.env.clock.now();
     for age in (0..HOURS).rev() {
         let workloads = state.workloads.keys().zip(0u64..).map(|(key, n)| {
             // A daily cycle with noise.
             let load = 1.0 + ((age + n) % 24) as f64 / 100.0 + ((age * 31 + n * 17) % 13) as f64 / 200.0;
-            let (cpu, memory) = (120.0 * load, if n.is_multiple_of(10) { 4.0 } else { 250.0 } * load * f64::from(1 << 20));
+            let cpu = 120.0 * load;
+            let memory = if n.is_multiple_of(10) { 4.0 } else { 250.0 } * load * f64::from(1 << 20);
             let gauges = Gauges::default().with(Gauge::Cpu, cpu).with(Gauge::ReplicaCpu, cpu);
             (key.clone(), gauges.with(Gauge::Memory, memory).with(Gauge::ReplicaMemory, memory))
         });
         let node = Gauges::default().with(Gauge::DiskPercent, 60.0).with(Gauge::ReservedPercent, 5.0);
-        let (workloads, nodes) = (workloads.collect(), state.nodes.keys().map(|id| (*id, node)).collect());
+        let workloads = workloads.collect();
+        let nodes = state.nodes.keys().map(|id| (*id, node)).collect();
         telemetry.record(Observation { at: now - Span::secs(age * 3600), workloads, nodes, ..Observation::default() });
     }
 }

@@ -59,7 +59,8 @@ pub async fn run_round(
     telemetry: &Telemetry,
     subjects: Vec<CouncilSubject>,
 ) -> Result<(CouncilRound, Vec<CouncilSubject>), ProposeError> {
-    let (state, now) = (store.state(), store.env.clock.now());
+    let state = store.state();
+    let now = store.env.clock.now();
     let (subjects, suspects) = read_sources(state.clone(), telemetry, now, move |sources| select_suspects(sources, subjects)).await;
     let findings = join_all(suspects.iter().map(|key| diagnose(&state, agents, telemetry, key, now))).await;
     let mut findings: BTreeMap<_, _> = suspects.into_iter().zip(findings).collect();

@@ -68,10 +68,13 @@ pub async fn diagnose_with_logs(
 
 /// Fills in a replica's logs and metrics. Returns a description of what is missing, if anything.
 async fn collect(agents: &dyn AgentCalls, replica: &mut Replica<'_>) -> Option<String> {
-    let (node, alloc, run) = (replica.node.id, replica.alloc.id, replica.run.clone());
+    let node = replica.node.id;
+    let alloc = replica.alloc.id;
+    let run = replica.run.clone();
     // The last second may already hold a sample of the next run.
     let end = run.end - SECOND;
-    let (recent, memory_start) = (run.start.max(end - RECENT), run.start.max(end - MEMORY_SPAN_MAX));
+    let recent = run.start.max(end - RECENT);
+    let memory_start = run.start.max(end - MEMORY_SPAN_MAX);
     let memory_step = Span::secs(end.since(memory_start).0.div_ceil(MEMORY_STEPS * SECOND.0).max(1));
     let calls = async {
         tokio::join!(
@@ -105,7 +108,8 @@ async fn logs(
     // The start is derived from the exit, and the last output is stamped when it is read, so both need a margin.
     let margin = Span::millis(100);
     let request = LogRequest { alloc, since: Some(from - margin), tail: Some(LOG_LINES_MAX), follow: false, grep: None };
-    let (mut chunks, mut lines) = (agents.logs(node, request).await?, Vec::new());
+    let mut chunks = agents.logs(node, request).await?;
+    let mut lines = Vec::new();
     while let Some(chunk) = chunks.recv().await {
         let free = LOG_LINES_MAX as usize - lines.len();
         for mut line in chunk.lines.into_iter().filter(|line| line.at <= to + margin).take(free) {

@@ -235,7 +235,8 @@ impl Cluster {
     pub fn clone_agent(&mut self, source: usize) {
         let n = self.agents.len();
         let agent = member(self.dir.path(), "agent", n, &self.topology);
-        let (from, to) = (self.agents[source].data().join("identity"), agent.data().join("identity"));
+        let from = self.agents[source].data().join("identity");
+        let to = agent.data().join("identity");
         fs::create_dir_all(&to).expect("a directory");
         for file in fs::read_dir(from).expect("an identity") {
             let file = file.expect("a file");

@@ -70,7 +70,8 @@ pub fn check(streams: &[Stream]) -> Result<(), StreamViolation> {
             let Item::Event { at, body } = item else { continue };
             let (first_source, first_body) = *all.entry(*at).or_insert((&stream.source, body));
             if first_body != body {
-                let (first_source, said_one) = (first_source.to_owned(), first_body.to_owned());
+                let first_source = first_source.to_owned();
+                let said_one = first_body.to_owned();
                 return Err(StreamViolation::Disagree {
                     at: *at,
                     one: first_source,
@@ -103,7 +104,8 @@ fn check_order(stream: &Stream) -> Result<(), StreamViolation> {
         if !marked && !follows {
             return Err(StreamViolation::StartsLate { stream: name(), index: at.index, n: at.n });
         }
-        (last, marked) = (Some(*at), false);
+        last = Some(*at);
+        marked = false;
     }
     Ok(())
 }
@@ -119,7 +121,8 @@ fn check_gaps(stream: &Stream, all: &BTreeMap<Position, (&str, &str)>) -> Result
         if let Some(from) = last {
             use std::ops::Bound::Excluded;
             if let Some((missing, (seen_by, _))) = all.range((Excluded(from), Excluded(*at))).next() {
-                let (stream, seen_by) = (stream.source.clone(), (*seen_by).to_owned());
+                let stream = stream.source.clone();
+                let seen_by = (*seen_by).to_owned();
                 return Err(StreamViolation::Missing { stream, at: *missing, before: *at, seen_by });
             }
         }
@@ -166,7 +169,8 @@ mod tests {
         assert_eq!(check(&[inside]), Err(StreamViolation::StartsLate { stream: "a".to_owned(), index: 5, n: 1 }));
         let skipped = stream("a", &[event(3, 0), event(3, 2)]);
         assert_eq!(check(&[skipped]), Err(StreamViolation::StartsLate { stream: "a".to_owned(), index: 3, n: 2 }));
-        let (whole, holed) = (stream("a", &[event(3, 0), event(4, 0), event(5, 0)]), stream("b", &[event(3, 0), event(5, 0)]));
+        let whole = stream("a", &[event(3, 0), event(4, 0), event(5, 0)]);
+        let holed = stream("b", &[event(3, 0), event(5, 0)]);
         let missing = StreamViolation::Missing { stream: "b".to_owned(), at: at(4, 0), before: at(5, 0), seen_by: "a".to_owned() };
         assert_eq!(check(&[whole, holed]), Err(missing));
     }

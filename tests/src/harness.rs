@@ -326,7 +326,8 @@ impl Sandbox {
 
     /// Like [`restart_agent`](Self::restart_agent), with the binaries in `bin`.
     pub fn restart_agent_with_bin(&mut self, bin: &Path) -> usize {
-        let (data, ports) = (self.path("agent").display().to_string(), self.ports());
+        let data = self.path("agent").display().to_string();
+        let ports = self.ports();
         let command = self.command_with_bin(bin, &["agent", "--data-dir", &data, "--ports", &ports, "--workload-user", "root"]);
         self.start_command("agent", command)
     }

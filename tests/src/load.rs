@@ -96,11 +96,14 @@ impl Load {
 
     fn start_with_consistency(api: &ApiClient, clients: u32, registers: u64, seed: u64, consistency: &'static str) -> Self {
         let (stop, acknowledged): (Arc<AtomicBool>, Arc<AtomicU64>) = Default::default();
-        let (values, started) = (Arc::new(AtomicU64::new(1)), Instant::now());
+        let values = Arc::new(AtomicU64::new(1));
+        let started = Instant::now();
         let mut tasks = JoinSet::new();
         for client in 0..clients {
             let rng = TestRng(seed.wrapping_add(u64::from(client)).wrapping_mul(0x9e37_79b9_7f4a_7c15));
-            let (stop, acknowledged, values) = (stop.clone(), acknowledged.clone(), values.clone());
+            let stop = stop.clone();
+            let acknowledged = acknowledged.clone();
+            let values = values.clone();
             let run = Client { api: api.clone(), client, registers, rng, started, stop, acknowledged, values, consistency };
             tasks.spawn(run.run());
         }
@@ -119,7 +122,8 @@ impl Load {
 
     /// Waits until `writes` more writes are acknowledged.
     pub async fn wait_more(&self, writes: u64) {
-        let (end, wanted) = (Instant::now() + crate::harness::WAIT_TIMEOUT, self.acknowledged() + writes);
+        let end = Instant::now() + crate::harness::WAIT_TIMEOUT;
+        let wanted = self.acknowledged() + writes;
         while self.acknowledged() < wanted {
             assert!(Instant::now() < end, "the cluster acknowledges no writes");
             tokio::time::sleep(Duration::from_millis(5)).await;
@@ -186,7 +190,8 @@ impl Client {
 
     async fn write(&mut self, register: u64) -> Option<Op> {
         let value = self.values.fetch_add(1, Ordering::Relaxed);
-        let (key, body) = (format!("write-{}-{value}", self.started.elapsed().as_nanos()), spec(register, value));
+        let key = format!("write-{}-{value}", self.started.elapsed().as_nanos());
+        let body = spec(register, value);
         let call = self.now();
         let mut end = None;
         // Some writes are not retried, so that the history contains unknown outcomes.
@@ -208,7 +213,8 @@ impl Client {
     }
 
     async fn read(&mut self, register: u64) -> Option<Op> {
-        let (server, call) = (self.server(), self.now());
+        let server = self.server();
+        let call = self.now();
         let kind = read(&self.api, server, register, self.consistency).await?;
         Some(Op { client: self.client, key: name(register), call, end: Some(self.now()), kind })
     }
@@ -295,7 +301,8 @@ async fn listen(api: ApiClient, server: usize, stop: Arc<AtomicBool>) -> Stream 
 /// Reads events until the connection ends. A partial last line is discarded.
 async fn follow(mut response: reqwest::Response, stream: &mut Stream, last: &mut Option<Position>, stop: &AtomicBool) {
     let resumed = *last;
-    let (mut text, mut last_received) = (Vec::new(), Instant::now());
+    let mut text = Vec::new();
+    let mut last_received = Instant::now();
     while !stop.load(Ordering::Relaxed) && last_received.elapsed() < IDLE_TIMEOUT {
         let chunk = match tokio::time::timeout(Duration::from_millis(200), response.chunk()).await {
             Err(_) => continue,

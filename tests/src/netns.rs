@@ -68,7 +68,8 @@ impl Network {
     }
 
     fn build(&mut self, hosts: usize) -> io::Result<()> {
-        let (hub, client) = (self.hub(), self.link());
+        let hub = self.hub();
+        let client = self.link();
         ip(&["netns", "add", &hub])?;
         let in_hub = |args: &[&str]| ip(&[&["-n", &hub], args].concat());
         in_hub(&["link", "add", "name", "bridge", "type", "bridge"])?;
@@ -79,7 +80,8 @@ impl Network {
         ip(&["address", "add", &format!("{}/24", self.client()), "dev", &client])?;
         ip(&["link", "set", &client, "up"])?;
         for host in 0..hosts {
-            let (namespace, port) = (self.namespace(host), format!("host{host}"));
+            let namespace = self.namespace(host);
+            let port = format!("host{host}");
             ip(&["netns", "add", &namespace])?;
             self.hosts = host + 1;
             in_hub(&["link", "add", &port, "type", "veth", "peer", "name", "eth0", "netns", &namespace])?;
@@ -201,7 +203,8 @@ impl Network {
     /// # Errors
     /// Fails if iptables fails.
     pub fn set_packet_loss(&self, fraction: f64) -> io::Result<()> {
-        let (client, fraction) = (self.client().to_string(), format!("{fraction:.4}"));
+        let client = self.client().to_string();
+        let fraction = format!("{fraction:.4}");
         (0..self.hosts).try_for_each(|host| {
             let random = ["-m", "statistic", "--mode", "random", "--probability", &fraction, "-j", "DROP"];
             self.rule(host, &[&["-A", "INPUT", "!", "-s", &client, "!", "-i", "lo"], &random[..]].concat())

@@ -107,13 +107,16 @@ impl Router {
         let table = Arc::new(Mutex::new(Table::default()));
         let (ended, _) = watch::channel(0);
         let mut tasks = JoinSet::new();
-        let (accepting, counting) = (Arc::clone(&table), ended.clone());
+        let accepting = Arc::clone(&table);
+        let counting = ended.clone();
         tasks.spawn(async move {
             let mut clients = JoinSet::new();
             while let Ok((stream, _)) = listener.accept().await {
-                let (table, ended) = (Arc::clone(&accepting), counting.clone());
+                let table = Arc::clone(&accepting);
+                let ended = counting.clone();
                 let service = service_fn(move |request| {
-                    let (table, ended) = (Arc::clone(&table), ended.clone());
+                    let table = Arc::clone(&table);
+                    let ended = ended.clone();
                     async move { Ok::<_, Infallible>(route_request(&table, &ended, request).await) }
                 });
                 clients.spawn(async move {
@@ -281,7 +284,8 @@ mod tests {
     #[tokio::test]
     async fn set_is_acknowledged_after_the_removed_endpoint_drains() {
         let (go, release_rx) = oneshot::channel();
-        let (slow, quick) = (upstream("slow", Some(release_rx)).await, upstream("quick", None).await);
+        let slow = upstream("slow", Some(release_rx)).await;
+        let quick = upstream("quick", None).await;
         let router = Arc::new(Router::start().await.unwrap());
         router.apply(EndpointSet { generation: 1, endpoints: vec![endpoint("slow", slow, 1)] }).await;
         let first = tokio::spawn(get(router.address));

@@ -66,11 +66,15 @@ async fn stream(context: &Context, channel: &str, clients: usize, rounds: usize,
     let address: SocketAddr = context.url.trim_start_matches("https://").parse()?;
     let access = StreamAccess::new(&context.ca_pem, &context.token)?;
     let round: Arc<Mutex<Option<Arc<Round>>>> = Arc::default();
-    let (opening, ready) = (Arc::new(Semaphore::new(MAX_CONCURRENT_OPENS)), Arc::new(AtomicUsize::new(0)));
+    let opening = Arc::new(Semaphore::new(MAX_CONCURRENT_OPENS));
+    let ready = Arc::new(AtomicUsize::new(0));
     let began = Instant::now();
     let mut tasks = tokio::task::JoinSet::new();
     for _ in 0..clients {
-        let (access, opening, ready, round) = (access.clone(), opening.clone(), ready.clone(), round.clone());
+        let access = access.clone();
+        let opening = opening.clone();
+        let ready = ready.clone();
+        let round = round.clone();
         let subscribe = json!({"type": "sub", "channel": channel, "since": "now"});
         tasks.spawn(async move {
             let permit = opening.acquire_owned().await?;
@@ -162,7 +166,8 @@ async fn load(context: &Context, rate: f64, seconds: f64) -> anyhow::Result<()> 
     let http = client(context)?;
     let began = Instant::now() + Duration::from_millis(100);
     // The first second opens the connections and is not measured.
-    let (uncounted, total) = (rate as usize, (rate * (seconds + 1.0)) as usize);
+    let uncounted = rate as usize;
+    let total = (rate * (seconds + 1.0)) as usize;
     let mut tasks = tokio::task::JoinSet::new();
     let mut sent_per_kind = vec![0; kinds.len()];
     for n in 0..total {
@@ -181,7 +186,8 @@ async fn load(context: &Context, rate: f64, seconds: f64) -> anyhow::Result<()> 
         tasks.spawn(async move {
             let response = async {
                 let response = request.send().await?;
-                let (status, body) = (response.status(), response.text().await?);
+                let status = response.status();
+                let body = response.text().await?;
                 ensure!(status.is_success(), "{status}: {body}");
                 anyhow::Ok(())
             };

@@ -68,7 +68,9 @@ async fn write(dir: &str, seed: u64, syncs: i64, first: u64) -> anyhow::Result<(
         let remaining = Arc::new(AtomicU64::new(200 + (rounds >> 33) % 1500));
         let mut clients = JoinSet::new();
         for client in first..first + CLIENTS {
-            let (node, remaining, mut sequence) = (node.clone(), remaining.clone(), last.get(&client).copied().unwrap_or(0));
+            let node = node.clone();
+            let remaining = remaining.clone();
+            let mut sequence = last.get(&client).copied().unwrap_or(0);
             clients.spawn(async move {
                 while remaining.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |n| n.checked_sub(1)).is_ok() {
                     sequence += 1;

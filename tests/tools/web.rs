@@ -8,7 +8,8 @@ use std::time::Duration;
 
 fn main() {
     let var = |name: &str| std::env::var(name).unwrap_or_default();
-    let (mode, version) = (var("WEB_MODE"), var("WEB_VERSION"));
+    let mode = var("WEB_MODE");
+    let version = var("WEB_VERSION");
     let delay = Duration::from_millis(var("WEB_DELAY_MS").parse().unwrap_or(0));
     println!("{version} starts as {mode}");
     match mode.as_str() {
@@ -31,7 +32,8 @@ fn main() {
     let listener = TcpListener::bind(("0.0.0.0", port)).expect("the port is free");
     println!("listens on {}", listener.local_addr().expect("a bound socket has an address"));
     for stream in listener.incoming().flatten() {
-        let (mode, version) = (mode.clone(), version.clone());
+        let mode = mode.clone();
+        let version = version.clone();
         std::thread::spawn(move || serve(stream, &mode, &version, delay));
     }
 }

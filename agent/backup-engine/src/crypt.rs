@@ -106,7 +106,8 @@ mod tests {
 
     #[test]
     fn ciphertext_matches_the_reference_library_for_any_length() {
-        let (ours, theirs) = (Cipher::new([7; 64]), Aes256CtrPoly1305Aes::new(Key::from_slice(&[7; 64])));
+        let ours = Cipher::new([7; 64]);
+        let theirs = Aes256CtrPoly1305Aes::new(Key::from_slice(&[7; 64]));
         for length in [0, 1, 15, 16, 17, 63, 64, 65, 200, 1000] {
             let mut plain: Vec<u8> = (0..length).map(|n| n as u8).collect();
             let sealed = ours.seal(&plain);

@@ -112,7 +112,9 @@ impl FreezeGuard {
         let expired = Arc::new(AtomicBool::new(false));
         let (stop_sender, stop_receiver) = mpsc::channel();
         let timer = std::thread::spawn({
-            let (switches, at_most, expired) = (switches.clone(), at_most.as_duration(), expired.clone());
+            let switches = switches.clone();
+            let at_most = at_most.as_duration();
+            let expired = expired.clone();
             move || {
                 if stop_receiver.recv_timeout(at_most) == Err(mpsc::RecvTimeoutError::Timeout) {
                     expired.store(true, Ordering::Release);

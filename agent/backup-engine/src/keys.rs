@@ -66,7 +66,8 @@ pub fn add(storage: &dyn Storage, password: &SecretValue, master: &MasterKey) ->
 /// key.
 pub fn find(storage: &dyn Storage, password: &SecretValue, config: Option<&Bytes>) -> Result<Option<(Id, MasterKey)>, BackupFailure> {
     let failed = |error: io::Error| BackupFailure::new(FailureKind::Storage, format!("repository storage error: {error}"));
-    let (mut files, mut damaged) = (Vec::new(), None);
+    let mut files = Vec::new();
+    let mut damaged = None;
     for (id, _) in storage.list(Kind::Key).map_err(failed)? {
         let content = storage.read(Kind::Key, &id).map_err(failed)?;
         match serde_json::from_slice::<KeyFile>(&content) {
@@ -124,7 +125,8 @@ mod tests {
     #[test]
     fn loser_of_an_init_race_opens_the_repository_and_removes_its_key() {
         let dir = tempfile::tempdir().unwrap();
-        let (directory, is_first) = (dir.path().to_owned(), AtomicBool::new(true));
+        let directory = dir.path().to_owned();
+        let is_first = AtomicBool::new(true);
         let storage = hooked_storage(dir.path(), move |kind| {
             if kind == Kind::Key && is_first.swap(false, Ordering::Relaxed) {
                 open(&directory, Arc::new(LocalStorage::new(&directory))).unwrap();

@@ -96,7 +96,9 @@ impl Lock {
         let current = Arc::new(Mutex::new(id));
         let (stop, stopped) = mpsc::channel();
         let refresher = std::thread::spawn({
-            let (storage, current, counters) = (storage.clone(), current.clone(), counters.clone());
+            let storage = storage.clone();
+            let current = current.clone();
+            let counters = counters.clone();
             move || {
                 let mut last_refresh = Instant::now();
                 while let Err(RecvTimeoutError::Timeout) = stopped.recv_timeout(REFRESH_INTERVAL) {
@@ -231,7 +233,8 @@ mod tests {
             (output.status.success(), String::from_utf8_lossy(&output.stderr).into_owned())
         };
         let try_lock = |exclusive| Lock::acquire(&storage, cipher.clone(), exclusive, Duration::ZERO, &Arc::default());
-        let (one, two) = (try_lock(false).unwrap(), try_lock(false).unwrap());
+        let one = try_lock(false).unwrap();
+        let two = try_lock(false).unwrap();
         assert!(matches!(try_lock(true), Err(LockError::Held { .. })));
         let (pruned, why) = restic(&["prune"]);
         assert!(!pruned && why.contains("locked"), "{why}");

@@ -167,7 +167,8 @@ pub fn run<S: IndexedFull + Sync>(
         wanted.clear();
     }
     let target = request.target.as_path();
-    let (staging_dir, problems) = (target.join(STAGING_DIR), Mutex::default());
+    let staging_dir = target.join(STAGING_DIR);
+    let problems = Mutex::default();
     let restorer = Restorer { repository, storage, filter: PathFilter(wanted), target, staging: staging_dir, counters, problems };
     let (files, bytes) = restorer.size(&root_tree, Path::new("")).inspect_err(|_| restorer.check_storage())?;
     counters.total_bytes.store(bytes, Ordering::Relaxed);
@@ -280,16 +281,21 @@ impl<S: IndexedFull + Sync> Restorer<'_, S> {
 
     /// Counts the selected files and bytes below a directory.
     fn size(&self, tree: &TreeId, path: &Path) -> Result<(u64, u64), BackupFailure> {
-        let (mut files, mut bytes) = (0, 0);
+        let mut files = 0;
+        let mut bytes = 0;
         for node in children(self.repository, tree)? {
             let path = path.join(node.name());
             match (self.filter.matches(&path), &node.subtree) {
                 (PathMatch::No, _) => {}
                 (_, Some(tree)) => {
                     let below = self.size(tree, &path)?;
-                    (files, bytes) = (files + below.0, bytes + below.1);
+                    files += below.0;
+                    bytes += below.1;
                 }
-                (PathMatch::Yes, None) => (files, bytes) = (files + 1, bytes + if node.is_file() { node.meta.size } else { 0 }),
+                (PathMatch::Yes, None) => {
+                    files += 1;
+                    bytes += if node.is_file() { node.meta.size } else { 0 };
+                }
                 (PathMatch::Below, None) => {}
             }
         }
@@ -308,7 +314,8 @@ impl<S: IndexedFull + Sync> Restorer<'_, S> {
         };
         for node in nodes {
             let name = node.name().into_owned();
-            let (path, staged_path) = (path.join(&name), self.staging.join(path).join(&name));
+            let staged_path = self.staging.join(path).join(&name);
+            let path = path.join(&name);
             let wanted = self.filter.matches(&path);
             if wanted == PathMatch::No {
                 continue;
@@ -395,7 +402,8 @@ impl<S: IndexedFull + Sync> Restorer<'_, S> {
     }
 
     fn write_content(&self, mut file: File, node: &Node, prefetched: &BTreeMap<Id, Vec<u8>>, opener: &mut BlobOpener) -> io::Result<()> {
-        let (mut size, mut is_hole) = (0, false);
+        let mut size = 0;
+        let mut is_hole = false;
         for blob_ids in node.content.as_deref().unwrap_or_default().chunks(BLOBS_PER_READ) {
             if self.counters.is_cancelled() {
                 return Err(io::Error::other("cancelled"));

@@ -81,7 +81,8 @@ impl StorageGuard {
     /// Reads a sealed tree blob. The whole pack is read and cached, because its neighbours are usually needed next and
     /// the storage may be remote.
     pub fn read_tree(&self, pack: &Id, offset: u32, length: u32) -> io::Result<Bytes> {
-        let (from, to) = (offset as usize, offset as usize + length as usize);
+        let from = offset as usize;
+        let to = offset as usize + length as usize;
         let mut packs = self.packs.lock(); // held during the read: other threads want the same pack
         let cached = packs.iter().position(|(id, _)| id == pack).and_then(|at| packs.remove(at));
         let content = match cached {

@@ -65,7 +65,8 @@ pub fn follow() -> io::Result<()> {
     let mut line = zeroize::Zeroizing::new(String::new());
     io::stdin().lock().read_line(&mut line)?;
     let request: ContinuousTask = serde_json::from_str(&line)?;
-    let (clock, stop) = (SystemClock::default(), Arc::new(AtomicBool::new(false)));
+    let clock = SystemClock::default();
+    let stop = Arc::new(AtomicBool::new(false));
     set_on_stdin_close(stop.clone());
     let mut report = |unarchived: Option<&UnarchivedChanges>| emit(&unarchived);
     if let ContinuousTask::Sqlite(request) | ContinuousTask::Postgres(request) = &request {

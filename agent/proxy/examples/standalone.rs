@@ -27,7 +27,9 @@ async fn main() -> Result<()> {
     let [dir, https, backend_port, routes] = &arguments[..] else {
         return Err("usage: standalone DIR HTTPS_ADDRESS BACKEND_PORT ROUTES".into());
     };
-    let (dir, https, backend_port) = (PathBuf::from(dir), https.parse::<SocketAddr>()?, backend_port.parse()?);
+    let dir = PathBuf::from(dir);
+    let https = https.parse::<SocketAddr>()?;
+    let backend_port = backend_port.parse()?;
     let proxy = tokio::spawn(optimus_proxy::run(dir.clone()));
     let client = Client::new(dir.clone());
     while client.status().await.is_err() {
@@ -37,7 +39,8 @@ async fn main() -> Result<()> {
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
 
-    let (key, subnet) = (Key::generate()?, control::free_subnet(0));
+    let key = Key::generate()?;
+    let subnet = control::free_subnet(0);
     let settings = NodeSettings {
         node: NODE,
         key: key.to_pkcs8().to_vec().into(),
@@ -77,7 +80,8 @@ fn workload(name: &str) -> Result<WorkloadKey> {
 }
 
 fn service(number: u32, backend_port: u16) -> Result<Service> {
-    let (name, http_port) = (format!("app-{number}"), Name::new("http")?);
+    let name = format!("app-{number}");
+    let http_port = Name::new("http")?;
     let host_ports = [(http_port.as_str().to_owned(), backend_port)].into();
     Ok(Service {
         key: workload(&name)?,

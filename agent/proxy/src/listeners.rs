@@ -108,7 +108,8 @@ impl Listeners {
             (listener, None, steering)
         };
         let accept = self.acceptor.clone().accept(Arc::new(listener), Purpose::Namespace(local.run.alloc), RUN_CONNECTIONS_MAX);
-        let (detached, replaced) = (local.detached.clone(), self.acceptor.shared.replaced.clone());
+        let detached = local.detached.clone();
+        let replaced = self.acceptor.shared.replaced.clone();
         self.acceptor.shared.connections.spawn(async move {
             let answer_dns = async {
                 match dns_socket {

@@ -25,7 +25,8 @@ const OUTBOUND_TIMEOUT: Duration = Duration::from_secs(30);
 /// Serves a connection that was steered from the network namespace of a run.
 pub async fn serve_namespace(shared: &Shared, alloc: AllocId, client: TcpStream) -> io::Result<()> {
     let connect = async {
-        let (local, destination) = (shared.runs.get(alloc).ok_or_else(|| denied("the run has ended"))?, client.local_addr()?);
+        let local = shared.runs.get(alloc).ok_or_else(|| denied("the run has ended"))?;
+        let destination = client.local_addr()?;
         if destination.ip().is_loopback() {
             let (backend, port) = find_service(shared, destination, false)?;
             if !backend.service.as_ref().is_some_and(|service| service.admits(&local.run.workload)) {

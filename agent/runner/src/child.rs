@@ -252,7 +252,8 @@ unsafe fn setup_and_exec(p: &SpawnPlan, stdio: &Stdio<'_>, error_writer: i32) ->
         if !p.binds.is_empty() {
             // Use a private mount namespace: the host does not see its mounts, and they disappear with its last
             // process. Host mounts still propagate into it.
-            let (none, root) = (std::ptr::null(), c"/".as_ptr());
+            let none = std::ptr::null();
+            let root = c"/".as_ptr();
             if libc::unshare(libc::CLONE_NEWNS) != 0 || libc::mount(none, root, none, libc::MS_REC | libc::MS_SLAVE, std::ptr::null()) != 0
             {
                 fail(Step::Mount, u8::MAX);

@@ -32,7 +32,8 @@ fn has_container_cgroup(groups: &str, container: &str) -> bool {
 /// count never becomes zero.
 pub fn oom_kills(text: &str) -> u64 {
     let field = |name: &str| text.lines().find_map(|l| l.strip_prefix(name)?.strip_prefix(' ')?.trim().parse::<u64>().ok()).unwrap_or(0);
-    let (kills, groups) = (field("oom_kill"), field("oom_group_kill"));
+    let kills = field("oom_kill");
+    let groups = field("oom_group_kill");
     kills.saturating_sub(groups).max(kills.min(1))
 }
 

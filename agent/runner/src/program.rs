@@ -168,7 +168,8 @@ impl Supervisor {
 
             // Check the lease first: the allocation may soon be started on another node.
             if self.lease.as_ref().is_some_and(sys::BootTimer::is_expired) {
-                (self.lease, self.lease_expired) = (None, true);
+                self.lease = None;
+                self.lease_expired = true;
                 self.group.kill_all();
             }
 
@@ -201,7 +202,8 @@ impl Supervisor {
 
     /// Reaps all exited children. Returns the wait status of the main process if it has exited.
     fn reap(&mut self) -> Option<i32> {
-        let (server, sidecars) = (&mut self.server, &mut self.sidecars);
+        let server = &mut self.server;
+        let sidecars = &mut self.sidecars;
         sys::reap(self.child, |pid, status| {
             sidecars.on_child_exit(pid);
             server.on_child_exit(pid, status);

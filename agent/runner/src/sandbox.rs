@@ -105,7 +105,9 @@ impl Sandbox {
                 }
                 for (half, keep_mask) in [(0, keep_mask as u32), (3, (keep_mask >> 32) as u32)] {
                     let granted = sets[half + 1] & keep_mask;
-                    (sets[half], sets[half + 1], sets[half + 2]) = (granted, granted, 0);
+                    sets[half] = granted;
+                    sets[half + 1] = granted;
+                    sets[half + 2] = 0;
                 }
                 if libc::syscall(libc::SYS_capset, header.as_ptr(), sets.as_ptr()) != 0 {
                     return Err(0);

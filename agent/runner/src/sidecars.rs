@@ -58,7 +58,8 @@ impl Sidecars {
         if let Some(sidecar) = self.all.iter_mut().find(|sidecar| sidecar.pid == Some(pid)) {
             let was_stable = sidecar.since.elapsed() >= BACKOFF_RESET_AFTER;
             sidecar.backoff = if was_stable { BACKOFF_MIN } else { sidecar.backoff };
-            (sidecar.pid, sidecar.since) = (None, Instant::now());
+            sidecar.pid = None;
+            sidecar.since = Instant::now();
         }
     }
 
@@ -77,7 +78,9 @@ impl Sidecars {
             }
             let pid = self.spawn(start, argv).ok(); // a failed start is retried
             let sidecar = &mut self.all[n];
-            (sidecar.pid, sidecar.since, sidecar.backoff) = (pid, Instant::now(), (sidecar.backoff * 2).min(BACKOFF_MAX));
+            sidecar.pid = pid;
+            sidecar.since = Instant::now();
+            sidecar.backoff = (sidecar.backoff * 2).min(BACKOFF_MAX);
         }
     }
 
@@ -94,6 +97,7 @@ impl Sidecars {
 
     /// Stops restarting sidecars and releases their output pipes.
     pub fn close(&mut self) {
-        (self.all, self.output) = (vec![], None);
+        self.all = vec![];
+        self.output = None;
     }
 }

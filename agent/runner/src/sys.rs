@@ -124,8 +124,10 @@ pub fn receive(socket: RawFd, buffer: &mut [u8], files: &mut Vec<OwnedFd>) -> io
     // and this process owns each descriptor in them.
     unsafe {
         let mut message: libc::msghdr = std::mem::zeroed();
-        (message.msg_iov, message.msg_iovlen) = (&mut iov, 1);
-        (message.msg_control, message.msg_controllen) = (control.0.as_mut_ptr().cast(), CONTROL as _);
+        message.msg_iov = &mut iov;
+        message.msg_iovlen = 1;
+        message.msg_control = control.0.as_mut_ptr().cast();
+        message.msg_controllen = CONTROL as _;
         let n = libc::recvmsg(socket, &mut message, libc::MSG_CMSG_CLOEXEC);
         if n < 0 {
             return Err(io::Error::last_os_error());

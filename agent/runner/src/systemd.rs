@@ -41,7 +41,8 @@ fn supervisors_cgroup(root: &str, service: &str, unit: &str) -> PathBuf {
 /// a service. systemd tracks services in the v2 hierarchy or in its own named one.
 fn service_cgroup(line: &str, only_v2: bool) -> Option<(&'static str, &str)> {
     let mut parts = line.splitn(3, ':').skip(1);
-    let (controllers, path) = (parts.next()?, parts.next()?);
+    let controllers = parts.next()?;
+    let path = parts.next()?;
     let root = match controllers {
         "name=systemd" => "/sys/fs/cgroup/systemd",
         "" if only_v2 => "/sys/fs/cgroup",

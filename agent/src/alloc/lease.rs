@@ -82,7 +82,8 @@ mod tests {
 
     #[tokio::test]
     async fn start_waits_for_long_enough_lease() {
-        let (leases, env) = (Leases::default(), test_env());
+        let leases = Leases::default();
+        let env = test_env();
         let now = env.clock.monotonic();
         leases.renew(now + MIN_LEASE_TO_START / 2);
         let enough = Leases::wait_until_startable(leases.renewals(), &*env.clock);
@@ -98,7 +99,8 @@ mod tests {
         let leases = Leases::default();
         let wanted = |for_ms| tokio::time::timeout(Duration::from_millis(for_ms), leases.wait_for_demand());
         assert!(wanted(5).await.is_err());
-        let (one, other) = (leases.register_demand(), leases.register_demand());
+        let one = leases.register_demand();
+        let other = leases.register_demand();
         drop(one);
         assert!(wanted(1000).await.is_ok());
         drop(other);

@@ -151,7 +151,8 @@ mod tests {
     #[test]
     fn sequence_numbers_keep_growing_when_a_forgotten_allocation_returns() {
         let reports = Reports::new(3);
-        let (mut stopped, mut returned) = (status(1, Phase::Stopped), status(1, Phase::Starting));
+        let mut stopped = status(1, Phase::Stopped);
+        let mut returned = status(1, Phase::Starting);
         reports.publish(&mut status(1, Phase::Running));
         reports.publish(&mut stopped);
         reports.forget(stopped.id);

@@ -23,7 +23,8 @@ fn resolve_path(pid: u32, path: &str) -> io::Result<(ConfinedDir, PathBuf)> {
 }
 
 pub(super) async fn download(run: &dyn Run, path: String, channels: AttachChannels) -> Result<(), String> {
-    let (pid, AttachChannels { mut from_client, to_client }) = (run.pid(), channels);
+    let pid = run.pid();
+    let AttachChannels { mut from_client, to_client } = channels;
     let (root, inner) = resolve_path(pid, &path).map_err(|e| e.to_string())?;
     let pack = namespaces::with_credentials(pid, move || {
         let send_chunk = |bytes| to_client.blocking_send(output_chunk(bytes)).is_ok();
@@ -36,7 +37,8 @@ pub(super) async fn download(run: &dyn Run, path: String, channels: AttachChanne
 }
 
 pub(super) async fn upload(run: &dyn Run, path: String, channels: AttachChannels) -> Result<(), String> {
-    let (pid, AttachChannels { mut from_client, to_client: _keep_open }) = (run.pid(), channels);
+    let pid = run.pid();
+    let AttachChannels { mut from_client, to_client: _keep_open } = channels;
     let (root, inner) = resolve_path(pid, &path).map_err(|e| e.to_string())?;
     let unpack = namespaces::with_credentials(pid, move || {
         let next_chunk = || loop {

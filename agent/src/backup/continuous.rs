@@ -51,9 +51,13 @@ impl Backups {
         let followed = Arc::new(FollowGuard { _stop: stop.clone().drop_guard() });
         follower.guard = Arc::downgrade(&followed);
         let volumes = if policy.volumes.is_empty() { &spec.placement.volumes } else { &policy.volumes };
-        let (exclusive, unsaved) = (Arc::clone(&follower.exclusive), Arc::clone(&follower.unarchived));
-        let (this, clock) = (Arc::clone(self), Arc::clone(&runtime.env.clock));
-        let (key, volumes, policy) = (key.clone(), volumes.clone(), policy.clone());
+        let exclusive = Arc::clone(&follower.exclusive);
+        let unsaved = Arc::clone(&follower.unarchived);
+        let this = Arc::clone(self);
+        let clock = Arc::clone(&runtime.env.clock);
+        let key = key.clone();
+        let volumes = volumes.clone();
+        let policy = policy.clone();
         runtime.spawn("databases", async move {
             let exclusive = exclusive.lock_owned().await;
             let follow_loop = || async {

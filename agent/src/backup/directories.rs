@@ -35,7 +35,8 @@ pub(super) fn resolve(allowed: &AllowedDirectories, data_dir: &Path, key: &Workl
     };
     let failed = |path: &Path, error: io::Error| format!("{}: {error}", path.display());
     let real = |path: &Path| fs::canonicalize(path).map_err(|error| failed(path, error));
-    let (resolved, agent_dir) = (real(&root)?.join(rest).components().collect::<PathBuf>(), real(data_dir)?);
+    let resolved = real(&root)?.join(rest).components().collect::<PathBuf>();
+    let agent_dir = real(data_dir)?;
     if resolved.starts_with(&agent_dir) || agent_dir.starts_with(&resolved) {
         return Err(format!("{path} overlaps the agent's data directory, which also contains the backups"));
     }
@@ -69,7 +70,8 @@ mod tests {
     fn only_allowed_directories_resolve_and_symlinks_do_not_escape() {
         let dir = tempfile::tempdir().unwrap();
         let root = fs::canonicalize(dir.path()).unwrap();
-        let (disk, data) = (root.join("disk"), root.join("disk/agent"));
+        let disk = root.join("disk");
+        let data = root.join("disk/agent");
         for directory in [disk.join("site/files"), data.clone(), root.join("secret")] {
             fs::create_dir_all(directory).unwrap();
         }

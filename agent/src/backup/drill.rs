@@ -99,7 +99,8 @@ impl Backups {
             Err(reason) => return failed(FailureKind::Storage, reason),
         };
         let (replay, _log) = replay.unzip();
-        let (snapshot, target) = (drill.snapshot.clone(), scratch.0.clone());
+        let snapshot = drill.snapshot.clone();
+        let target = scratch.0.clone();
         let restore = RestoreParams { snapshot, paths: vec![], target, dry_run: false, replay, durable: false };
         let restored = match self.run_job(WorkerJob { repository, task: WorkerTask::Restore(restore) }, requester).await {
             BackupEvent::Done(BackupTaskOutput::Restored(restored)) => restored,
@@ -150,11 +151,15 @@ async fn run_check(
     // Render the same config files as for the replica. If one cannot be rendered, a check that needs it fails on its
     // own.
     let (files, _) = ctx.files.render(&alloc, &spec, 1);
-    (alloc.key.environment, alloc.ports, alloc.spec) = (environment.clone(), vec![], Blob::encode(&*spec));
+    alloc.key.environment = environment.clone();
+    alloc.ports = vec![];
+    alloc.spec = Blob::encode(&*spec);
     driver.reap(id, 1).await; // left by a previous agent
     let dir = alloc_dir(&ctx.allocs_dir, id);
     let _ = fs::remove_dir_all(&dir); // usually absent
-    let (alloc, files, cancel_start) = (Arc::new(alloc), files.map(Arc::new), CancellationToken::new());
+    let alloc = Arc::new(alloc);
+    let files = files.map(Arc::new);
+    let cancel_start = CancellationToken::new();
     let request = StartRequest { alloc, spec, attempt: 1, files, lease: None, cancel: cancel_start, network: Default::default() };
     let started = ctx.networks.start(&*driver, request).await;
     let ended = match started {

@@ -79,7 +79,8 @@ impl SafetyDump {
     /// the restore cannot be completed.
     pub async fn roll_back(&self, runs: &[Arc<dyn Run>], argv: &[String], failure: BackupFailure) -> BackupFailure {
         let path = self.path();
-        let (dump_path, cause) = (path.display(), &failure.message);
+        let dump_path = path.display();
+        let cause = &failure.message;
         let message = match load(runs, argv, &path).await {
             Ok(()) => {
                 // Roll back only once: a repeated request would discard later writes.
@@ -141,7 +142,8 @@ async fn run_in_replica(
     let (output, mut output_rx) = mpsc::channel::<Output>(4);
     let command = run.exec(Command { argv: argv.to_vec(), terminal: None, input, output });
     let collect = async {
-        let (mut diagnostics, mut written) = (Vec::new(), Ok(()));
+        let mut diagnostics = Vec::new();
+        let mut written = Ok(());
         while let Some(Output { is_stderr: errors, bytes }) = output_rx.recv().await {
             match &mut stdout_file {
                 Some(file) if !errors && written.is_ok() => written = file.write_all(&bytes).await,

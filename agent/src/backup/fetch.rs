@@ -41,7 +41,8 @@ impl Backups {
             Err(error) => return failed(FailureKind::Storage, format!("failed to create a temporary directory: {error}")),
         };
         let target = spool.0.join("restored");
-        let (snapshot, paths) = (snapshot.to_owned(), vec![path.to_owned()]);
+        let snapshot = snapshot.to_owned();
+        let paths = vec![path.to_owned()];
         let restore = RestoreParams { snapshot, paths, target: target.clone(), dry_run: false, replay: None, durable: false };
         let (requester, mut events) = Requester::new();
         let forward_progress = async {
@@ -59,7 +60,8 @@ impl Backups {
             BackupEvent::Done(BackupTaskOutput::Restored(restored)) => restored,
             other => return other,
         };
-        let (inner, chunk_sender) = (Path::new(path.trim_start_matches('/')).to_owned(), out.clone());
+        let inner = Path::new(path.trim_start_matches('/')).to_owned();
+        let chunk_sender = out.clone();
         let packed = tokio::task::spawn_blocking(move || {
             let _spool = spool;
             let send_chunk = |bytes| chunk_sender.blocking_send(BackupEvent::Piece(bytes)).is_ok();

@@ -114,7 +114,8 @@ impl<'a> FreezeCoordinator<'a> {
 
     /// Whether a replica ran during the final pass without being frozen.
     pub fn missed_a_replica(&self, snapshot: &CreatedSnapshot) -> bool {
-        let (targets, until) = (self.targets.lock(), snapshot.at + snapshot.frozen.unwrap_or(snapshot.took));
+        let targets = self.targets.lock();
+        let until = snapshot.at + snapshot.frozen.unwrap_or(snapshot.took);
         self.run_registry.for_workload(self.key).iter().any(|run| run.started_at() <= until && !targets.pids.contains(&run.pid()))
     }
 }
@@ -139,7 +140,8 @@ mod tests {
 
     #[test]
     fn freeze_query_works_when_the_disk_is_full() {
-        let (dir, tmpfs) = (tempfile::tempdir().unwrap(), TmpfsRoot::find("optimus-test-standstill"));
+        let dir = tempfile::tempdir().unwrap();
+        let tmpfs = TmpfsRoot::find("optimus-test-standstill");
         let full = dir.path().join("full");
         fs::write(&full, "").unwrap(); // a file, so nothing can be created in it
         let spool = query_dir(&tmpfs, &full, RunId(uuid::Uuid::from_u128(1))).unwrap();
@@ -154,7 +156,10 @@ mod tests {
 
     #[tokio::test]
     async fn replica_started_at_the_freeze_is_detected() {
-        let (dir, env, registry, spec) = (tempfile::tempdir().unwrap(), test_env(), RunRegistry::default(), spec(&["a"]));
+        let dir = tempfile::tempdir().unwrap();
+        let env = test_env();
+        let registry = RunRegistry::default();
+        let spec = spec(&["a"]);
         let alloc = Arc::new(desired(1, &spec));
         let spool = Spool::new(dir.path().join("stop")).unwrap();
         let coordinator = FreezeCoordinator::new(spool, &alloc.key, &registry, Span::secs(10)).unwrap();
@@ -171,7 +176,8 @@ mod tests {
         }
         assert_eq!(fs::read_to_string(&query).unwrap(), r#"{"Ok":[]}"#, "nobody runs");
 
-        let (spec, cancel_token) = (Arc::new(spec), CancellationToken::new());
+        let spec = Arc::new(spec);
+        let cancel_token = CancellationToken::new();
         let request = StartRequest {
             alloc: Arc::clone(&alloc),
             spec,

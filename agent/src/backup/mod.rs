@@ -200,7 +200,10 @@ impl Backups {
         }
         requests.insert(request.id, TrackedRequest { events: receiver.clone(), cancel: requester.cancel.clone() });
         drop(requests);
-        let (this, detach, leave, shared) = (self.clone(), ctx.runtime.detach.clone(), ctx.runtime.leave.clone(), Arc::clone(ctx));
+        let this = self.clone();
+        let detach = ctx.runtime.detach.clone();
+        let leave = ctx.runtime.leave.clone();
+        let shared = Arc::clone(ctx);
         ctx.runtime.spawn("backup", async move {
             let final_event = tokio::select! {
                 final_event = this.execute(&request, runs, drill_target, &shared, &requester) => final_event,
@@ -302,7 +305,8 @@ impl Backups {
             Ok(found) => sources.extend(found.into_iter().map(|(name, path)| BackupSource { name, path })),
             Err(why) => return failed(FailureKind::Refused, why),
         }
-        let (id, workload) = (order.id.to_string(), order.workload.to_string());
+        let id = order.id.to_string();
+        let workload = order.workload.to_string();
         let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
         let prepared = async {
             self.record_post_hook(&order.workload, post).await;
@@ -321,7 +325,9 @@ impl Backups {
         let mut outcome = match prepared {
             Ok(spool) => {
                 sources.extend(spool.iter().map(|spool| BackupSource { name: dump::FILE.to_owned(), path: spool.0.clone() }));
-                let (may_create, tolerate, exclude) = (order.first, tolerate.clone(), exclude.clone());
+                let may_create = order.first;
+                let tolerate = tolerate.clone();
+                let exclude = exclude.clone();
                 let freeze = coordinator.as_ref().map(FreezeCoordinator::initial_freeze);
                 let backup = BackupParams { id, workload, host, sources, may_create, freeze, wal, tolerate, exclude };
                 let serve_queries = async {
@@ -401,7 +407,9 @@ impl Backups {
             Ok(replay) => replay,
             Err(reason) => return failed(FailureKind::Storage, reason),
         };
-        let (snapshot, paths, target) = (snapshot.clone(), paths.clone(), place.dir());
+        let snapshot = snapshot.clone();
+        let paths = paths.clone();
+        let target = place.dir();
         let restore = RestoreParams { snapshot, paths, target, dry_run: *dry_run, replay, durable: true };
         let pending = if until.is_some() && *dry_run { self.unarchived_since(request, volumes).await } else { None };
         let mut restored = self.run_job(WorkerJob { repository, task: WorkerTask::Restore(restore) }, requester).await;
@@ -479,7 +487,8 @@ impl Backups {
             Ok(spool) => spool,
             Err(error) => return failed(FailureKind::Storage, format!("failed to prepare a directory for the restored data: {error}")),
         };
-        let (target, current_dump) = (spool.0.join("restored"), spool.0.join("now"));
+        let target = spool.0.join("restored");
+        let current_dump = spool.0.join("now");
         let snapshot = snapshot.to_owned();
         let restore = RestoreParams { snapshot, paths: vec![], target: target.clone(), dry_run: false, replay: None, durable: false };
         let event = self.run_job(WorkerJob { repository, task: WorkerTask::Restore(restore) }, requester_handle).await;

@@ -69,7 +69,9 @@ impl Backups {
     /// Runs the hooks that a previous agent left pending.
     pub fn run_pending_hooks(self: &Arc<Self>, ctx: &Arc<BackupContext>) {
         for key in self.pending_hooks.keys() {
-            let (this, key, shared) = (Arc::clone(self), key.clone(), Arc::clone(ctx));
+            let this = Arc::clone(self);
+            let key = key.clone();
+            let shared = Arc::clone(ctx);
             ctx.runtime.spawn("after a backup", async move {
                 tokio::select! {
                     () = this.run_pending_hook(&key, &shared.run_registry, &*shared.runtime.env.clock) => {}
@@ -115,9 +117,14 @@ mod tests {
 
     #[tokio::test]
     async fn next_agent_runs_the_pending_post_hook() {
-        let (dir, env, run_registry, spec) = (tempfile::tempdir().unwrap(), test_env(), RunRegistry::default(), Arc::new(spec(&["a"])));
-        let (mock, alloc) = (MockDriver::new(env.clone()), Arc::new(desired(1, &spec)));
-        let (ran, cancel_token) = (mock.enable_exec(), CancellationToken::new());
+        let dir = tempfile::tempdir().unwrap();
+        let env = test_env();
+        let run_registry = RunRegistry::default();
+        let spec = Arc::new(spec(&["a"]));
+        let mock = MockDriver::new(env.clone());
+        let alloc = Arc::new(desired(1, &spec));
+        let ran = mock.enable_exec();
+        let cancel_token = CancellationToken::new();
         let request = StartRequest {
             alloc: Arc::clone(&alloc),
             spec,

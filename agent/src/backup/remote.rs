@@ -103,7 +103,8 @@ async fn open(link: &mut watch::Receiver<Option<ServerLink>>, request: Repositor
     let server = link.wait_for(Option::is_some).await.map_err(|error| error.to_string())?.clone();
     let server = server.ok_or("not connected to a server")?;
     let (send, receive) = server.connection.open_bi().await.map_err(|error| error.to_string())?;
-    let (mut writer, mut reader) = (FrameWriter::new(send), FrameReader::new(receive, RESPONSE_MAX));
+    let mut writer = FrameWriter::new(send);
+    let mut reader = FrameReader::new(receive, RESPONSE_MAX);
     writer.send(request).await.map_err(|error| error.to_string())?;
     match reader.next().await {
         Ok(Some(Message::RepositoryReady(RepositoryReady {}))) => Ok(Ok((writer.into_stream(), reader.into_stream()))),
@@ -121,7 +122,8 @@ async fn relay(
     from_b: impl AsyncRead + Unpin,
     mut to_a: impl AsyncWrite + Unpin,
 ) {
-    let (mut from_a, mut from_b) = (BufReader::with_capacity(BUFFER_SIZE, from_a), BufReader::with_capacity(BUFFER_SIZE, from_b));
+    let mut from_a = BufReader::with_capacity(BUFFER_SIZE, from_a);
+    let mut from_b = BufReader::with_capacity(BUFFER_SIZE, from_b);
     let a_to_b = async {
         tokio::io::copy_buf(&mut from_a, &mut to_b).await?;
         to_b.shutdown().await

@@ -35,7 +35,10 @@ impl Backups {
     ) -> Result<RepositoryConfig, String> {
         let storage = self.resolve_storage(request, to, access, may_create, tunnels)?;
         let BackupRequest { password, former, recovery, share, lost, .. } = request;
-        let (password, former, recovery, lost) = (password.clone(), former.clone(), recovery.clone(), lost.clone());
+        let password = password.clone();
+        let former = former.clone();
+        let recovery = recovery.clone();
+        let lost = lost.clone();
         Ok(RepositoryConfig { site: storage, password, former, recovery, share: *share, lost })
     }
 
@@ -47,7 +50,8 @@ impl Backups {
         may_create: bool,
         tunnels: &mut Tunnels,
     ) -> Result<RepositoryStorage, String> {
-        let (project, environment) = (backup_request.workload.project.as_str(), backup_request.workload.environment.as_str());
+        let project = backup_request.workload.project.as_str();
+        let environment = backup_request.workload.environment.as_str();
         let base_dir = match (to.map(BackupDestination::parse).transpose()?, access) {
             (None, _) => self.local_backups_dir.clone(),
             (Some(BackupDestination::Directory(to)), _) => require_mounted(&to)?,
@@ -136,13 +140,15 @@ mod tests {
             other => panic!("{other:?}"),
         };
         // Each destination of a WAL archive has its own worker.
-        let (mut may_create, mut second) = (Tunnels::new(), Tunnels::new());
+        let mut may_create = Tunnels::new();
+        let mut second = Tunnels::new();
         assert_ne!(socket_for("node:host-a", &mut may_create), socket_for("node:host-b", &mut second));
     }
 
     #[tokio::test]
     async fn instance_role_needs_the_consent_of_the_node() {
-        let (dir, request) = (tempfile::tempdir().unwrap(), test_request(1));
+        let dir = tempfile::tempdir().unwrap();
+        let request = test_request(1);
         let resolve = |config: &str| {
             let backups = Backups::new(dir.path(), &dir.path().join("volumes"), "\0", toml::from_str(config).unwrap());
             backups.resolve_storage(&request, Some("s3://acme/optimus"), None, false, &mut Tunnels::new())

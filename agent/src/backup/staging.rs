@@ -49,7 +49,9 @@ pub(super) struct Staging {
 /// Methods that take long on a large volume are blocking.
 impl Staging {
     pub fn new(volumes: PathBuf, request: &BackupRequest, in_place: bool) -> Self {
-        let (id, number, workload) = (request.id, request.number, request.workload.workload.clone());
+        let id = request.id;
+        let number = request.number;
+        let workload = request.workload.workload.clone();
         Staging { volumes, id, number, workload, in_place, directories: BTreeMap::new() }
     }
 
@@ -173,7 +175,8 @@ impl Staging {
 
     /// Swaps the previous data back. Resumes an interrupted undo.
     pub fn undo(&self) -> io::Result<String> {
-        let (previous, undone) = (self.previous_dir(), self.undone_dir());
+        let previous = self.previous_dir();
+        let undone = self.undone_dir();
         if previous.is_dir() {
             let _locks = self.lock_volumes(&previous)?;
             self.swap(&previous, &undone)?;
@@ -188,7 +191,8 @@ impl Staging {
 
     /// Recovers after a crash: rolls back an interrupted restore, or finishes an interrupted undo.
     fn recover(&self) -> io::Result<()> {
-        let (previous, undone) = (self.previous_dir(), self.undone_dir());
+        let previous = self.previous_dir();
+        let undone = self.undone_dir();
         if undone.join(JOURNAL).exists() {
             let _locks = self.lock_volumes(&undone)?;
             return self.finish(&previous, &undone);
@@ -314,7 +318,8 @@ pub(super) fn recover_interrupted_swap(volumes_dir: &Path, find: ResolveDirector
 fn staging_from_dir(dir: &Path, find: ResolveDirectory<'_>) -> Result<Staging, String> {
     let read = || {
         let (workload, id) = dir.file_name()?.to_str()?.strip_prefix(PRE_RESTORE_PREFIX)?.split_once('.')?;
-        let (volumes, parent) = (dir.parent()?, dir.parent()?.parent()?);
+        let volumes = dir.parent()?;
+        let parent = dir.parent()?.parent()?;
         let name = |of: &Path| of.file_name()?.to_str()?.parse::<Name>().ok();
         let key = WorkloadKey { project: name(parent)?, environment: name(volumes)?, workload: workload.parse().ok()? };
         Some((volumes.to_owned(), key, id.split('.').next()?.parse::<RunId>().ok()?))
@@ -401,7 +406,8 @@ pub(super) mod tests {
     #[test]
     fn swap_is_refused_while_a_replica_holds_the_volume() {
         let dir = tempfile::tempdir().unwrap();
-        let (volumes, staging) = (dir.path().to_owned(), Staging::new(dir.path().to_owned(), &test_request(1), true));
+        let volumes = dir.path().to_owned();
+        let staging = Staging::new(dir.path().to_owned(), &test_request(1), true);
         staging.clear().unwrap();
         write(&volumes.join("data"), "old");
         write(&staging.dir().join("data"), "new");
@@ -486,7 +492,8 @@ pub(super) mod tests {
         if let Ok(root) = env::var(ROOT) {
             return commit_or_undo(Path::new(&root));
         }
-        let (old, new) = (["old", "", "old"], ["new"; 3]);
+        let old = ["old", "", "old"];
+        let new = ["new"; 3];
         for (is_undone, is_abandoned) in [(false, false), (true, false), (false, true), (true, true)] {
             for step in 1.. {
                 let dir = tempfile::tempdir_in("/dev/shm").unwrap(); // the many syncs are free on tmpfs

@@ -56,7 +56,8 @@ pub fn listen(data_dir: &Path, backups: &Arc<Backups>, owner_of: OwnerOf, runtim
             return tracing::error!(path = %path.display(), %error, "failed to listen on the WAL socket; databases cannot push WAL files");
         }
     };
-    let (backups, permits) = (Arc::clone(backups), Arc::new(Semaphore::new(CONCURRENT_MAX)));
+    let backups = Arc::clone(backups);
+    let permits = Arc::new(Semaphore::new(CONCURRENT_MAX));
     let task_runtime = runtime.clone();
     let shutdown = (runtime.detach.clone(), backups.wal_complete.clone());
     runtime.spawn("wal", async move {
@@ -71,7 +72,9 @@ pub fn listen(data_dir: &Path, backups: &Arc<Backups>, owner_of: OwnerOf, runtim
                     task_runtime.env.clock.sleep(Duration::from_millis(100)).await; // for example, out of file descriptors
                     continue;
                 };
-                let (backups, owner_of, shutdown) = (Arc::clone(&backups), Arc::clone(&owner_of), shutdown.clone());
+                let backups = Arc::clone(&backups);
+                let owner_of = Arc::clone(&owner_of);
+                let shutdown = shutdown.clone();
                 task_runtime.spawn("wal file", async move {
                     let _permit = permit;
                     tokio::select! {
@@ -132,7 +135,8 @@ impl Backups {
         let mut line = String::new();
         with_timeout((&mut read).take(LINE_MAX as u64).read_line(&mut line)).await?;
         let offer: WalOffer = serde_json::from_str(&line)?;
-        let (owner_of, checked_offer) = (Arc::clone(owner_of), offer.clone());
+        let owner_of = Arc::clone(owner_of);
+        let checked_offer = offer.clone();
         let owner = tokio::task::spawn_blocking(move || pid.and_then(|pid| owner_of(pid))).await.map_err(io::Error::other)?;
         let reply = match self.push_target(owner.as_deref(), &checked_offer) {
             Err(reply) => reply,
@@ -215,7 +219,8 @@ async fn receive_file(read: &mut (impl tokio::io::AsyncRead + Unpin), dir: &Path
     fs::DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
     let temp_file = TempFile(dir.join(format!(".{}.{}", offer.name, WRITES.fetch_add(1, Ordering::Relaxed))));
     let mut file = tokio::fs::File::create(&temp_file.0).await?;
-    let (mut chunk, mut total) = (Vec::new(), 0);
+    let mut chunk = Vec::new();
+    let mut total = 0;
     loop {
         let length = with_timeout(read.read_u32_le()).await? as usize;
         total += length as u64;
@@ -231,7 +236,8 @@ async fn receive_file(read: &mut (impl tokio::io::AsyncRead + Unpin), dir: &Path
     }
     file.flush().await?;
     file.sync_all().await?;
-    let (dir, offer) = (dir.to_owned(), offer.clone());
+    let dir = dir.to_owned();
+    let offer = offer.clone();
     tokio::task::spawn_blocking(move || commit_file(&temp_file.0, &dir, &offer)).await.map_err(io::Error::other)?
 }
 
@@ -241,7 +247,8 @@ fn commit_file(temp_file: &Path, dir: &Path, offer: &WalOffer) -> io::Result<Wal
         return Ok(reply); // another push was quicker
     }
     // Write the checksum first, so that every stored file can be compared.
-    let (checksum, temp_checksum) = (dir.join(format!("{name}.sha256")), dir.join(format!(".{name}.sha256")));
+    let checksum = dir.join(format!("{name}.sha256"));
+    let temp_checksum = dir.join(format!(".{name}.sha256"));
     fs::write(&temp_checksum, format!("{sha256}  {name}\n"))?;
     File::open(&temp_checksum)?.sync_all()?;
     fs::rename(&temp_checksum, checksum)?;
@@ -322,7 +329,8 @@ mod tests {
 
     #[test]
     fn unmounted_archive_is_not_treated_as_unneeded() {
-        let (dir, disk) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let dir = tempfile::tempdir().unwrap();
+        let disk = tempfile::tempdir().unwrap();
         let backups = Backups::new(dir.path(), &dir.path().join("volumes"), "\0", Default::default());
         let to = disk.path().display().to_string();
         let policy = BackupPolicy { continuous: Some(ContinuousDatabase::Postgres), to: Some(to.clone()), ..BackupPolicy::default() };

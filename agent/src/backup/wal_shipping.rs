@@ -192,7 +192,8 @@ impl Backups {
 
     /// Starts or renews shipping to a destination. Returns the changes that have not arrived there yet.
     fn ship(self: &Arc<Self>, request: &BackupRequest, destination: &WalDestination, runtime: &Runtime) -> Option<UnarchivedChanges> {
-        let (key, wanted) = ((request.workload.clone(), destination.to.clone()), (request.clone(), destination.clone()));
+        let key = (request.workload.clone(), destination.to.clone());
+        let wanted = (request.clone(), destination.clone());
         let mut shippers = self.wal_shippers.lock();
         if let Some(existing) = shippers.get(&key)
             && existing.latest_request.send(wanted.clone()).is_ok()
@@ -204,7 +205,9 @@ impl Backups {
             UnarchivedChanges { since: runtime.env.clock.now(), why: format!("the WAL is still being shipped to {}", destination.to) };
         let (sender, wanted) = watch::channel(wanted);
         let handle = ShipperHandle { latest_request: sender, unshipped: Arc::new(Mutex::new(Some(missing.clone()))) };
-        let (this, shared, unsaved) = (Arc::clone(self), runtime.clone(), Arc::clone(&handle.unshipped));
+        let this = Arc::clone(self);
+        let shared = runtime.clone();
+        let unsaved = Arc::clone(&handle.unshipped);
         shippers.insert(key, handle);
         runtime.spawn("log", async move {
             tokio::select! {
@@ -262,7 +265,8 @@ impl Backups {
     ) -> Result<(), String> {
         let mut tunnels = Tunnels::new();
         let site = self.resolve_storage(request, Some(&destination.to), destination.way.as_ref(), false, &mut tunnels)?;
-        let (log, name) = (self.wal_dir(&request.workload, request.log_to.as_deref())?, request.workload.workload.to_string());
+        let log = self.wal_dir(&request.workload, request.log_to.as_deref())?;
+        let name = request.workload.workload.to_string();
         let shipping = ContinuousTask::Log(WalShippingParams { log, name, site, from: destination.from, rate: request.share.rate });
         let shipped = self.run_follow_worker(&shipping, request.share, stop, missing).await;
         shipped.map_err(|error| format!("the backup worker failed: {error}"))
@@ -379,7 +383,8 @@ mod tests {
     #[test]
     fn unarchived_changes_are_detected() {
         let dir = tempfile::tempdir().unwrap();
-        let (log, volume) = (dir.path().join("log"), dir.path().join("data"));
+        let log = dir.path().join("log");
+        let volume = dir.path().join("data");
         assert_eq!(last_archived_at(&log).unwrap(), None);
         let wal = volume.join("16/main/pg_wal");
         for dir in [&log.join("7"), &wal, &volume.join("16/main/global")] {
@@ -428,7 +433,8 @@ mod tests {
     #[test]
     fn symlink_or_fifo_in_place_of_pg_control_is_ignored() {
         let dir = tempfile::tempdir().unwrap();
-        let (volume, outside) = (dir.path().join("data"), dir.path().join("secret"));
+        let volume = dir.path().join("data");
+        let outside = dir.path().join("secret");
         fs::create_dir_all(volume.join("global")).unwrap();
         fs::write(volume.join("PG_VERSION"), "16").unwrap();
         fs::write(&outside, "12345678").unwrap();

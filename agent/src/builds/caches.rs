@@ -81,7 +81,8 @@ impl Caches {
             return Ok(());
         }
         let _guard = self.copying.lock();
-        let (fresh, old) = (cache_dir.with_extension("new"), cache_dir.with_extension("old"));
+        let fresh = cache_dir.with_extension("new");
+        let old = cache_dir.with_extension("old");
         for leftover in [&fresh, &old] {
             match fs::remove_dir_all(leftover) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
@@ -102,7 +103,8 @@ impl Caches {
 
     /// Waits for exclusive use of the image engine's data directory, which lasts while the guard is held.
     pub async fn images(&self) -> io::Result<(PathBuf, OwnedMutexGuard<()>)> {
-        let (dir, images_guard) = (self.dir.join(IMAGES), self.images.clone().lock_owned().await);
+        let dir = self.dir.join(IMAGES);
+        let images_guard = self.images.clone().lock_owned().await;
         make_dir(&dir)?;
         File::open(&dir)?.set_modified(SystemTime::now())?; // mark as recently used
         Ok((dir, images_guard))
@@ -160,7 +162,8 @@ fn copy(from: &Path, to: &Path, owner: Option<Owner>, only_uid: Option<u32>) -> 
     fs::DirBuilder::new().mode(0o755).create(to)?;
     for entry in fs::read_dir(from)? {
         let entry = entry?;
-        let (meta, target) = (entry.metadata()?, to.join(entry.file_name()));
+        let meta = entry.metadata()?;
+        let target = to.join(entry.file_name());
         if only_uid.is_some_and(|user| meta.uid() != user) {
             continue;
         }
@@ -196,7 +199,8 @@ mod tests {
     fn cache_is_keyed_by_its_files_and_replaced_atomically() {
         let dir = tempfile::tempdir().unwrap();
         let caches = Caches::open(&dir.path().join("caches")).unwrap();
-        let (source, home) = (dir.path().join("source"), dir.path().join("home"));
+        let source = dir.path().join("source");
+        let home = dir.path().join("home");
         fs::create_dir_all(source.join("node_modules/a")).unwrap();
         fs::write(source.join("lock"), "1").unwrap();
         fs::write(source.join("node_modules/a/index.js"), "a").unwrap();
@@ -208,7 +212,8 @@ mod tests {
         let meta = fs::metadata(&source).unwrap();
         let owner = (meta.uid(), meta.gid());
 
-        let (first, from) = (cache_dir(), path_in_build(&cache, &home, &source));
+        let first = cache_dir();
+        let from = path_in_build(&cache, &home, &source);
         assert!(!caches.restore(&first, &from, owner).unwrap());
         caches.save(&first, &from, owner).unwrap();
         fs::remove_file(from.join("a/index.js")).unwrap();
@@ -251,7 +256,8 @@ mod tests {
             fs::create_dir(build).unwrap();
             (0..FILES).for_each(|n| fs::write(build.join(n.to_string()), build.display().to_string()).unwrap());
         }
-        let (caches, cache_dir) = (&caches, &cache_dir);
+        let caches = &caches;
+        let cache_dir = &cache_dir;
         caches.save(cache_dir, &builds[0], owner).unwrap();
         std::thread::scope(|scope| {
             for build in &builds {

@@ -52,8 +52,10 @@ fn is_own(address: IpAddr) -> bool {
 /// the future closes all connections.
 pub async fn serve(sockets: EgressSockets, servers: BTreeSet<IpAddr>, remark: impl Fn(String) + Send + Sync + 'static) -> io::Result<()> {
     let EgressSockets { connections, dns: dns_socket, steering: _steering } = sockets;
-    let (connections, dns_socket) = (TcpListener::from_std(connections)?, UdpSocket::from_std(dns_socket)?);
-    let (servers, permits) = (Arc::new(servers), Arc::new(Semaphore::new(CONNECTIONS_MAX)));
+    let connections = TcpListener::from_std(connections)?;
+    let dns_socket = UdpSocket::from_std(dns_socket)?;
+    let servers = Arc::new(servers);
+    let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     let denials = Arc::new(DenialLog { reported: Mutex::default(), log_message: remark });
     let mut tasks = JoinSet::new();
     let mut forward_dns = std::pin::pin!(dns::forward(dns_socket));
@@ -64,7 +66,8 @@ pub async fn serve(sockets: EgressSockets, servers: BTreeSet<IpAddr>, remark: im
                 (permit, connections.accept().await)
             } => {
                 let (Ok(permit), Ok((stream, _))) = permit else { continue };
-                let (servers, denials) = (servers.clone(), denials.clone());
+                let servers = servers.clone();
+                let denials = denials.clone();
                 tasks.spawn(async move {
                     connect(stream, &servers, &*denials).await;
                     drop(permit);

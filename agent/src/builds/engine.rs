@@ -79,9 +79,13 @@ pub(super) async fn start(builds: &Arc<Builds>, job: &BuildJob, log: &BuildLogWr
             acquire_images.await?
         }
     };
-    let (this, job_clone) = (builds.clone(), job.clone());
+    let this = builds.clone();
+    let job_clone = job.clone();
     let (isolation, engine_egress) = blocking(move || EngineIsolation::make(&this, &job_clone)).await?;
-    let (this, id, name, env) = (builds.clone(), job.id, layers_name(&job.key.project, &job.plan), log.env.clone());
+    let this = builds.clone();
+    let id = job.id;
+    let name = layers_name(&job.key.project, &job.plan);
+    let env = log.env.clone();
     let run = blocking(move || launch(&this, id, &isolation, layers_dir(&images, &name)?, images_guard, &env)).await?;
 
     let dir = File::open(builds.dir_of(id).join(sandbox::ENGINE))?;
@@ -165,7 +169,8 @@ fn launch(
     images_guard: OwnedMutexGuard<()>,
     env: &Env,
 ) -> Result<Arc<dyn Run>, ExecuteError> {
-    let (dir, engine_dir) = (builds.dir_of(id), builds.dir_of(id).join(sandbox::ENGINE));
+    let dir = builds.dir_of(id);
+    let engine_dir = builds.dir_of(id).join(sandbox::ENGINE);
     let run_dir = dir.join(RUN).join(ATTEMPT.to_string());
     match fs::remove_dir_all(dir.join(RUN)) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error.into()),

@@ -119,7 +119,8 @@ impl BuildExecutor<'_> {
         let BuildExecutor { builds, job: build_job, updates: progress, log } = *self;
         let tree = builds.config.artifacts.tree(build_job.source).await.map_err(|error| ExecuteError::NodeFault(error.to_string()))?;
         let tools = self.select_tools().await?;
-        let (this, job_clone) = (builds.clone(), build_job.clone());
+        let this = builds.clone();
+        let job_clone = build_job.clone();
         let (build_sandbox, egress, servers) = blocking(move || {
             this.sweep_caches();
             let (build_sandbox, egress) = BuildSandbox::make(&this, &job_clone, &tree.path(), tools).map_err(ExecuteError::NodeFault)?;
@@ -147,7 +148,8 @@ impl BuildExecutor<'_> {
             progress.send_replace(BuildUpdate::Step(build_job.plan.steps.len() as u32 + 1));
             self.save_unkeyed_caches(&build_sandbox, &cache_slots).await
         };
-        let (dir, env) = (log.dir.clone(), log.env.clone());
+        let dir = log.dir.clone();
+        let env = log.env.clone();
         let remark = move |text: String| BuildLogWriter { dir: dir.clone(), env: env.clone() }.log_message(u32::MAX - 1, &text);
         let run_proxy = async {
             match egress {
@@ -206,7 +208,10 @@ impl BuildExecutor<'_> {
     }
 
     async fn run_step(&self, sandbox: &Arc<BuildSandbox>, number: usize, argv: Vec<String>) -> Result<(), ExecuteError> {
-        let (sandbox, runner, env, attempt) = (sandbox.clone(), self.builds.config.runner.clone(), self.log.env.clone(), attempt(number));
+        let sandbox = sandbox.clone();
+        let runner = self.builds.config.runner.clone();
+        let env = self.log.env.clone();
+        let attempt = attempt(number);
         let run = blocking(move || launch(&sandbox, &runner, attempt, argv, &env)).await;
         let run = run.map_err(|end| match end {
             // The message names the missing program. A failure in another start step is this node's fault.
@@ -227,9 +232,12 @@ impl BuildExecutor<'_> {
     }
 
     async fn restore_caches(&self, sandbox: &Arc<BuildSandbox>) -> Result<Vec<CacheSlot>, ExecuteError> {
-        let (builds, build_job, sandbox) = (self.builds.clone(), self.job.clone(), sandbox.clone());
+        let builds = self.builds.clone();
+        let build_job = self.job.clone();
+        let sandbox = sandbox.clone();
         blocking(move || {
-            let (source, tools) = (join_optional(&sandbox.app, build_job.dir.as_deref()), sandbox.tools.cache_key());
+            let source = join_optional(&sandbox.app, build_job.dir.as_deref());
+            let tools = sandbox.tools.cache_key();
             let restore_slot = |cache: &Cache| {
                 let storage_dir = builds.caches.path_for(&build_job.key, cache, &source, &tools)?;
                 let at = caches::path_in_build(cache, &sandbox.home, &source);
@@ -245,7 +253,10 @@ impl BuildExecutor<'_> {
     }
 
     async fn save_cache(&self, sandbox: &Arc<BuildSandbox>, slot: &CacheSlot) -> Result<(), ExecuteError> {
-        let (builds, owner, cache_dir, at) = (self.builds.clone(), sandbox.owner, slot.cache_dir.clone(), slot.build_path.clone());
+        let builds = self.builds.clone();
+        let owner = sandbox.owner;
+        let cache_dir = slot.cache_dir.clone();
+        let at = slot.build_path.clone();
         let name = slot.cache.name.clone();
         blocking(move || {
             // The build succeeds without its cache.
@@ -266,8 +277,10 @@ impl BuildExecutor<'_> {
     }
 
     async fn pack(&self, build_sandbox: Arc<BuildSandbox>) -> Result<BuildProduct, ExecuteError> {
-        let (file, dir) = (build_sandbox.dir.join(sandbox::ARTIFACT), self.job.dir.clone());
-        let (to, leave_out) = (file.clone(), self.job.plan.leave_out.clone());
+        let file = build_sandbox.dir.join(sandbox::ARTIFACT);
+        let dir = self.job.dir.clone();
+        let to = file.clone();
+        let leave_out = self.job.plan.leave_out.clone();
         let tools = build_sandbox.tools.versions();
         let packed = blocking(move || {
             // A process that outlived its step could modify files while they are packed.

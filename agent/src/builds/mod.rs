@@ -154,7 +154,10 @@ impl Builds {
         let cancel_token = CancellationToken::new();
         tracked.insert(job.id, TrackedBuild { updates: updates_rx.clone(), cancel: cancel_token.clone() });
         drop(tracked);
-        let (this, detach, leave, env) = (self.clone(), runtime.detach.clone(), runtime.leave.clone(), runtime.env.clone());
+        let this = self.clone();
+        let detach = runtime.detach.clone();
+        let leave = runtime.leave.clone();
+        let env = runtime.env.clone();
         runtime.spawn("build", async move {
             let abandoned = async {
                 let mut unwatched = Duration::ZERO;
@@ -212,7 +215,8 @@ impl Builds {
     /// Streams a build's logs. With `follow`, continues until the build ends.
     pub async fn logs(&self, request: BuildLogRequest, runtime: &Runtime, out: mpsc::Sender<LogChunk>) -> Result<(), LogError> {
         let BuildLogRequest { build, tail, follow } = request;
-        let (dir, clock) = (self.dir_of(build), &*runtime.env.clock);
+        let dir = self.dir_of(build);
+        let clock = &*runtime.env.clock;
         if !dir.is_dir() {
             return Err(LogError::NoSuchBuild(build));
         }

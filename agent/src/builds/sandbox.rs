@@ -195,7 +195,8 @@ impl BuildSandbox {
             capabilities: policy.capabilities,
             ..StartFile::default()
         };
-        let (app, home) = (dir.join("app"), dir.join("home"));
+        let app = dir.join("app");
+        let home = dir.join("home");
         Ok((
             BuildSandbox {
                 dir,
@@ -244,7 +245,9 @@ type MountLayout = (Vec<(PathBuf, PathBuf)>, PathBuf, PathBuf);
 
 /// Prepares the bind mounts. Also returns the home and source paths as the steps see them.
 fn prepare_mounts(dir: &Path, owner: Owner, network: BuildNetwork) -> io::Result<MountLayout> {
-    let (app, home, etc) = (Path::new(MOUNT_ROOT).join("app"), Path::new(MOUNT_ROOT).join("home"), dir.join("etc"));
+    let app = Path::new(MOUNT_ROOT).join("app");
+    let home = Path::new(MOUNT_ROOT).join("home");
+    let etc = dir.join("etc");
     for target in [&app, &home] {
         fs::create_dir_all(target)?;
     }

@@ -18,7 +18,8 @@ pub fn relocate(dir: &Path, sandbox_path: &Path) -> io::Result<usize> {
     let mut changed = 0;
     for entry in fs::read_dir(dir)? {
         let entry = entry?;
-        let (meta, path) = (entry.metadata()?, entry.path());
+        let meta = entry.metadata()?;
+        let path = entry.path();
         if meta.is_dir() {
             changed += relocate(&path, &sandbox_path.join(entry.file_name()))?;
             continue;

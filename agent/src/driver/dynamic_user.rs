@@ -145,11 +145,13 @@ mod tests {
 
     #[test]
     fn uid_is_same_on_every_node_and_shared_only_for_volumes() {
-        let (node_a, node_b) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let node_a = tempfile::tempdir().unwrap();
+        let node_b = tempfile::tempdir().unwrap();
         let plain = spec(&["true"]);
         let mut with_volume = plain.clone();
         with_volume.placement.volumes = vec!["data".parse().unwrap()];
-        let (one, mut other) = (desired(1, &plain), desired(2, &plain));
+        let one = desired(1, &plain);
+        let mut other = desired(2, &plain);
         other.key.workload = "worker".parse().unwrap();
         let user_for = |dir: &tempfile::TempDir, alloc: &DesiredAlloc, spec: &WorkloadSpec| {
             for_alloc(dir.path(), alloc, spec, Path::new("/h")).unwrap()

@@ -205,7 +205,8 @@ mod tests {
     fn job_run_input_is_passed_in_environment() {
         use optimus_common::Timestamp;
         use optimus_common::spec::{Kind, RunInput, RunPolicy};
-        let (params, payload) = (BTreeMap::from([("CUSTOMER".into(), "7".into())]), Some(vec![1]));
+        let params = BTreeMap::from([("CUSTOMER".into(), "7".into())]);
+        let payload = Some(vec![1]);
         let input = RunInput { run: "r".into(), number: 3, scheduled_for: Some(Timestamp(0)), params, payload };
         let runs = Some(RunPolicy { input: Some(Box::new(input)), ..RunPolicy::default_for(None) });
         let spec = WorkloadSpec { kind: Kind::Job, runs, ..spec(&["true"]) };

@@ -106,7 +106,8 @@ struct MockRun {
 impl MockRun {
     /// Ends the run after a delay, unless it is dropped first.
     fn end_after(&self, after: Duration, code: Option<i32>, signal: Option<i32>) {
-        let (run, sleep) = (Weak::clone(&self.me), self.env.clock.sleep(after));
+        let run = Weak::clone(&self.me);
+        let sleep = self.env.clock.sleep(after);
         let task = async move {
             sleep.await;
             if let Some(run) = run.upgrade() {

@@ -39,7 +39,8 @@ pub fn by_uid(uid: u32) -> io::Result<Option<User>> {
 
 /// Returns the user that this process runs as. A user without a name is named after its uid.
 pub fn current() -> User {
-    let (uid, gid) = (rustix::process::geteuid().as_raw(), rustix::process::getegid().as_raw());
+    let uid = rustix::process::geteuid().as_raw();
+    let gid = rustix::process::getegid().as_raw();
     by_uid(uid).ok().flatten().unwrap_or_else(|| User { name: uid.to_string(), uid, gid, home: "/".into(), groups: vec![gid] })
 }
 

@@ -102,7 +102,9 @@ mod tests {
     use super::*;
 
     fn probe() -> Probe {
-        let (interval, timeout, grace) = (Span::secs(5), Span::secs(1), Span::secs(10));
+        let interval = Span::secs(5);
+        let timeout = Span::secs(1);
+        let grace = Span::secs(10);
         Probe { check: Check::Tcp, port: None, host: None, interval, timeout, grace, healthy_after: 2, unhealthy_after: 3 }
     }
 

@@ -73,7 +73,8 @@ pub async fn run(config: ProberConfig, clock: Arc<dyn Clock>, out: mpsc::Sender<
     let mut last_sent: Option<ProbeOutcome> = resumed_good.then_some(ProbeOutcome::Good);
     loop {
         clock.sleep(state.next_delay()).await;
-        let (at, check_start) = (clock.now(), clock.monotonic());
+        let at = clock.now();
+        let check_start = clock.monotonic();
         let result = match (&probe.check, container_port) {
             (Check::Command { argv }, _) => check::run_command_check(&*run, argv, probe.timeout.as_duration()).await,
             (_, Some(container_port)) => check::run_mapped_port_check(&probe, port, run.pid(), container_port).await,

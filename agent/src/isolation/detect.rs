@@ -89,7 +89,8 @@ pub fn detect() -> Detected {
 
 /// Parses the hierarchy from `/proc/self/mountinfo`. For v2, the mount point is stored under the empty name.
 fn from_mountinfo(text: &str) -> Option<Hierarchy> {
-    let (mut v1, mut v2) = (BTreeMap::new(), None);
+    let mut v1 = BTreeMap::new();
+    let mut v2 = None;
     for line in text.lines() {
         // `ID PARENT DEV ROOT POINT OPTIONS [TAGS...] - TYPE SOURCE SUPER_OPTIONS`
         let Some((mount, kind)) = line.split_once(" - ") else { continue };
@@ -222,7 +223,8 @@ mod tests {
     fn ownership_is_a_sign_of_delegation() {
         assert!(rustix::process::geteuid().is_root(), "this test needs root: it changes the owner of a directory");
         let slice = tempfile::tempdir().unwrap();
-        let (unit, uid) = (slice.path().join("a.service"), 1000);
+        let unit = slice.path().join("a.service");
+        let uid = 1000;
         fs::create_dir(&unit).unwrap();
         fs::write(unit.join("cgroup.procs"), format!("{}\n{}\n", u32::MAX, std::process::id())).unwrap();
         assert!(!is_handed_to(&unit, 0) && !is_handed_to(&unit, uid));

@@ -415,7 +415,8 @@ impl ControlGroup {
         let cpu = self.existing_file("cpu", "cpu.cfs_quota_us", "cpu.max").map(|file| (file.clone(), none.to_owned(), read_value(&file)));
         let limits = disk.map(|disk| (disk, self.io_limits(disk))).filter(|(_, io)| !io.is_unlimited());
         let io = limits.and_then(|(disk, io)| {
-            let (lifted, set) = (self.io_lines(disk, &Io::default()).ok()?, self.io_lines(disk, &io).ok()?);
+            let lifted = self.io_lines(disk, &Io::default()).ok()?;
+            let set = self.io_lines(disk, &io).ok()?;
             Some(lifted.into_iter().zip(set).map(|((file, lifted), (_, set))| (file, lifted, set)))
         });
         cpu.into_iter().chain(io.into_iter().flatten()).filter_map(|(file, lifted, set)| switch(file, lifted, set)).collect()

@@ -34,7 +34,8 @@ pub async fn protect_reservations(owners: &[String], clock: &dyn Clock) -> Infal
     let parents: Vec<PathBuf> = owners.iter().flat_map(|owner| CgroupRoot::existing(owner)).filter_map(|root| root.memory_dir()).collect();
     let mut has_warned = false;
     loop {
-        let (dirs, unit) = (parents.clone(), unit_dir.clone());
+        let dirs = parents.clone();
+        let unit = unit_dir.clone();
         let summed = tokio::task::spawn_blocking(move || update_parents(&dirs, unit.as_deref())).await;
         let updated = match (&unit_dir, summed) {
             (Some(unit_dir), Ok(total)) => update_units(unit_dir, total).await,

@@ -247,7 +247,8 @@ pub fn cgroup_of(pid: u32) -> Option<ControlGroup> {
     // Each line is `ID:CONTROLLERS:/PATH`. On v1, the memory controller's path stands for all.
     let path = text.lines().find_map(|line| {
         let mut parts = line.splitn(3, ':').skip(1);
-        let (controllers, path) = (parts.next()?, parts.next()?);
+        let controllers = parts.next()?;
+        let path = parts.next()?;
         let wanted = match hierarchy.version {
             Version::V1 => controllers.split(',').any(|c| c == "memory"),
             Version::V2 => controllers.is_empty(),

@@ -50,7 +50,8 @@ fn sealer(dir: &Path, env: &Env) -> Sealer {
 
 #[tokio::test]
 async fn desired_set_survives_restart_and_is_encrypted() {
-    let (dir, env) = (tempfile::tempdir().unwrap(), test_env());
+    let dir = tempfile::tempdir().unwrap();
+    let env = test_env();
     let sealer = sealer(dir.path(), &env);
     let (writer, first) = open(dir.path(), &sealer, &env).unwrap();
     assert!(writer.write_desired(5, vec![alloc(1, true), alloc(2, true)], vec![]).await);
@@ -69,7 +70,8 @@ async fn desired_set_survives_restart_and_is_encrypted() {
 
 #[tokio::test]
 async fn a_damaged_ledger_is_moved_aside_and_the_epoch_still_grows() {
-    let (dir, env) = (tempfile::tempdir().unwrap(), test_env());
+    let dir = tempfile::tempdir().unwrap();
+    let env = test_env();
     let sealer = sealer(dir.path(), &env);
     let path = dir.path().join("ledger.redb");
     let damages: [fn(&mut Vec<u8>); 4] =
@@ -95,9 +97,11 @@ async fn a_damaged_ledger_is_moved_aside_and_the_epoch_still_grows() {
 
 #[test]
 fn sealed_value_opens_only_with_same_key_kind_and_allocation() {
-    let (dir, env) = (tempfile::tempdir().unwrap(), test_env());
+    let dir = tempfile::tempdir().unwrap();
+    let env = test_env();
     let sealer = sealer(dir.path(), &env);
-    let (a, b) = (alloc(1, true).id, alloc(2, true).id);
+    let a = alloc(1, true).id;
+    let b = alloc(2, true).id;
     let bytes = sealer.seal(KIND_RECORD, a, &"text");
     assert_eq!(sealer.open::<String>(KIND_RECORD, a, &bytes).unwrap(), "text");
     assert_eq!(sealer.open::<String>(KIND_RECORD, b, &bytes), Err(SealError::Tag));

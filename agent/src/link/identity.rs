@@ -116,7 +116,9 @@ impl AgentIdentity {
         let stored: StoredIdentity =
             codec::from_envelope(KIND, VERSION, &bytes).map_err(|source| IdentityError::Damaged { path, source })?;
         let key = Arc::new(Key::from_pkcs8(&stored.key)?);
-        let (servers, certificate, ca) = (stored.servers.clone(), stored.certificate.clone(), stored.ca.clone());
+        let servers = stored.servers.clone();
+        let certificate = stored.certificate.clone();
+        let ca = stored.ca.clone();
         let identity = Self::new_verified(dir, stored.cluster, stored.node, servers, certificate, ca, key)?;
         let roots = if stored.roots.is_empty() { identity.roots.clone() } else { stored.roots.clone() };
         Ok(Some(AgentIdentity {
@@ -155,8 +157,11 @@ impl AgentIdentity {
             return Err(IdentityError::NoServers);
         }
         let peer = verify_certificate(&certificate, cluster, node, &key)?;
-        let (not_before, not_after) = (peer.not_before, peer.not_after);
-        let (roots, learned, pins) = (vec![ca.clone()], Vec::new(), Vec::new());
+        let not_before = peer.not_before;
+        let not_after = peer.not_after;
+        let roots = vec![ca.clone()];
+        let learned = Vec::new();
+        let pins = Vec::new();
         Ok(AgentIdentity {
             dir,
             cluster,
@@ -189,7 +194,8 @@ impl AgentIdentity {
         if !roots.contains(&ca) && roots.len() < ROOTS_MAX {
             roots.push(ca.clone()); // trusted because it came from an authenticated server
         }
-        let (not_before, not_after) = (peer.not_before, peer.not_after);
+        let not_before = peer.not_before;
+        let not_after = peer.not_after;
         let renewed = AgentIdentity { certificate, ca, roots, not_before, not_after, ..self.clone() };
         renewed.store()?;
         *self = renewed;
@@ -407,7 +413,8 @@ mod tests {
     #[test]
     fn nodes_spread_over_servers_and_over_the_rest_when_one_dies() {
         let addresses: Vec<String> = (1..=3).map(|n| format!("10.0.0.{n}:7443")).collect();
-        let (mut first, mut second) = ([0u32; 3], [0u32; 9]);
+        let mut first = [0u32; 3];
+        let mut second = [0u32; 9];
         for n in 0..3000u128 {
             let node = NodeId(uuid::Uuid::from_u128(n));
             let mut order: Vec<usize> = (0..3).collect();

@@ -78,7 +78,8 @@ pub(super) async fn stream_response<'w>(
 /// Splits a chunk into chunks of at most [`CHUNK_TEXT_MAX`] bytes of text. A longer line becomes several lines.
 fn split(chunk: LogChunk) -> Vec<LogChunk> {
     let mut parts = Vec::new();
-    let (mut lines, mut size) = (Vec::new(), 0);
+    let mut lines = Vec::new();
+    let mut size = 0;
     for line in chunk.lines {
         for line in split_line(line) {
             if !lines.is_empty() && (size + line.text.len() > CHUNK_TEXT_MAX || lines.len() >= CHUNK_LINES_MAX) {

@@ -281,7 +281,8 @@ mod tests {
     #[test]
     fn servers_are_tried_in_turn_also_when_the_list_changes() {
         let list = |names: &[&str]| names.iter().map(|n| (*n).to_owned()).collect::<Vec<_>>();
-        let (three, two) = (list(&["a", "b", "c"]), list(&["b", "d"]));
+        let three = list(&["a", "b", "c"]);
+        let two = list(&["b", "d"]);
         let mut rotation = ServerRotation::default();
         assert_eq!([rotation.next(&three), rotation.next(&three), rotation.next(&two)], ["a", "b", "d"]);
         assert_eq!([rotation.next(&two), rotation.next(&three), rotation.next(&three)], ["b", "c", "a"]);

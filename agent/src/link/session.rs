@@ -153,7 +153,8 @@ async fn connect(link: &Link, endpoint: &Endpoint, address: &str, connect_timeou
     };
     let handshake = async {
         let (send, receive) = connection.open_bi().await.map_err(quinn::ReadError::ConnectionLost)?;
-        let (mut reader, mut writer) = (FrameReader::new(receive, RESPONSE_BYTES_MAX), FrameWriter::new(send));
+        let mut reader = FrameReader::new(receive, RESPONSE_BYTES_MAX);
+        let mut writer = FrameWriter::new(send);
         writer.send(first).await?;
         let response = reader.next().await?;
         Ok::<_, FrameError>((reader, writer, response))
@@ -346,7 +347,8 @@ async fn apply_desired_sets(
             }
         }
         let Some(set) = desired.borrow_and_update().clone() else { continue };
-        let (generation, allocs) = (set.generation, set.allocs.len());
+        let generation = set.generation;
+        let allocs = set.allocs.len();
         link.handlers.otlp.observe_allocs(&set.allocs);
         match link.handlers.allocs.accept(set).await {
             Ok(()) => {
@@ -445,7 +447,8 @@ async fn detect_silence(
 ) -> SessionEnd {
     let clock = &link.env.clock;
     let (mut packets, mut message): (IdleTimer<u64>, IdleTimer<Duration>) = Default::default();
-    let (mut checked_at, mut probed) = (clock.monotonic(), false);
+    let mut checked_at = clock.monotonic();
+    let mut probed = false;
     loop {
         clock.sleep(SILENCE_CHECK_INTERVAL).await;
         let now = clock.monotonic();

@@ -89,7 +89,8 @@ mod tests {
 
     #[test]
     fn only_changes_are_sent() {
-        let (a, b) = (AllocId(Uuid::from_u128(1)), AllocId(Uuid::from_u128(2)));
+        let a = AllocId(Uuid::from_u128(1));
+        let b = AllocId(Uuid::from_u128(2));
         let mut encoder = UsageEncoder::default();
         assert_eq!(encoder.next(vec![]), None, "no readings must produce no report");
         let first = vec![(Subject::Host, reading(1, 5)), (Subject::Alloc(a), reading(1, 7)), (Subject::Alloc(b), reading(1, 8))];

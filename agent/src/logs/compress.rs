@@ -40,7 +40,8 @@ pub fn compact(run_dir: &Path, budget: Bytes, age: Option<Duration>) -> io::Resu
 /// even after a power loss.
 fn compress_segment(run_dir: &Path, number: u64, plain: &Path) -> io::Result<u64> {
     let Some(mut source) = ignore_not_found(File::open(plain))? else { return Ok(0) };
-    let (temp_path, compressed_path) = (run_dir.join(".packing"), run_dir.join(segments::compressed_name(number)));
+    let temp_path = run_dir.join(".packing");
+    let compressed_path = run_dir.join(segments::compressed_name(number));
     // Same permissions as the uncompressed segments.
     let mut dest = File::options().write(true).create(true).truncate(true).mode(0o640).open(&temp_path)?;
     zstd::stream::copy_encode(&mut source, &mut dest, LEVEL)?;

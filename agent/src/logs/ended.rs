@@ -58,7 +58,8 @@ fn list(allocs_dir: &Path, held: &BTreeSet<AllocId>) -> io::Result<Vec<EndedLogs
     ended.sort_unstable();
     let mut workloads: BTreeMap<String, EndedLogs> = BTreeMap::new();
     for (_, dir) in ended.into_iter().rev() {
-        let (workload, size) = (fs::read_to_string(dir.join(WORKLOAD_FILE)).unwrap_or_default(), dir_size(&dir));
+        let workload = fs::read_to_string(dir.join(WORKLOAD_FILE)).unwrap_or_default();
+        let size = dir_size(&dir);
         workloads.entry(workload).or_default().push((dir, size));
     }
     Ok(workloads.into_values().collect())

@@ -186,7 +186,8 @@ impl Manager {
 
     /// Starts the worker for an allocation.
     fn spawn_worker(&self, inner: &mut Inner, alloc: Arc<DesiredAlloc>, run: bool) {
-        let (stop, ended) = (CancellationToken::new(), Arc::new(AtomicBool::new(false)));
+        let stop = CancellationToken::new();
+        let ended = Arc::new(AtomicBool::new(false));
         if !run {
             stop.cancel();
         }
@@ -199,11 +200,15 @@ impl Manager {
             Ok(spec) => match self.driver_for(&spec) {
                 Some(driver) => {
                     self.write_alloc_file(&alloc, false);
-                    let (ctx, driver, checkpoint) = (Arc::clone(&self.ctx), Arc::clone(driver), Arc::new(Mutex::new(record)));
+                    let ctx = Arc::clone(&self.ctx);
+                    let driver = Arc::clone(driver);
+                    let checkpoint = Arc::new(Mutex::new(record));
                     return self.ctx.runtime.spawn("alloc", async move {
                         let work = || {
-                            let (ctx, driver, alloc, checkpoint) =
-                                (Arc::clone(&ctx), Arc::clone(&driver), Arc::clone(&alloc), Arc::clone(&checkpoint));
+                            let ctx = Arc::clone(&ctx);
+                            let driver = Arc::clone(&driver);
+                            let alloc = Arc::clone(&alloc);
+                            let checkpoint = Arc::clone(&checkpoint);
                             Worker::new(ctx, driver, alloc, spec.clone(), stop.clone(), updates.clone(), checkpoint).run()
                         };
                         restart_on_panic("alloc", &*ctx.runtime.env.clock, &ctx.runtime.detach, work).await;
@@ -222,7 +227,8 @@ impl Manager {
         ended.store(true, Ordering::Release);
         let phase = if run { Phase::Failed } else { Phase::Stopped };
         let mut status = AllocStatus::unknown(alloc.id);
-        (status.phase, status.reason) = (phase, Some(refusal));
+        status.phase = phase;
+        status.reason = Some(refusal);
         self.ctx.reports.publish(&mut status);
     }
 

@@ -128,7 +128,8 @@ impl TestNode {
 #[tokio::test]
 async fn desired_set_starts_stops_and_forgets_allocations() {
     let node = TestNode::new().await;
-    let (a, b) = (desired(1, &spec(&["a"])), desired(2, &spec(&["b"])));
+    let a = desired(1, &spec(&["a"]));
+    let b = desired(2, &spec(&["b"]));
     node.accept(1, vec![a.clone(), b.clone()]).await;
     assert!(node.running(a.id).await.ready, "a running allocation without a readiness check must be ready");
     node.running(b.id).await;
@@ -151,7 +152,8 @@ async fn desired_set_starts_stops_and_forgets_allocations() {
 #[tokio::test]
 async fn restarted_agent_restarts_nothing_and_reports_missed_exits() {
     let mut node = TestNode::new().await;
-    let (a, b) = (desired(1, &spec(&["a"])), desired(2, &spec(&["b"])));
+    let a = desired(1, &spec(&["a"]));
+    let b = desired(2, &spec(&["b"]));
     node.accept(7, vec![a.clone(), b.clone()]).await;
     let before = node.running(a.id).await;
     node.running(b.id).await;
@@ -200,7 +202,8 @@ impl Clock for VirtualClock {
 async fn agent_runs_for_a_day_without_a_server_and_reports_afterwards() {
     let clock = Arc::new(VirtualClock(tokio::time::Instant::now()));
     let mut node = TestNode::with_env(Env { clock, ..test_env() }).await;
-    let (stable, crashing) = (desired(1, &spec(&["a"])), desired(2, &spec(&["b"])));
+    let stable = desired(1, &spec(&["a"]));
+    let crashing = desired(2, &spec(&["b"]));
     node.accept(7, vec![stable.clone(), crashing.clone()]).await;
     let before = node.running(stable.id).await;
     node.running(crashing.id).await;
@@ -250,7 +253,8 @@ async fn lost_ledger_is_rebuilt_from_live_runs() {
 
 async fn lost_ledger(damage_ledger: fn(&std::path::Path) -> std::io::Result<()>) {
     let mut node = TestNode::new().await;
-    let (a, b) = (desired(1, &spec(&["a"])), desired(2, &spec(&["b"])));
+    let a = desired(1, &spec(&["a"]));
+    let b = desired(2, &spec(&["b"]));
     node.accept(7, vec![a.clone(), b.clone()]).await;
     let pid = node.running(a.id).await.pid;
     node.running(b.id).await;
@@ -449,7 +453,8 @@ fn cancelled_request(task: BackupOperation) -> BackupRequest {
 async fn backup_does_not_start_while_an_allocation_is_starting() {
     let node = TestNode::new().await;
     let env = BTreeMap::from([("MOCK".to_owned(), "start=1h".to_owned())]);
-    let (running_alloc, starting_alloc) = (desired(1, &spec(&["a"])), desired(2, &WorkloadSpec { env, ..spec(&["a"]) }));
+    let running_alloc = desired(1, &spec(&["a"]));
+    let starting_alloc = desired(2, &WorkloadSpec { env, ..spec(&["a"]) });
     let request_backup = async || {
         let backup = BackupOperation::Backup {
             volumes: vec![],
@@ -502,7 +507,8 @@ async fn restore_completed_by_previous_agent_is_not_cancelled() {
 #[tokio::test]
 async fn cancelling_interrupted_dump_load_restores_previous_data() {
     let node = TestNode::new().await;
-    let (executed, a) = (node.mock.enable_exec(), desired(1, &spec(&["a"])));
+    let executed = node.mock.enable_exec();
+    let a = desired(1, &spec(&["a"]));
     node.accept(1, vec![a.clone()]).await;
     node.running(a.id).await;
     let request = cancelled_request(BackupOperation::Restore {

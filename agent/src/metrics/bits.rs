@@ -27,7 +27,8 @@ impl Code {
         let power = 10u64.pow(exponent);
         let mut mantissa = value / power + u64::from(value % power >= power - power / 2);
         if mantissa == 1000 {
-            (mantissa, exponent) = (100, exponent + 1);
+            mantissa = 100;
+            exponent += 1;
         }
         let code = 1 + EXACT_LIMIT + u64::from(exponent - 1) * CODES_PER_DECADE + (mantissa - 100);
         Code((code as u16).min(Code::MAX.0))
@@ -36,7 +37,8 @@ impl Code {
     pub fn value(self) -> Option<u64> {
         let code = u64::from(self.0).checked_sub(1)?;
         let Some(above) = code.checked_sub(EXACT_LIMIT) else { return Some(code) };
-        let (exponent, mantissa) = (above / CODES_PER_DECADE + 1, above % CODES_PER_DECADE + 100);
+        let exponent = above / CODES_PER_DECADE + 1;
+        let mantissa = above % CODES_PER_DECADE + 100;
         Some(mantissa.saturating_mul(10u64.saturating_pow(exponent as u32)))
     }
 }
@@ -193,7 +195,8 @@ mod tests {
     proptest! {
         #[test]
         fn encoding_is_within_half_a_percent_and_preserves_order(a: u64, shift in 0u32..64, b: u64, shift_b in 0u32..64) {
-            let (a, b) = (a >> shift, b >> shift_b);
+            let a = a >> shift;
+            let b = b >> shift_b;
             let rounded = Code::encode(a).value().unwrap();
             prop_assert!(rounded.abs_diff(a) <= a / 200, "{a} became {rounded}");
             prop_assert!(a <= b || Code::encode(a) >= Code::encode(b));

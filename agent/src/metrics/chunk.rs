@@ -100,7 +100,8 @@ pub fn decode(bytes: &[u8]) -> Result<Vec<Row>, ChunkError> {
     let Some((body, checksum)) = bytes.split_last_chunk::<4>().filter(|(body, _)| body.len() >= HEADER_LEN) else {
         return Err(ChunkError::Short(bytes.len()));
     };
-    let (stored, computed) = (u32::from_le_bytes(*checksum), crc32fast::hash(body));
+    let stored = u32::from_le_bytes(*checksum);
+    let computed = crc32fast::hash(body);
     if stored != computed {
         return Err(ChunkError::Checksum { stored, computed });
     }
@@ -108,7 +109,8 @@ pub fn decode(bytes: &[u8]) -> Result<Vec<Row>, ChunkError> {
     if head[0] != VERSION {
         return Err(ChunkError::Version(head[0]));
     }
-    let (count, columns) = (usize::from(u16::from_le_bytes([head[1], head[2]])), usize::from(head[3]));
+    let count = usize::from(u16::from_le_bytes([head[1], head[2]]));
+    let columns = usize::from(head[3]);
     if count > ROWS_MAX || rest.len() < columns {
         return Err(ChunkError::Malformed);
     }
@@ -118,7 +120,8 @@ pub fn decode(bytes: &[u8]) -> Result<Vec<Row>, ChunkError> {
     let (ids, rest) = rest.split_at(columns);
     let mut bits = BitReader::new(rest);
     let mut rows = Vec::with_capacity(count);
-    let (mut at, mut step) = (0i64, 0i64);
+    let mut at = 0i64;
+    let mut step = 0i64;
     for (n, second_difference) in std::iter::once(0).chain(take_signed(&mut bits, count.saturating_sub(1))?).take(count).enumerate() {
         if n > 0 {
             step += i64::from(second_difference);

@@ -165,7 +165,8 @@ impl State {
     }
 
     fn sample(&mut self) {
-        let (at, mono) = (self.clock.now(), self.clock.monotonic());
+        let at = self.clock.now();
+        let mono = self.clock.monotonic();
         let count_files = self.samples.is_multiple_of(FDS_EVERY);
         let reading = Reading { at, mono, stats: self.host.read(&mut self.buffer) };
         self.history.append(Subject::Host, rates::row(self.previous.as_ref(), &reading));
@@ -234,7 +235,8 @@ mod tests {
         let cpu = dir.path().join("cpuacct.usage");
         std::fs::write(&cpu, "1000000\n").unwrap();
         let config = HistoryConfig { dir: dir.path().join("metrics"), keep: Span::secs(3600), bytes_max: Bytes::mib(16) };
-        let (clock, interval) = (crate::testing::test_env().clock, Duration::from_millis(60));
+        let clock = crate::testing::test_env().clock;
+        let interval = Duration::from_millis(60);
         let from = clock.now();
         let collector = Collector::start(config, interval, clock).unwrap();
         let alloc = AllocId(uuid::Uuid::from_u128(9));

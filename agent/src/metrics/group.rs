@@ -86,7 +86,8 @@ impl CgroupSampler {
         }
         if let Some(file) = &self.io {
             let (read, write) = io_totals(file.read(buffer)?);
-            (stats.io_read, stats.io_write) = (Some(read), Some(write));
+            stats.io_read = Some(read);
+            stats.io_write = Some(write);
         }
         for (file, value) in self.pressure.iter().zip([&mut stats.pressure_cpu, &mut stats.pressure_memory, &mut stats.pressure_io]) {
             // If pressure accounting was disabled at boot, the file exists but cannot be read.
@@ -116,7 +117,8 @@ fn open_files(dir: &Path) -> Option<u64> {
 /// Bytes read and written over all devices: v2 `io.stat` (`8:0 rbytes=1 wbytes=2 ...`) or v1
 /// `blkio.throttle.io_service_bytes` (`8:0 Read 1`).
 fn io_totals(text: &str) -> (u64, u64) {
-    let (mut read, mut write) = (0u64, 0u64);
+    let mut read = 0u64;
+    let mut write = 0u64;
     for line in text.lines() {
         let mut words = line.split(' ').skip(1);
         match (words.next(), words.next()) {

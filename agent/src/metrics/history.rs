@@ -180,7 +180,8 @@ impl History {
     fn rows(&mut self, query: &Query) -> Vec<Row> {
         // A chunk that starts before the range may extend into it.
         let longest = Span(ROWS_MAX as u64 * 60_000);
-        let (first, last) = (query.subject.key(query.from - longest), query.subject.key(query.to));
+        let first = query.subject.key(query.from - longest);
+        let last = query.subject.key(query.to);
         let mut rows: Vec<Row> = Vec::new();
         let mut damaged = Vec::new();
         // The buffered chunk is also on disk as of the last save, so skip that copy.
@@ -215,7 +216,8 @@ impl History {
     fn write(&mut self, subject: Subject, rows: &[Row]) {
         let Some(first) = rows.first() else { return };
         let start = first.at.0 - first.at.0 % self.partition_length();
-        let (key, bytes) = (subject.key(first.at), chunk::encode(rows));
+        let key = subject.key(first.at);
+        let bytes = chunk::encode(rows);
         let written = match self.database(start) {
             Some(db) => sled_open::guarded(|| db.insert(key, bytes)),
             None => {

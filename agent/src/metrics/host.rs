@@ -56,11 +56,13 @@ impl HostSampler {
         }
         if let Some(text) = read_text(&self.net, buffer) {
             let (receive, transmit) = net_totals(text);
-            (stats.net_receive, stats.net_transmit) = (Some(receive), Some(transmit));
+            stats.net_receive = Some(receive);
+            stats.net_transmit = Some(transmit);
         }
         if let Some(text) = read_text(&self.disks, buffer) {
             let (read, write) = disk_totals(text);
-            (stats.io_read, stats.io_write) = (Some(read), Some(write));
+            stats.io_read = Some(read);
+            stats.io_write = Some(write);
         }
         for (file, value) in self.pressure.iter().zip([&mut stats.pressure_cpu, &mut stats.pressure_memory, &mut stats.pressure_io]) {
             *value = read_text(file, buffer).and_then(some_total);
@@ -89,7 +91,8 @@ fn busy_usec(text: &str) -> Option<u64> {
 
 /// Returns the bytes received and sent, excluding loopback and virtual interfaces that would count traffic twice.
 fn net_totals(text: &str) -> (u64, u64) {
-    let (mut receive, mut transmit) = (0u64, 0u64);
+    let mut receive = 0u64;
+    let mut transmit = 0u64;
     for line in text.lines().skip(2) {
         let Some((name, numbers)) = line.split_once(':') else { continue };
         let name = name.trim();
@@ -105,7 +108,8 @@ fn net_totals(text: &str) -> (u64, u64) {
 
 /// Returns the bytes read and written by whole disks. Partitions, loop devices and RAM disks would count twice.
 fn disk_totals(text: &str) -> (u64, u64) {
-    let (mut read, mut write) = (0u64, 0u64);
+    let mut read = 0u64;
+    let mut write = 0u64;
     for line in text.lines() {
         let fields: Vec<&str> = line.split_ascii_whitespace().collect();
         let [_major, _minor, name, _reads, _merged, sectors_read, _ms, _writes, _wmerged, sectors_written, ..] = fields.as_slice() else {

@@ -44,7 +44,8 @@ pub fn row(before: Option<&Reading>, now: &Reading) -> Row {
     if elapsed < RATE_INTERVAL_MIN {
         return row;
     }
-    let (elapsed, before) = (elapsed.as_micros(), &before.stats);
+    let elapsed = elapsed.as_micros();
+    let before = &before.stats;
     // `units` is the resulting rate of a counter that grows by one per microsecond.
     let mut rate = |metric, before: Option<u64>, now: Option<u64>, units: u128| {
         if let (Some(before), Some(now)) = (before, now)

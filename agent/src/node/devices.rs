@@ -36,7 +36,8 @@ impl Devices {
     /// device.
     pub fn access_for(&self, assigned: &[AssignedDevice]) -> Result<DeviceAccess, String> {
         let mut access = DeviceAccess::default();
-        let (mut by_kind, mut nvidia) = (BTreeMap::<String, Vec<String>>::new(), Vec::new());
+        let mut by_kind = BTreeMap::<String, Vec<String>>::new();
+        let mut nvidia = Vec::new();
         for device in assigned {
             let AssignedDevice { kind, id } = device;
             let group = self.0.iter().find(|group| kind_of(group) == *kind && group.ids.contains(id));

@@ -128,7 +128,8 @@ pub fn devices(library: &str) -> Result<Vec<DeviceGroup>, NvmlError> {
                 checked("nvmlDeviceGetHandleByIndex_v2", by_index(index, &mut device))?;
                 let id = read_string("nvmlDeviceGetUUID", |buffer, length| uuid(device, buffer, length))?;
                 let name = read_string("nvmlDeviceGetName", |buffer, length| name(device, buffer, length))?;
-                let (mut number, mut memory) = (0, Memory::default());
+                let mut number = 0;
+                let mut memory = Memory::default();
                 checked("nvmlDeviceGetMinorNumber", minor(device, &mut number))?;
                 checked("nvmlDeviceGetMemoryInfo", memory_of(device, &mut memory))?;
                 let shared = SHARED_DEVICE_FILES.iter().filter(|path| Path::new(path).exists()).map(|path| (*path).to_owned());
@@ -177,7 +178,8 @@ mod tests {
 
     fn build(source: &str) -> (tempfile::TempDir, String) {
         let dir = tempfile::tempdir().unwrap();
-        let (code, library) = (dir.path().join("fake.c"), dir.path().join("libnvidia-ml.so"));
+        let code = dir.path().join("fake.c");
+        let library = dir.path().join("libnvidia-ml.so");
         std::fs::write(&code, source).unwrap();
         let built = std::process::Command::new("cc").args(["-shared", "-fPIC", "-o"]).arg(&library).arg(&code).status();
         assert!(built.expect("the tests need a C compiler, cc").success());

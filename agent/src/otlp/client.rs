@@ -46,13 +46,16 @@ impl Outcome {
             Outcome::Failed { error, .. } => (0, Some(error)),
         };
         if accepted > 0 {
-            (status.sent, status.last_sent_at, status.failing_since) = (status.sent + accepted, Some(now), None);
+            status.sent += accepted;
+            status.last_sent_at = Some(now);
+            status.failing_since = None;
         } else if status.failing_since.is_none() {
             tracing::warn!(error, "the OTLP export is failing");
             status.failing_since = Some(now);
         }
         if let Some(error) = error {
-            (status.last_error, status.last_error_at) = (Some(error.clone()), Some(now));
+            status.last_error = Some(error.clone());
+            status.last_error_at = Some(now);
         }
     }
 }

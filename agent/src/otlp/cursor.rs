@@ -92,7 +92,8 @@ impl Cursor {
         let exists = |range: &Range| listed.binary_search_by_key(&range.id(), |segment| (segment.attempt, segment.number)).is_ok();
         *lost += self.0.iter_mut().filter(|range| !exists(range)).map(Range::discard).sum::<u64>();
         for segment in &listed {
-            let (mut range, previous) = (Range::empty(segment, 0), self.0.back().copied());
+            let mut range = Range::empty(segment, 0);
+            let previous = self.0.back().copied();
             match self.0.back_mut() {
                 Some(last) if range.id() < last.id() => {}
                 Some(last) if range.id() == last.id() => skip_corrupt(last.count_new_lines(dir))?,
@@ -227,7 +228,8 @@ mod tests {
     #[test]
     fn unsent_lines_of_deleted_segments_are_counted() {
         let dir = tempfile::tempdir().unwrap();
-        let (dir, mut cursor) = (dir.path(), Cursor::default());
+        let dir = dir.path();
+        let mut cursor = Cursor::default();
         append(dir, "1/log.0", 0..10);
         append(dir, "1/log.1", 10..14);
         assert_eq!(scan(&mut cursor, dir), (14, 0));

@@ -182,7 +182,8 @@ mod tests {
 
     #[test]
     fn logs_match_the_reference_encoding() {
-        let (mut request, mut records) = (Request::default(), LogRecords::default());
+        let mut request = Request::default();
+        let mut records = LogRecords::default();
         records.add(&LogLine { at: Timestamp(5), stderr: false, text: "héllo".into() }, Timestamp(9));
         records.add(&LogLine { at: Timestamp(5), stderr: true, text: String::new() }, Timestamp(9));
         request.add(&resource(&[("service.name", "web")]), &records.items, records.count);
@@ -196,7 +197,8 @@ mod tests {
 
     #[test]
     fn metrics_match_the_reference_encoding() {
-        let (mut requests, at) = (MetricRequests::default(), Timestamp(9));
+        let mut requests = MetricRequests::default();
+        let at = Timestamp(9);
         requests.set_resource(resource(&[("service.name", "web")]));
         requests.add("memory", "By", MetricKind::Gauge, [Point { labels: vec![], start: None, at, value: 0.0 }]);
         let orders = Point { labels: vec![("code", "200")], start: Some(Timestamp(5)), at, value: 2.5 };

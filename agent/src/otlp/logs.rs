@@ -103,7 +103,8 @@ impl Backlog {
             if now < tracked.scan_at {
                 return true;
             }
-            let (pending, lost) = (tracked.cursor.pending(), losses.lines);
+            let pending = tracked.cursor.pending();
+            let lost = losses.lines;
             let key = &tracked.replica.key;
             if let Err(error) = tracked.cursor.scan(&alloc_dir(&self.allocs_dir, *id), &mut losses.lines) {
                 losses.error = Some(format!("cannot read the logs of {key}: {error}"));
@@ -120,7 +121,8 @@ impl Backlog {
 
     /// Encodes the oldest unsent lines. They remain unsent until their positions are passed to [`Backlog::advance`].
     pub fn next_request(&mut self, node: &str, now: Timestamp, losses: &mut Losses) -> (Request, Positions) {
-        let (mut request, mut positions) = (Request::default(), Positions::new());
+        let mut request = Request::default();
+        let mut positions = Positions::new();
         let mut order: Vec<_> = self.replicas.iter_mut().enumerate().collect();
         let turn = self.turn.min(order.len());
         order.rotate_left(turn);

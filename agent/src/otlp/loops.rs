@@ -64,7 +64,8 @@ async fn save_periodically(exporter: &Arc<Exporter>) -> Infallible {
 /// Sends one request at a time. Scans continue while requests back off.
 async fn send_logs(exporter: &Arc<Exporter>, client: &Client) -> Infallible {
     let env = &exporter.runtime.env;
-    let (mut retry_at, mut backoff) = (Duration::ZERO, SCAN_INTERVAL);
+    let mut retry_at = Duration::ZERO;
+    let mut backoff = SCAN_INTERVAL;
     loop {
         let may_send = env.clock.monotonic() >= retry_at;
         let (request, positions) = exporter.blocking(move |exporter| collect_logs(exporter, may_send)).await;
@@ -94,15 +95,18 @@ async fn send_logs(exporter: &Arc<Exporter>, client: &Client) -> Infallible {
 
 /// Scans for new lines and, if `may_send` is set, encodes the next request. Blocking.
 fn collect_logs(exporter: &Exporter, may_send: bool) -> (Request, Positions) {
-    let (clock, mut losses) = (&exporter.runtime.env.clock, Losses::default());
+    let clock = &exporter.runtime.env.clock;
+    let mut losses = Losses::default();
     let (mut backlog, _) = exporter.current_backlog();
     backlog.scan(&exporter.source.held().iter().map(|alloc| alloc.id).collect(), clock.monotonic(), &mut losses);
     let next = if may_send { backlog.next_request(&exporter.node, clock.now(), &mut losses) } else { Default::default() };
     let status = &mut exporter.progress.lock().logs;
-    (status.pending, status.dropped) = (backlog.pending(), status.dropped.saturating_add(losses.lines));
+    status.pending = backlog.pending();
+    status.dropped = status.dropped.saturating_add(losses.lines);
     // During an outage, the receiver's error is the one to fix.
     if losses.error.is_some() && status.failing_since.is_none() {
-        (status.last_error, status.last_error_at) = (losses.error, Some(clock.now()));
+        status.last_error = losses.error;
+        status.last_error_at = Some(clock.now());
     }
     next
 }
@@ -118,7 +122,8 @@ struct Round {
 impl Round {
     async fn send(&mut self, exporter: &Exporter, client: &Client, requests: Vec<Request>) {
         for request in requests {
-            let (count, now) = (request.count, exporter.runtime.env.clock.now());
+            let count = request.count;
+            let now = exporter.runtime.env.clock.now();
             if self.retry_after.is_none() {
                 let outcome = client.send("metrics", request, now).await;
                 outcome.record(&mut exporter.progress.lock().metrics, count, now);
@@ -135,13 +140,16 @@ impl Round {
 }
 
 async fn send_metrics(exporter: &Exporter, client: &Client, export: &OtlpExport) -> Infallible {
-    let (clock, node) = (&exporter.runtime.env.clock, exporter.node.as_str());
+    let clock = &exporter.runtime.env.clock;
+    let node = exporter.node.as_str();
     let began_at = clock.now();
     let mut readings: BTreeMap<Subject, Reading> = BTreeMap::new();
     // By allocation and the start of its run.
     let mut baselines: BTreeMap<(AllocId, Timestamp), Arc<Baseline>> = BTreeMap::new();
     loop {
-        let (mut round, mut requests, mut next_baselines) = (Round::default(), MetricRequests::default(), BTreeMap::new());
+        let mut round = Round::default();
+        let mut requests = MetricRequests::default();
+        let mut next_baselines = BTreeMap::new();
         let held = exporter.source.held().into_iter().filter(|alloc| export.includes(&alloc.key));
         let replicas: BTreeMap<AllocId, Replica> = held.map(|alloc| (alloc.id, Replica::of(&alloc))).collect();
         let before = mem::replace(&mut readings, exporter.source.readings().into_iter().collect());
@@ -160,7 +168,9 @@ async fn send_metrics(exporter: &Exporter, client: &Client, export: &OtlpExport)
         }
         for (target, scrape) in exporter.source.scrapes() {
             let Some(replica) = replicas.get(&target.alloc) else { continue };
-            let (run, started_at, delta) = ((target.alloc, target.started_at), target.started_at, export.delta);
+            let run = (target.alloc, target.started_at);
+            let started_at = target.started_at;
+            let delta = export.delta;
             // The counters of a run that started earlier may have been sent already, by the previous agent.
             let baseline = baselines.get(&run).cloned().or_else(|| (started_at >= began_at).then(|| Arc::new(Baseline::zero(started_at))));
             if scrape.error.is_some() || baseline.as_ref().is_some_and(|baseline| baseline.at == scrape.at) {

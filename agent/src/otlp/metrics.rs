@@ -99,7 +99,8 @@ mod tests {
     }
 
     fn convert(text: &str, at: u64, counters: Counters<'_>) -> (Vec<u8>, Baseline) {
-        let (mut parser, mut out) = (Parser::new(100), MetricRequests::default());
+        let mut parser = Parser::new(100);
+        let mut out = MetricRequests::default();
         parser.feed(text.as_bytes()).unwrap();
         let baseline = add_scrape(&mut out, &parser.finish().unwrap(), Timestamp(at), counters);
         (body(out), baseline)

@@ -142,7 +142,8 @@ impl Exporter {
     fn current_backlog(&self) -> (MutexGuard<'_, Backlog>, Option<Arc<OtlpSettings>>) {
         let mut backlog = self.backlog.lock();
         let mut waiting = self.arrivals.lock();
-        let (arrivals, settings) = (mem::take(&mut *waiting), self.settings.borrow().clone());
+        let arrivals = mem::take(&mut *waiting);
+        let settings = self.settings.borrow().clone();
         drop(waiting);
         let export = settings.as_ref().map(|settings| &settings.export).filter(|export| export.logs);
         let is_included = |replica: &Replica| export.is_some_and(|export| export.includes(&replica.key));

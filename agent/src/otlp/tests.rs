@@ -93,8 +93,10 @@ struct Node {
 
 impl Node {
     async fn new() -> Self {
-        let (listener, receiver) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), Arc::<Mutex<Receiver>>::default());
-        let (url, shared) = (format!("http://{}/otlp", listener.local_addr().unwrap()), Arc::clone(&receiver));
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let receiver = Arc::<Mutex<Receiver>>::default();
+        let url = format!("http://{}/otlp", listener.local_addr().unwrap());
+        let shared = Arc::clone(&receiver);
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
                 let receiver = Arc::clone(&shared);
@@ -102,7 +104,8 @@ impl Node {
                 tokio::spawn(hyper::server::conn::http1::Builder::new().serve_connection(TokioIo::new(stream), service));
             }
         });
-        let (dir, held) = (tempfile::tempdir().unwrap(), Arc::<Held>::default());
+        let dir = tempfile::tempdir().unwrap();
+        let held = Arc::<Held>::default();
         Node { exporter: Node::start_exporter(dir.path(), &held), dir, held, receiver, url }
     }
 
@@ -122,7 +125,8 @@ impl Node {
 
     /// Exports the project `shop`.
     fn configure(&self, revision: u64, key: &str, metrics: bool) {
-        let (url, only) = (self.url.clone(), vec!["shop".parse().unwrap()]);
+        let url = self.url.clone();
+        let only = vec!["shop".parse().unwrap()];
         let export = OtlpExport { url, header_names: vec![], logs: !metrics, metrics, delta: false, only, changed_at: Timestamp(0) };
         let headers = [("api-key".to_owned(), SecretValue::new(key.to_owned()).unwrap())].into();
         self.exporter.configure(revision, Some(OtlpSettings { revision, export, headers }));

@@ -134,7 +134,9 @@ mod tests {
     fn sweep_removes_expired_logs_and_enforces_the_total_size() {
         let root = tempfile::tempdir().unwrap();
         let [live, deleted] = [1, 2].map(|n| AllocId(uuid::Uuid::from_u128(n)));
-        let (live_dir, deleted_dir, services) = (dir(root.path(), live), dir(root.path(), deleted), BTreeSet::from([live]));
+        let live_dir = dir(root.path(), live);
+        let deleted_dir = dir(root.path(), deleted);
+        let services = BTreeSet::from([live]);
         write(&deleted_dir, "a");
         ["b", "c"].iter().for_each(|text| write(&live_dir, text));
         sweep(root.path(), &services, SystemTime::now(), TOTAL_BYTES_MAX).unwrap();

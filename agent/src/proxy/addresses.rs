@@ -58,7 +58,8 @@ mod tests {
 
     #[test]
     fn addresses_are_stable_and_reused_only_when_none_is_left() {
-        let (mut addresses, first) = (Addresses::new(70), key("p/dev/db"));
+        let mut addresses = Addresses::new(70);
+        let first = key("p/dev/db");
         assert!(addresses.assign(&first, |_| false) && !addresses.assign(&first, |_| false));
         assert_eq!(addresses.get(&first), Some(Ipv4Addr::new(127, 70, 0, 2)));
         for n in 1..NUMBERS.count() {

@@ -170,7 +170,8 @@ impl Proxy {
     }
 
     async fn sync_within(&self, limit: Duration) {
-        let (revision, mut synced) = (self.state().next_revision(), self.synced.subscribe());
+        let revision = self.state().next_revision();
+        let mut synced = self.synced.subscribe();
         self.changed.notify_one();
         tokio::select! {
             _ = synced.wait_for(|synced| *synced >= revision) => {}

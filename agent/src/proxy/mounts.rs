@@ -31,7 +31,8 @@ pub fn restore(pid: u32, source: &Path, target: &Path) -> io::Result<()> {
     if file_id(&path) == file_id("/proc/self/ns/mnt") {
         return Ok(());
     }
-    let (namespace, host_file) = (File::open(path)?, file_id(target));
+    let namespace = File::open(path)?;
+    let host_file = file_id(target);
     let mount = || -> io::Result<()> {
         // SAFETY: no descriptor is unshared. A thread can change its mount namespace only with a root directory of its own.
         unsafe { rustix::thread::unshare_unsafe(UnshareFlags::FS) }?;
@@ -40,7 +41,8 @@ pub fn restore(pid: u32, source: &Path, target: &Path) -> io::Result<()> {
             return Ok(());
         }
         let c_path = |path: &Path| std::ffi::CString::new(path.as_os_str().as_encoded_bytes());
-        let (source, target) = (c_path(source)?, c_path(target)?);
+        let source = c_path(source)?;
+        let target = c_path(target)?;
         // SAFETY: both paths are NUL-terminated and outlive the call, and a bind mount reads no other argument.
         match unsafe { libc::mount(source.as_ptr(), target.as_ptr(), std::ptr::null(), libc::MS_BIND, std::ptr::null()) } {
             0 => Ok(()),

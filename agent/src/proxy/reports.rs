@@ -33,14 +33,16 @@ impl Reports {
     /// Records that the proxy serves table `generation`.
     pub fn acknowledge(&self, generation: u64) {
         let mut unsent = self.unsent.lock();
-        (unsent.generation, unsent.has_acknowledgement) = (generation, true);
+        unsent.generation = generation;
+        unsent.has_acknowledgement = true;
         self.added.notify_one();
     }
 
     pub fn add_traffic(&self, traffic: Vec<Traffic>, now: Duration) {
         let mut unsent = self.unsent.lock();
         if unsent.traffic.is_empty() || now > unsent.traffic_since + TRAFFIC_AGE_MAX {
-            (unsent.traffic, unsent.traffic_since) = (BTreeMap::new(), now);
+            unsent.traffic = BTreeMap::new();
+            unsent.traffic_since = now;
         }
         for Traffic { service, alloc, counts } in traffic {
             unsent.traffic.entry((service, alloc)).or_default().add(&counts);

@@ -55,7 +55,8 @@ impl RunNetworks {
     /// Like [`RunNetworks::resolve_env`], but waits briefly for services that were deployed at the same time.
     pub async fn resolve_env_for_start(&self, caller: &WorkloadKey, spec: &Arc<WorkloadSpec>) -> Result<Arc<WorkloadSpec>, Reason> {
         let Some(proxy) = self.0.as_ref().filter(|_| !spec.env_services().is_empty()) else { return self.resolve_env(caller, spec) };
-        let (mut changes, mut timeout) = (proxy.table_changes.subscribe(), proxy.env.clock.sleep(SERVICES_WAIT));
+        let mut changes = proxy.table_changes.subscribe();
+        let mut timeout = proxy.env.clock.sleep(SERVICES_WAIT);
         loop {
             let reason = match self.resolve_env(caller, spec) {
                 Err(reason) => reason,
@@ -131,8 +132,10 @@ impl RunNetworks {
 
 impl Proxy {
     async fn start_run(self: &Arc<Self>, driver: &dyn Driver, request: StartRequest) -> Result<Arc<dyn Run>, StartError> {
-        let (alloc, spec) = (Arc::clone(&request.alloc), Arc::clone(&request.spec));
-        let (has_names, exposes_ports) = (self.state().has_names, !spec.network.expose.is_empty());
+        let alloc = Arc::clone(&request.alloc);
+        let spec = Arc::clone(&request.spec);
+        let has_names = self.state().has_names;
+        let exposes_ports = !spec.network.expose.is_empty();
         if exposes_ports && !has_names && !self.allow_unenforced {
             let reason = Reason::LimitNotEnforceable { what: "private ports".to_owned(), why: NO_PRIVATE_NETWORKS.to_owned() };
             return Err(StartError::retryable(reason));
@@ -148,7 +151,8 @@ impl Proxy {
             let created = NamespaceHolder::new().await.map_err(|error| StartError::step("create the private network", error))?;
             network.namespace = Some(Arc::clone(&holder.insert(created).namespace));
         }
-        let (id, workload) = (alloc.id, alloc.key.clone());
+        let id = alloc.id;
+        let workload = alloc.key.clone();
         let attachment = holder.as_ref().map(|holder| Attachment {
             alloc: id,
             workload,
@@ -251,7 +255,10 @@ impl Proxy {
         hosts: Option<Arc<HostsFile>>,
         is_private: bool,
     ) {
-        let (id, alloc, spec, run) = (alloc.id, Arc::clone(alloc), Arc::clone(spec), Arc::clone(run));
+        let id = alloc.id;
+        let alloc = Arc::clone(alloc);
+        let spec = Arc::clone(spec);
+        let run = Arc::clone(run);
         let describe = move || KnownRun {
             workload: alloc.key.clone(),
             own_entries: (hosts.is_some() && has_own_entries(&spec)).then(|| inspect::container_entries(run.pid())),
@@ -291,7 +298,8 @@ struct NamespaceHolder {
 
 impl NamespaceHolder {
     async fn new() -> io::Result<Self> {
-        let ((created_tx, created), (release, released)) = (oneshot::channel(), oneshot::channel());
+        let (created_tx, created) = oneshot::channel();
+        let (release, released) = oneshot::channel();
         std::thread::Builder::new().name("network".into()).spawn(move || {
             let enter = || -> io::Result<NamespaceHolder> {
                 let (namespace, _) = NetworkNamespace::new(false)?;

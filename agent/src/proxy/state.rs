@@ -140,7 +140,8 @@ mod tests {
 
     #[test]
     fn hosts_file_names_the_environment_and_services_that_grant_access() {
-        let (mut state, caller) = (state_at(0), key("shop/prod/web"));
+        let mut state = state_at(0);
+        let caller = key("shop/prod/web");
         let grant = AccessGrant { project: "shop".parse().unwrap(), environment: None, workload: None };
         let granting = Service { allow_from: vec![grant], ..service("billing/prod/api") };
         state.update_table(put(1, vec![service("shop/prod/db"), service("shop/staging/db"), granting]));
@@ -166,7 +167,8 @@ mod tests {
 
     #[test]
     fn update_queue_is_bounded_and_leads_to_the_same_table() {
-        let (mut state, mut received) = (state_at(0), RoutingTable::default());
+        let mut state = state_at(0);
+        let mut received = RoutingTable::default();
         for n in 1..=100 {
             state.update_table(put(n, vec![service(&format!("p/dev/s{n}"))]));
             assert!(state.pending.updates.len() <= UPDATE_QUEUE_MAX);

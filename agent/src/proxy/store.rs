@@ -73,7 +73,8 @@ pub async fn save_table_changes(proxy: Arc<Proxy>, mut changes: watch::Receiver<
             Ok(()) = changes.changed() => {}
             () = proxy.closing.cancelled() => return,
         }
-        let (table, writer) = (proxy.state().table.to_update(), Arc::clone(&proxy));
+        let table = proxy.state().table.to_update();
+        let writer = Arc::clone(&proxy);
         run_blocking(move || writer.store.write(TABLE_FILE, KIND_ROUTING, &table)).await;
         proxy.closing.run_until_cancelled(proxy.env.clock.sleep(SAVE_INTERVAL)).await;
     }
@@ -92,7 +93,8 @@ mod tests {
         let store = Store::new(dir.path().to_owned(), Sealer::from_file(&dir.path().join("key"), test_env().entropy).unwrap());
         assert_eq!((store.read_table(), store.read_addresses()), (RoutingTable::default(), None));
 
-        let (mut table, mut addresses) = (RoutingTable::default(), Addresses::new(70));
+        let mut table = RoutingTable::default();
+        let mut addresses = Addresses::new(70);
         table.apply(put(4, vec![service("p/dev/database")]));
         addresses.assign(&key("p/dev/database"), |_| true);
         store.write(TABLE_FILE, KIND_ROUTING, &table.to_update());

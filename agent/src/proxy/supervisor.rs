@@ -144,7 +144,8 @@ impl Supervisor<'_> {
     /// Stores addresses before any run learns them, so that none is assigned twice after a crash.
     async fn store_addresses(&mut self, addresses: &Addresses) {
         if self.stored_addresses.as_ref() != Some(addresses) {
-            let (proxy, stored) = (Arc::clone(self.proxy), addresses.clone());
+            let proxy = Arc::clone(self.proxy);
+            let stored = addresses.clone();
             run_blocking(move || proxy.store.write_addresses(&stored)).await;
             self.stored_addresses = Some(addresses.clone());
         }

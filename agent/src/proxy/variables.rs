@@ -68,8 +68,9 @@ mod tests {
 
     #[test]
     fn service_variables_use_the_best_address_that_works() {
-        let (mut state, caller, mut spec) =
-            (State::new(Default::default(), Addresses::new(70), String::new()), key("p/dev/web"), spec(&[]));
+        let mut state = State::new(Default::default(), Addresses::new(70), String::new());
+        let caller = key("p/dev/web");
+        let mut spec = spec(&[]);
         state.update_table(put(1, vec![service("p/dev/main-db"), service("p/prod/cache")]));
         state.assign_addresses(&caller);
         let only = |value: &str| BTreeMap::from([("OPTIMUS_SERVICE_MAIN_DB".to_owned(), value.to_owned())]);

@@ -51,7 +51,8 @@ pub(super) async fn fetch(endpoint: &Endpoint, readers: &Semaphore) -> Result<Ve
         }
         let _permit = readers.acquire().await; // the semaphore is never closed
         let read = async {
-            let (mut body, mut parser) = (response.into_body(), Parser::new(*max_series));
+            let mut body = response.into_body();
+            let mut parser = Parser::new(*max_series);
             while let Some(frame) = body.frame().await {
                 if let Some(data) = frame.map_err(|e| failed(http_error(e)))?.data_ref() {
                     parser.feed(data)?;

@@ -78,8 +78,11 @@ impl Scrapes {
     /// Scrapes a replica until the returned handle is dropped.
     pub fn start(self: &Arc<Self>, target: Target, runtime: &Runtime) -> Scraper {
         let scraper = Scraper { scrapes: Arc::clone(self), target: self.register(target), cancel: runtime.detach.child_token() };
-        let (scrapes, target, cancel) = (Arc::clone(self), Arc::clone(&scraper.target), scraper.cancel.clone());
-        let (clock, interval) = (Arc::clone(&runtime.env.clock), target.endpoint.interval.as_duration());
+        let scrapes = Arc::clone(self);
+        let target = Arc::clone(&scraper.target);
+        let cancel = scraper.cancel.clone();
+        let clock = Arc::clone(&runtime.env.clock);
+        let interval = target.endpoint.interval.as_duration();
         let mut delay = interval.min(FIRST_DELAY_MAX).mul_f64(runtime.env.random_fraction());
         let repeat = async move {
             loop {
@@ -100,7 +103,8 @@ impl Scrapes {
     }
 
     async fn scrape(&self, target: &Arc<Target>, clock: &dyn Clock) {
-        let (at, began) = (clock.now(), clock.monotonic());
+        let at = clock.now();
+        let began = clock.monotonic();
         let result = fetch::fetch(&target.endpoint, &self.readers).await;
         let took = clock.monotonic().saturating_sub(began).into();
         let mut entries = self.lock();

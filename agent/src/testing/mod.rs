@@ -108,7 +108,9 @@ pub fn spec(argv: &[&str]) -> WorkloadSpec {
 
 /// A readiness or liveness check with short times.
 pub fn probe(check: Check) -> Probe {
-    let (interval, timeout, grace) = (Span::millis(200), Span::secs(1), Span::millis(0));
+    let interval = Span::millis(200);
+    let timeout = Span::secs(1);
+    let grace = Span::millis(0);
     Probe { check, port: None, host: None, interval, timeout, grace, healthy_after: 1, unhealthy_after: 2 }
 }
 

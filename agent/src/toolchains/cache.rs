@@ -148,8 +148,10 @@ pub fn remove(dir: &Path) {
 /// Makes a tree the agent's own and read-only to other users, and returns its size. A directory is sealed before it is
 /// read, so its previous owner cannot replace an entry in between.
 fn seal(root: &Path) -> io::Result<u64> {
-    let (uid, gid) = (rustix::process::geteuid().as_raw(), rustix::process::getegid().as_raw());
-    let (mut pending, mut size) = (vec![root.to_owned()], 0);
+    let uid = rustix::process::geteuid().as_raw();
+    let gid = rustix::process::getegid().as_raw();
+    let mut pending = vec![root.to_owned()];
+    let mut size = 0;
     while let Some(path) = pending.pop() {
         let data = fs::symlink_metadata(&path)?;
         lchown(&path, Some(uid), Some(gid))?;

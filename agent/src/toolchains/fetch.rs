@@ -46,7 +46,8 @@ impl Toolchains {
         let version = mise.choose_version(required).await?;
         let data = WorkDir::create(self.cache.dir_of(tool, &version), &turn).await?;
         let program = mise.install(&version, program, &data.path).await.map_err(ToolchainError::Node)?;
-        let (cache, tool) = (Arc::clone(&self.cache), tool.to_owned());
+        let cache = Arc::clone(&self.cache);
+        let tool = tool.to_owned();
         let entry = blocking(move || cache.add(&tool, &version, program).inspect(|_| data.keep())).await?;
         self.downloaded.notify_one();
         Ok(entry)

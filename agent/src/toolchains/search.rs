@@ -84,7 +84,8 @@ pub async fn find(search: &SearchPath, require_world_access: bool) -> Installed 
         for dir in search.default.iter().chain(&search.other) {
             candidates.extend(versioned_programs(dir, name).into_iter().map(|path| (path, false)));
         }
-        let (mut found, mut probed) = (Vec::<Toolchain>::new(), BTreeSet::new());
+        let mut found = Vec::<Toolchain>::new();
+        let mut probed = BTreeSet::new();
         for (path, may_be_default) in candidates {
             if found.len() == VERSIONS_MAX || !probe::is_program(&path) {
                 continue;

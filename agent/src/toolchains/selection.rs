@@ -22,7 +22,8 @@ pub struct Selection {
 impl Selection {
     /// Adds a tool. `links` is where a directory of symlinks is created if the tool needs one.
     pub(super) fn add(&mut self, tool: &str, toolchain: Toolchain, links: &Path) -> io::Result<()> {
-        let (dir, name) = (toolchain.program.parent().unwrap_or(Path::new("/")), probe::program_of(tool).unwrap_or(tool));
+        let dir = toolchain.program.parent().unwrap_or(Path::new("/"));
+        let name = probe::program_of(tool).unwrap_or(tool);
         // Moving a system directory forward would also promote unrelated programs.
         let is_system_dir = std::env::split_paths(DEFAULT_PATH).any(|entry| entry == dir);
         if !toolchain.is_default && (is_system_dir || !toolchain.program.ends_with(name)) {

@@ -59,7 +59,9 @@ async fn version_manager_shims_are_resolved() {
     for (name, output) in [("node", "v20.11.1"), ("python3", "Python 3.12.1"), ("cargo", "cargo 1.85.0")] {
         program(&real.join(name), &format!("#!/bin/sh\necho {output}\n"));
     }
-    let (mise, asdf, rustup) = (dir.path().join("mise/shims"), dir.path().join("asdf/shims"), dir.path().join("cargo"));
+    let mise = dir.path().join("mise/shims");
+    let asdf = dir.path().join("asdf/shims");
+    let rustup = dir.path().join("cargo");
     program(&dir.path().join("mise/bin/mise"), &which);
     fs::create_dir(&mise).unwrap();
     std::os::unix::fs::symlink("../bin/mise", mise.join("node")).unwrap();
@@ -95,7 +97,8 @@ fn version_is_parsed_from_program_output() {
 #[tokio::test]
 async fn versions_side_by_side_are_reported_and_selected() {
     let dir = tempfile::tempdir().unwrap();
-    let (bin, pyenv) = (dir.path().join("bin"), dir.path().join("3.14.0/bin"));
+    let bin = dir.path().join("bin");
+    let pyenv = dir.path().join("3.14.0/bin");
     program(&bin.join("python3.11"), "#!/bin/sh\necho Python 3.11.2\n");
     symlink("python3.11", bin.join("python3")).unwrap();
     program(&bin.join("python3.12"), "#!/bin/sh\necho Python 3.12.4\n");
@@ -181,7 +184,8 @@ fn cache_evicts_only_unused_toolchains() {
 fn virtual_environment_is_linked_to_the_local_interpreter() {
     let dir = tempfile::tempdir().unwrap();
     let root = fs::canonicalize(dir.path()).unwrap();
-    let (python, venv) = (root.join("local/python3"), root.join(".venv"));
+    let python = root.join("local/python3");
+    let venv = root.join(".venv");
     program(&python, "#!/bin/sh\n");
     fs::create_dir_all(venv.join("bin")).unwrap();
     symlink("/elsewhere/python3", venv.join("bin/python3")).unwrap();

@@ -42,7 +42,8 @@ fn counter(dir: &Path) -> WorkloadSpec {
 /// Returns a workload that exits immediately, with the shortest restart delay that a spec allows.
 fn looping() -> WorkloadSpec {
     let mut spec = shell("exit 1");
-    (spec.restart.delay, spec.restart.delay_max) = (Span(0), Span(0));
+    spec.restart.delay = Span(0);
+    spec.restart.delay_max = Span(0);
     spec
 }
 
@@ -299,7 +300,8 @@ fn disk_usage_near_limit_is_reported_and_above_limit_restarts() {
         spec.placement.disk = Bytes::mib(2);
         replica(n, &spec)
     };
-    let (near, beyond) = (writes(1, 1_990_000), writes(2, 3_000_000));
+    let near = writes(1, 1_990_000);
+    let beyond = writes(2, 3_000_000);
     node.add_desired([near.clone(), beyond.clone()]);
     let reported = node.until(near.id, "told", |s| matches!(s.reason.as_ref().map(Reason::root_cause), Some(Reason::OverDisk { .. })));
     assert_eq!((reported.phase, reported.restarts), (Phase::Running, 0));
@@ -313,7 +315,8 @@ fn disk_usage_near_limit_is_reported_and_above_limit_restarts() {
 fn sidecars_start_before_and_stop_after_workload_then_after_stop_runs() {
     let mut node = Node::new();
     let flag = node.dir.path().join("up");
-    let (up, command) = (flag.display(), |text: &str| Some(shell(text).run));
+    let up = flag.display();
+    let command = |text: &str| Some(shell(text).run);
     let mut spec = shell("trap 'echo main ends; exit 0' TERM; echo main; while :; do sleep 0.05; done");
     spec.health.readiness = Some(probe(Check::Command { argv: vec!["true".into()] }));
     let proxy = format!("trap 'echo proxy ends; exit 0' TERM; echo proxy; sleep 0.3; touch {up}; while :; do sleep 0.05; done");
@@ -365,7 +368,8 @@ fn after_stop_runs_for_failed_and_lost_jobs() {
         spec.inside.after_stop = Some(shell("echo cleans up").run);
         replica(n, &spec)
     };
-    let (fails, lost) = (job(1, "exit 3"), job(2, "exec sleep 1000"));
+    let fails = job(1, "exit 3");
+    let lost = job(2, "exec sleep 1000");
     node.add_desired([fails.clone(), lost.clone()]);
     let failed = node.until(fails.id, "failed", |s| s.phase == Phase::Failed);
     assert_eq!((failed.last_exit.unwrap().code, node.logs(fails.id, None)), (Some(3), vec!["cleans up".to_owned()]));

@@ -23,7 +23,8 @@ fn process_driver_conforms() {
 fn oom_kill_of_a_child_process_is_reported_once() {
     let mut node = Node::new();
     let mut spec = shell("dd if=/dev/zero of=/dev/null bs=300M count=1; exec sleep 1000");
-    (spec.resources.memory_limit, spec.resources.memory_request) = (Bytes::mib(64), Bytes::mib(64));
+    spec.resources.memory_limit = Bytes::mib(64);
+    spec.resources.memory_request = Bytes::mib(64);
     let alloc = desired(1, &spec);
     node.add_desired([alloc.clone()]);
     let status = node.until(alloc.id, "out of memory", |s| s.child_oom_kills.is_some() || s.last_exit.is_some());
@@ -54,7 +55,8 @@ impl Suite<'_> {
 
         let mut spec = (self.spec)("exec busybox httpd -f -p $PORT -h /");
         spec.ports = vec![Port { name: "http".parse().unwrap(), fixed: None }];
-        (spec.health.readiness, spec.stop.grace) = (Some(probe(Check::Tcp)), Span::millis(100));
+        spec.health.readiness = Some(probe(Check::Tcp));
+        spec.stop.grace = Span::millis(100);
         let id = self.start_server(&spec);
         let ready = self.node.ready(id);
         self.exec_has_input_output_environment_and_exit_code(id);
@@ -88,7 +90,8 @@ impl Suite<'_> {
 
     fn oom_kill_is_reported_with_limit_and_peak(&mut self) {
         let mut spec = (self.spec)("echo eating; exec dd if=/dev/zero of=/dev/null bs=300M count=1");
-        (spec.resources.memory_limit, spec.resources.memory_request) = (Bytes::mib(64), Bytes::mib(64));
+        spec.resources.memory_limit = Bytes::mib(64);
+        spec.resources.memory_request = Bytes::mib(64);
         let id = self.start(2, &spec);
         let status = self.node.until(id, "ended", |s| s.last_exit.is_some());
         let exit = status.last_exit.as_ref().unwrap();
@@ -104,7 +107,8 @@ impl Suite<'_> {
 
     fn stop_sends_the_signal_and_kills_after_the_grace_period(&mut self) {
         let mut graceful = (self.spec)("trap 'echo bye; exit 7' USR1; echo up; while :; do sleep 0.05; done");
-        (graceful.stop.signal, graceful.stop.grace) = ("USR1".into(), Span::secs(90));
+        graceful.stop.signal = "USR1".into();
+        graceful.stop.grace = Span::secs(90);
         let mut stubborn = (self.spec)("trap '' TERM; echo up; while :; do sleep 0.05; done");
         stubborn.stop.grace = Span::millis(300);
         let ids = [self.start(3, &graceful), self.start(4, &stubborn)];
@@ -145,7 +149,8 @@ impl Suite<'_> {
     fn limits_are_set_and_can_be_changed(&mut self, ready: &AllocStatus, mut spec: WorkloadSpec) {
         let group = cgroup_of(ready.pid.unwrap()).unwrap();
         for (cpu, memory) in [(spec.resources.cpu.0, spec.resources.memory_limit), (1500, Bytes::mib(256)), (100, Bytes::mib(64))] {
-            (spec.resources.cpu, spec.resources.memory_limit) = (Millicores(cpu), memory);
+            spec.resources.cpu = Millicores(cpu);
+            spec.resources.memory_limit = memory;
             self.start_server(&spec);
             let status = self.node.until(ready.id, "resized", |s| s.limits == Some(spec.resources) && s.reason.is_none());
             assert_eq!((status.pid, status.restarts), (ready.pid, 0));

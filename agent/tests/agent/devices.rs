@@ -64,8 +64,9 @@ fn only_the_assigned_allocation_can_open_a_device() {
     let (mut node, dir) = node_with_devices();
     let offered = node.handlers().facts.facts().devices;
     assert_eq!((offered.len(), offered[0].ids.len()), (1, 2));
-    let (with_a, with_b, without) =
-        (desired(1, &with_device("a", opener(&dir))), desired(2, &with_device("b", opener(&dir))), desired(3, &opener(&dir)));
+    let with_a = desired(1, &with_device("a", opener(&dir)));
+    let with_b = desired(2, &with_device("b", opener(&dir)));
+    let without = desired(3, &opener(&dir));
     node.add_desired([with_a.clone(), with_b.clone(), without.clone()]);
     for (alloc, wanted) in [
         (&with_a, vec!["acme0 opens".to_owned(), "acme1 refused".into(), format!("told {}", dir.join("acme0").display())]),

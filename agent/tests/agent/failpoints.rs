@@ -19,7 +19,8 @@ use crate::support::{CleanUp, count_cgroups, runner, shell, until};
 /// the process is killed.
 pub fn agent_process() {
     let dir = env::var("OPTIMUS_TEST_DIR").unwrap();
-    let (dir, wanted) = (Path::new(&dir), env::var("OPTIMUS_TEST_WANTED").unwrap());
+    let dir = Path::new(&dir);
+    let wanted = env::var("OPTIMUS_TEST_WANTED").unwrap();
     let config = AgentConfig {
         data_dir: dir.join("agent"),
         runner: runner(),

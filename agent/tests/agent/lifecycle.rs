@@ -92,7 +92,8 @@ fn agent_crash_affects_no_workload_and_loses_no_exit_code() {
     let stable = replica(1, &web(), Some(node.ports.0));
     let exiting = replica(2, &shell("echo up; trap 'echo bye; exit 42' TERM; while :; do sleep 0.05; done"), None);
     node.add_desired([stable.clone(), exiting.clone()]);
-    let (before, exiting_status) = (node.ready(stable.id), node.ready(exiting.id));
+    let before = node.ready(stable.id);
+    let exiting_status = node.ready(exiting.id);
     until("the workload has started", || node.logs(exiting.id, None).contains(&"up".to_owned()).then_some(()));
     node.crash();
     kill(exiting_status.pid.unwrap(), rustix::process::Signal::TERM);
@@ -110,10 +111,12 @@ fn agent_crash_affects_no_workload_and_loses_no_exit_code() {
 fn run_whose_directory_is_gone_is_killed_without_affecting_others() {
     let mut node = Node::new();
     let sleeps = shell("exec sleep 1000");
-    let (stable, service) = (replica(1, &web(), Some(node.ports.0)), replica(2, &sleeps, None));
+    let stable = replica(1, &web(), Some(node.ports.0));
+    let service = replica(2, &sleeps, None);
     let job = replica(3, &WorkloadSpec { kind: Kind::Job, ..sleeps }, None);
     node.add_desired([stable.clone(), service.clone(), job.clone()]);
-    let (neighbour, before) = (node.ready(stable.id), node.ready(service.id));
+    let neighbour = node.ready(stable.id);
+    let before = node.ready(service.id);
     node.until(job.id, "running", |s| s.phase == Phase::Running);
     node.crash();
     for gone in [&service, &job] {
@@ -135,7 +138,8 @@ fn run_whose_directory_is_gone_is_killed_without_affecting_others() {
 fn after_host_reboot_stale_pids_are_ignored_and_services_restart() {
     let mut node = Node::new();
     let sleeps = shell("exec sleep 1000");
-    let (service, job) = (replica(1, &sleeps, None), replica(2, &WorkloadSpec { kind: Kind::Job, ..sleeps }, None));
+    let service = replica(1, &sleeps, None);
+    let job = replica(2, &WorkloadSpec { kind: Kind::Job, ..sleeps }, None);
     node.add_desired([service.clone(), job.clone()]);
     let before = [&service, &job].map(|alloc| node.until(alloc.id, "running", |s| s.phase == Phase::Running));
     node.crash();
@@ -146,7 +150,9 @@ fn after_host_reboot_stale_pids_are_ignored_and_services_restart() {
         kill(run.runner_pid, rustix::process::Signal::KILL);
         until("the process has exited", || optimus_runner::start_time(run.pid).is_none_or(|(_, state)| state == 'Z').then_some(()));
         let (start_time, _) = optimus_runner::start_time(unrelated.id()).unwrap();
-        let (pid, runner_pid, boot_id) = (unrelated.id(), unrelated.id(), "of the boot before".to_owned());
+        let pid = unrelated.id();
+        let runner_pid = unrelated.id();
+        let boot_id = "of the boot before".to_owned();
         let stale_record = RunRecord { pid, runner_pid, start_time, runner_start_time: start_time, boot_id, ..run };
         fs::write(run_dir.join(optimus_runner::RUN_FILE), stale_record.encode()).unwrap();
     }
@@ -169,7 +175,8 @@ fn a_wall_clock_that_jumps_restarts_nothing_and_delays_nothing() {
     let mut checked = web();
     checked.health.liveness = checked.health.readiness.clone().map(|probe| Probe { unhealthy_after: 20, timeout: Span::secs(10), ..probe });
     checked.restart.delay = Span::millis(100);
-    let (stable, crashing) = (replica(1, &checked, Some(node.ports.0)), replica(2, &checked, Some(node.ports.0 + 1)));
+    let stable = replica(1, &checked, Some(node.ports.0));
+    let crashing = replica(2, &checked, Some(node.ports.0 + 1));
     node.add_desired([stable.clone(), crashing.clone()]);
     let before = node.ready(stable.id);
     let to_1970 = -(test_env().clock.now().0 as i64);
@@ -194,7 +201,8 @@ struct ReadOnly(std::ffi::CString);
 impl ReadOnly {
     fn new(dir: &Path) -> Self {
         let at = std::ffi::CString::new(dir.to_str().unwrap()).unwrap();
-        let (path, none) = (at.as_ptr(), std::ptr::null::<libc::c_char>());
+        let path = at.as_ptr();
+        let none = std::ptr::null::<libc::c_char>();
         // SAFETY: the string ends with a NUL and outlives the calls.
         let mounted = unsafe {
             libc::mount(path, path, none, libc::MS_BIND, none.cast()) == 0
@@ -217,9 +225,11 @@ fn read_only_disk_keeps_workloads_running_and_agent_reports_start_error() {
     let mut node = Node::new();
     let mut spec = shell("exec sleep 1000");
     spec.restart.delay = Span::millis(100);
-    let (stable, crashing) = (replica(1, &spec, None), replica(2, &spec, None));
+    let stable = replica(1, &spec, None);
+    let crashing = replica(2, &spec, None);
     node.add_desired([stable.clone(), crashing.clone()]);
-    let (before, victim) = (node.ready(stable.id), node.ready(crashing.id));
+    let before = node.ready(stable.id);
+    let victim = node.ready(crashing.id);
     let disk = ReadOnly::new(&node.config.data_dir);
     kill(victim.pid.unwrap(), rustix::process::Signal::KILL);
     let is_read_only_error = |reason: &Reason| reason.root_cause().to_string().contains("Read-only file system");
@@ -260,7 +270,8 @@ impl Drop for SmallDisk {
 /// Otherwise the next agent would stop the allocations started meanwhile, because its ledger would not list them.
 #[test]
 fn desired_set_is_persisted_after_disk_space_returns() {
-    let (disk, env) = (SmallDisk::new("32m"), test_env());
+    let disk = SmallDisk::new("32m");
+    let env = test_env();
     let sealer = Sealer::from_file(&disk.path().join("ledger.key"), Arc::clone(&env.entropy)).unwrap();
     let runtime = tokio::runtime::Runtime::new().unwrap();
     let (writer, _) = ledger::open(disk.path(), &sealer, &env).unwrap();
@@ -359,7 +370,8 @@ fn failed_starts_report_their_reason() {
 
 #[test]
 fn cancelled_start_leaves_no_process() {
-    let (dir, env) = (tempfile::tempdir().unwrap(), test_env());
+    let dir = tempfile::tempdir().unwrap();
+    let env = test_env();
     let owner = format!("optimus-test-{}-given-up", std::process::id());
     let _clean_up = CleanUp(owner.clone());
     let allocs_dir = dir.path().join("allocs");
@@ -378,7 +390,9 @@ fn cancelled_start_leaves_no_process() {
         artifacts: Artifacts::open(&dir.path().join("artifacts"), env.clone()).unwrap(),
     };
     let spec = shell("exec sleep 1000");
-    let (alloc, spec, cancelled) = (Arc::new(desired(1, &spec)), Arc::new(spec), CancellationToken::new());
+    let alloc = Arc::new(desired(1, &spec));
+    let spec = Arc::new(spec);
+    let cancelled = CancellationToken::new();
     cancelled.cancel(); // the start is abandoned, but its blocking thread keeps running
     let request = StartRequest { alloc, spec, attempt: 1, files: None, lease: None, cancel: cancelled, network: Default::default() };
     let driver = ProcessDriver::new(config, env);
@@ -416,7 +430,8 @@ fn taken_port_is_reported_with_its_holder() {
 #[test]
 fn replica_on_wrong_port_reports_the_port_it_listens_on() {
     let mut node = Node::new();
-    let (right, wrong) = (node.ports.0, node.ports.0 + 1);
+    let right = node.ports.0;
+    let wrong = node.ports.0 + 1;
     let mut spec = web();
     // It starts listening long after its checks have first failed.
     spec.run = shell(&format!("echo starting on the wrong port; sleep 1; exec busybox httpd -f -p {wrong} -h /")).run;
@@ -532,7 +547,9 @@ fn workloads_are_isolated_from_each_other_and_the_host() {
     ));
     let mut root = shell("mount -t tmpfs none /mnt 2>/dev/null && echo mounts; grep -E 'Cap(Eff|Bnd)' /proc/self/status; exec sleep 1000");
     root.user = Some("root".into());
-    let (same, mut other, root) = (replica(2, &snoop, None), replica(3, &snoop, None), replica(4, &root, None));
+    let same = replica(2, &snoop, None);
+    let mut other = replica(3, &snoop, None);
+    let root = replica(4, &root, None);
     other.key.workload = "other".parse().unwrap();
     node.add_desired([same.clone(), other.clone(), root.clone()]);
     let output = |node: &Node, alloc: &DesiredAlloc, lines: usize| {

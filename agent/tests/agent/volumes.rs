@@ -54,7 +54,8 @@ fn forgotten_allocation_holds_its_volume_until_it_exits() {
     let overlap_check = "kill -0 $(cat last 2>/dev/null) 2>/dev/null && echo overlap; echo $$ > last; echo begun";
     let line = format!("trap '' TERM; cd {}; {overlap_check}; while :; do sleep 0.05; done", target.display());
     let mut spec = with_volume(&line, &target);
-    (spec.stop.grace, spec.restart.delay) = (Span::secs(1), Span::millis(100));
+    spec.stop.grace = Span::secs(1);
+    spec.restart.delay = Span::millis(100);
     let next = desired(2, &spec);
     spec.stop.grace = Span::secs(120); // long enough for the next allocation to hit the lock
     let unknown = desired(1, &spec);
@@ -81,8 +82,10 @@ fn volume_is_erased_on_request_only_when_unused() {
     until("the workload has written its file", || node.logs(alloc.id, None).iter().any(|line| line == "done").then_some(()));
     let volume_dir = node.config.data_dir.join("volumes/p/dev/data");
     let erase = |node: &Node| {
-        let (project, environment) = (alloc.key.project.clone(), alloc.key.environment.clone());
-        let (handlers, volume) = (node.handlers(), VolumeDeleteRequest { project, environment, name: "data".parse().unwrap() });
+        let project = alloc.key.project.clone();
+        let environment = alloc.key.environment.clone();
+        let handlers = node.handlers();
+        let volume = VolumeDeleteRequest { project, environment, name: "data".parse().unwrap() };
         node.block_on(async { handlers.volumes.erase_volume(volume).await })
     };
     assert!(erase(&node).unwrap_err().contains("data.lock") && volume_dir.join("file").exists());
@@ -106,7 +109,8 @@ fn a_volume_belongs_to_the_user_of_its_workload() {
     until("the workload has written its file", || node.logs(alloc.id, None).iter().any(|line| line == "done").then_some(()));
     let volume_dir = node.config.data_dir.join("volumes/p/dev/data");
     assert_eq!(fs::read_to_string(volume_dir.join("who")).unwrap(), "nobody\n");
-    let (dir, file) = (fs::metadata(&volume_dir).unwrap(), fs::metadata(volume_dir.join("who")).unwrap());
+    let dir = fs::metadata(&volume_dir).unwrap();
+    let file = fs::metadata(volume_dir.join("who")).unwrap();
     assert_eq!((dir.uid(), dir.mode() & 0o777), (file.uid(), 0o700));
     assert_ne!(dir.uid(), 0);
 }
@@ -114,7 +118,8 @@ fn a_volume_belongs_to_the_user_of_its_workload() {
 #[test]
 fn ownership_change_covers_only_the_previous_owners_files_in_the_volume() {
     let root = tempfile::tempdir().unwrap();
-    let (dir, outside) = (root.path().join("p/dev/data"), root.path().join("outside"));
+    let dir = root.path().join("p/dev/data");
+    let outside = root.path().join("outside");
     let owner = |path: &Path| fs::symlink_metadata(path).map(|meta| (meta.uid(), meta.gid())).unwrap();
     volumes::prepare(&dir, Some((1001, 1001))).unwrap();
     fs::create_dir(dir.join("below")).unwrap();

@@ -484,7 +484,8 @@ mod tests {
     #[test]
     fn socket_of_another_cluster_is_ignored() {
         let dir = tempfile::tempdir().unwrap();
-        let (socket, token) = (dir.path().join(SOCKET_FILE), dir.path().join(TOKEN_FILE));
+        let socket = dir.path().join(SOCKET_FILE);
+        let token = dir.path().join(TOKEN_FILE);
         let _server = std::os::unix::net::UnixListener::bind(&socket).unwrap();
         let copied = Context { socket: Some(socket.clone()), ..context("https://a") };
         fs::write(&token, "another\n").unwrap();

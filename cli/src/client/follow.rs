@@ -183,7 +183,8 @@ async fn watch(client: Client, deployment: Deployment, index: u64, updates: mpsc
 /// Forwards the whole output of a build. The deployment reports whether the build succeeded.
 async fn watch_build(client: Client, id: BuildId, updates: mpsc::Sender<Update>) {
     let path = format!("/v1/builds/{id}");
-    let (mut index, mut shown) = (0, 0);
+    let mut index = 0;
+    let mut shown = 0;
     loop {
         let build = match client.long_poll::<Build>(&path, index, "cannot follow the build").await {
             Ok(response) => {

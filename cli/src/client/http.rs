@@ -98,7 +98,8 @@ impl Client {
         if !context.token.bytes().all(|b| b.is_ascii_graphic()) {
             return Err(bad("the token contains invalid characters".into()));
         }
-        let (renewal, ca_sha256) = (TokenRefresher::from_context(context).map(Arc::new), ca_sha256(&context.ca_pem));
+        let renewal = TokenRefresher::from_context(context).map(Arc::new);
+        let ca_sha256 = ca_sha256(&context.ca_pem);
         // Without a usable socket (the user is not root, or the server has stopped), use the server's address.
         let local = context.local_socket().map(Path::to_path_buf);
         let http = match &local {
@@ -449,7 +450,8 @@ impl Client {
         let response = self.send(&spec, &mut notice).await?;
         let text = |name: &str| response.headers().get(name).and_then(|value| value.to_str().ok()).map(str::to_owned);
         let index = text("optimus-index").and_then(|value| value.parse().ok());
-        let (staleness, request_id) = (text("optimus-staleness"), text("x-request-id"));
+        let staleness = text("optimus-staleness");
+        let request_id = text("x-request-id");
         let waiting = waiting_for(self.url(), &spec.method, spec.path);
         let body = notice
             .during(&waiting, Box::pin(tokio::time::timeout(spec.timeout, read_body(response))))
@@ -654,7 +656,8 @@ pub async fn log_in(
     let mut url = base.clone();
     url.set_path(&format!("{}/v1/tokens", base.path().trim_end_matches('/')));
     let address = base.as_str().trim_end_matches('/');
-    let (mut notice, waiting) = (WaitNotice::start(), format!("waiting for {address} to issue an access token"));
+    let mut notice = WaitNotice::start();
+    let waiting = format!("waiting for {address} to issue an access token");
     let mut tries = 0;
     let response = loop {
         tries += 1;

@@ -80,7 +80,8 @@ async fn connect(url: &Url, ca_pem: &str) -> Result<TlsStream<TcpStream>, OpenEr
     }
     // Without ALPN the connection uses HTTP/1.1, the only version that can be upgraded.
     let tls = rustls::ClientConfig::builder().with_root_certificates(roots).with_no_client_auth();
-    let (host, port) = (url.host_str().unwrap_or_default(), url.port_or_known_default().unwrap_or(443));
+    let host = url.host_str().unwrap_or_default();
+    let port = url.port_or_known_default().unwrap_or(443);
     let host = host.trim_matches(['[', ']']).to_owned();
     let stream = TcpStream::connect((&*host, port)).await.map_err(broken)?;
     let _ = stream.set_nodelay(true); // a failure only costs latency

@@ -80,11 +80,13 @@ enum Resolution {
 fn choose(target: &TargetName, scope: &Scope, defaults: &Scope, keys: &[WorkloadKey]) -> Resolution {
     let named = |name: &Name| -> Vec<&WorkloadKey> { keys.iter().filter(|key| key.workload == *name && scope.contains(key)).collect() };
     // A workload can itself be named `web-0`, so an exact match takes precedence.
-    let (mut matches, mut replica_name) = (named(&target.name), None);
+    let mut matches = named(&target.name);
+    let mut replica_name = None;
     if matches.is_empty()
         && let Some(workload) = target.workload_of_replica()
     {
-        (matches, replica_name) = (named(&workload), Some(target.name.clone()));
+        matches = named(&workload);
+        replica_name = Some(target.name.clone());
     }
     for narrower in [defaults.clone(), Scope { environment: None, ..defaults.clone() }] {
         let narrowed: Vec<&WorkloadKey> = matches.iter().copied().filter(|key| narrower.contains(key)).collect();
@@ -208,7 +210,8 @@ mod tests {
 
     #[test]
     fn scopes_intersect() {
-        let (shop, prod) = (scope(Some("shop"), None), scope(None, Some("prod")));
+        let shop = scope(Some("shop"), None);
+        let prod = scope(None, Some("prod"));
         assert_eq!(shop.intersect(&prod), Some(scope(Some("shop"), Some("prod"))));
         assert_eq!(shop.intersect(&scope(Some("blog"), Some("prod"))), None);
         assert_eq!(Scope::default().intersect(&shop), Some(shop));

@@ -97,7 +97,9 @@ async fn upload(session: &Session, dir: &Path, options: PackOptions) -> Result<D
     let packed = notice.during(&format!("packing {}", dir.display()), packed).await.map_err(|error| failed(error.to_string()))?;
     let (PackedBundle { digest, size, files, .. }, file) = packed.map_err(|error| pack_failure(&headline, &error))?;
 
-    let (path, client, terminal) = (format!("/v1/artifacts/{digest}"), &session.client, &session.terminal);
+    let path = format!("/v1/artifacts/{digest}");
+    let client = &session.client;
+    let terminal = &session.terminal;
     let started = Instant::now();
     let mut last_progress = started;
     let mut artifact = client.get::<Artifact>(&path, &[], &headline).await?.value;

@@ -111,7 +111,8 @@ impl std::fmt::Debug for AgentConfig {
 impl Args {
     /// Resolves the configuration and reads the join token.
     pub fn config(mut self) -> Result<AgentConfig, Failure> {
-        let (join, join_file) = (self.join.take(), self.join_file.take());
+        let join = self.join.take();
+        let join_file = self.join_file.take();
         let config = self.without_secrets()?;
         let inline = join.map(|token| token.trim().to_owned()).filter(|token| !token.is_empty());
         let from_file = match join_file {
@@ -155,7 +156,8 @@ impl Args {
 pub fn parse_port_range(text: &str) -> Result<RangeInclusive<u16>, String> {
     let (first, last) = text.split_once('-').ok_or("expected FIRST-LAST, such as 20000-29999")?;
     let port = |text: &str| text.trim().parse::<u16>().map_err(|_| format!("`{text}` is not a port"));
-    let (first, last) = (port(first)?, port(last)?);
+    let first = port(first)?;
+    let last = port(last)?;
     if first < 1024 {
         return Err("ports below 1024 cannot be assigned dynamically".into());
     }

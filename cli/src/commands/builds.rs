@@ -56,7 +56,8 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
     }
     let query = [("follow", (!build.phase.is_final()).to_string())];
     let mut lines = session.client.stream(&format!("/v1/builds/{}/logs", build.id), &query, "cannot read the build log").await?;
-    let (mut heartbeat, waiting) = (Heartbeat::new(terminal), format!("no new output from {name}"));
+    let mut heartbeat = Heartbeat::new(terminal);
+    let waiting = format!("no new output from {name}");
     while let Some(record) = heartbeat.during(&waiting, lines.next::<LogRecord>()).await? {
         terminal.line(&clean_line(&record.text, terminal.stdout_paint()))?;
         heartbeat.reset();
@@ -90,7 +91,8 @@ async fn find_build(session: &Session, wanted: &str) -> Result<Build, Failure> {
 }
 
 async fn list(session: &Session) -> Result<(), Failure> {
-    let (terminal, builds) = (&session.terminal, fetch_builds(session).await?);
+    let terminal = &session.terminal;
+    let builds = fetch_builds(session).await?;
     if terminal.json {
         terminal.json_document(&builds)?;
         return Ok(());
@@ -99,7 +101,8 @@ async fn list(session: &Session) -> Result<(), Failure> {
         terminal.note("no builds yet");
         return Ok(());
     }
-    let (now, paint) = (now(), terminal.stdout_paint());
+    let now = now();
+    let paint = terminal.stdout_paint();
     let rows = builds.items.iter().map(|build| {
         let phase = match build.phase {
             BuildPhase::Succeeded => paint.good(build.phase.as_str()),

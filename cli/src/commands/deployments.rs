@@ -91,7 +91,8 @@ async fn list(session: &Session, workload: Option<&str>, all: bool) -> Result<()
         terminal.note("no deployments");
         return Ok(());
     }
-    let (now, paint) = (now(), terminal.stdout_paint());
+    let now = now();
+    let paint = terminal.stdout_paint();
     let has_commits = page.items.iter().any(|d| d.commit.is_some());
     let rows = page
         .items

@@ -32,7 +32,8 @@ fn hex(bytes: &[u8]) -> String {
 /// Returns a short code such as `3F2A-91BC`. The page shows the same code, so the user can confirm that the request is
 /// theirs.
 fn confirmation_code(code: &str) -> String {
-    let (first, second) = (&code[..4], &code[4..8]);
+    let first = &code[..4];
+    let second = &code[4..8];
     format!("{first}-{second}").to_uppercase()
 }
 

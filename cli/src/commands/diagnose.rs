@@ -46,7 +46,8 @@ async fn diagnose_workload(session: &Session, name: &str) -> Result<bool, Failur
 }
 
 async fn diagnose_scope(session: &Session) -> Result<bool, Failure> {
-    let (terminal, query) = (session.terminal, session.scope.query());
+    let terminal = session.terminal;
+    let query = session.scope.query();
     let list = session.client.get::<DiagnosisList>("/v1/diagnosis", &query, "cannot diagnose the workloads").await?.value;
     let is_healthy = list.items.is_empty();
     if terminal.json {

@@ -128,7 +128,8 @@ impl RulesArgs {
         rules.protected = *protected || (rules.protected && !open);
         rules.approve_within = approve_within.unwrap_or(rules.approve_within);
         if *thaw {
-            (rules.windows, rules.frozen) = (vec![], None);
+            rules.windows = vec![];
+            rules.frozen = None;
         }
         if !freeze.is_empty() {
             rules.windows = freeze.iter().map(|window| FreezeWindow { why: why.clone(), ..window.clone() }).collect();
@@ -174,7 +175,8 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
             put_rules(&session, &rules_args.environment, &request).await
         }
         Some(EnvCommand::Diff { from, to }) => {
-            let (path, query) = (format!("{}/diff", environment_path(&session, from)?), [("to", to.to_string())]);
+            let path = format!("{}/diff", environment_path(&session, from)?);
+            let query = [("to", to.to_string())];
             let diff = session.client.get::<EnvironmentDiff>(&path, &query, "cannot compare the environments").await?.value;
             show_diff(&session, &diff)
         }

@@ -152,8 +152,8 @@ async fn relay_io(
 ) -> Result<AttachExit, AttachError> {
     let broken = |error: io::Error| AttachError::Broken(error.to_string());
     let mut resized = signal(SignalKind::window_change()).map_err(broken)?;
-    let (mut interrupt, mut terminate) =
-        (signal(SignalKind::interrupt()).map_err(broken)?, signal(SignalKind::terminate()).map_err(broken)?);
+    let mut interrupt = signal(SignalKind::interrupt()).map_err(broken)?;
+    let mut terminate = signal(SignalKind::terminate()).map_err(broken)?;
     let forward_input = async {
         let mut signalled = false;
         let mut input_open = true;

@@ -81,7 +81,8 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
 }
 
 async fn listen(listener: TcpListener, client: Client, path: String, query: Vec<(&'static str, String)>, terminal: Terminal) {
-    let (permits, target) = (Arc::new(Semaphore::new(CONNECTIONS_MAX)), Arc::new((client, path, query)));
+    let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+    let target = Arc::new((client, path, query));
     let mut connections = JoinSet::new(); // aborted when this task ends
     while let Ok(permit) = permits.clone().acquire_owned().await {
         while connections.try_join_next().is_some() {}

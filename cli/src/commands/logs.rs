@@ -127,7 +127,8 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
         None => args.since.is_none().then_some(TAIL_DEFAULT),
     };
     let several = targets.len() > 1;
-    let (since, grep) = (&args.since, &args.grep);
+    let since = &args.since;
+    let grep = &args.grep;
     let log_queries = targets.into_iter().map(|(key, replica)| LogQuery {
         key,
         replica,
@@ -231,7 +232,8 @@ async fn read_with_reconnect(client: Client, mut log_query: LogQuery, records: m
             StreamEnd::NotOpened(failure) => failure,
             StreamEnd::Broken(failure) => {
                 broken_since = None;
-                (log_query.since, log_query.tail) = (Some(cursor.resume().to_string()), None);
+                log_query.since = Some(cursor.resume().to_string());
+                log_query.tail = None;
                 failure
             }
         };

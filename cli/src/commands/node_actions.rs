@@ -118,7 +118,9 @@ pub fn format_status(node: &Node, paint: Paint) -> String {
 /// Returns one line with the proxy's ports, and one for each of its problems.
 fn describe_proxy(proxy: &ProxyFacts) -> Vec<String> {
     let port = |port: Option<u16>| port.map_or_else(|| "closed".to_owned(), |port| port.to_string());
-    let (http, https, tunnel) = (port(proxy.http_port), port(proxy.https_port), port(proxy.tunnel_port));
+    let http = port(proxy.http_port);
+    let https = port(proxy.https_port);
+    let tunnel = port(proxy.tunnel_port);
     let names = if proxy.service_names { "available" } else { "unavailable" };
     let summary = format!("http {http}, https {https}, tunnel {tunnel}; service names {names}");
     std::iter::once(summary).chain(proxy.problems.iter().map(|problem| format!("problem: {}", escape_control(problem)))).collect()

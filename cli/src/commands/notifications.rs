@@ -138,7 +138,8 @@ async fn list(session: &Session) -> Result<(), Failure> {
     }
     let row = |receiver: &Receiver| {
         let Receiver { name, host, settings, failure_reason, dropped, .. } = receiver;
-        let (status, errors) = (format_status(receiver, terminal), format_errors(failure_reason.as_deref(), dropped.as_ref()));
+        let status = format_status(receiver, terminal);
+        let errors = format_errors(failure_reason.as_deref(), dropped.as_ref());
         vec![name.to_string(), settings.kind.to_string(), status, escape_control(host), settings.describe_traffic(), errors]
     };
     terminal.table(&["RECEIVER", "KIND", "STATUS", "HOST", "RECEIVES", "ERROR"], page.items.iter().map(row).collect())?;
@@ -178,7 +179,8 @@ fn read_url_file(path: &Path) -> Result<SecretValue, Failure> {
 }
 
 async fn add(session: &Session, args: &AddArgs) -> Result<(), Failure> {
-    let (terminal, name) = (session.terminal, &args.name);
+    let terminal = session.terminal;
+    let name = &args.name;
     let headline = format!("cannot add the receiver {name}");
     let settings = ReceiverSettings {
         kind: args.kind,

@@ -97,7 +97,8 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
 
 async fn set(session: &Session, args: &SetArgs) -> Result<(), Failure> {
     let SetArgs { url, header, header_file, no_headers, logs, metrics, delta, only } = args;
-    let (terminal, mut headers) = (session.terminal, BTreeMap::new());
+    let terminal = session.terminal;
+    let mut headers = BTreeMap::new();
     let file = header_file.as_deref().map(read_header_file).transpose()?.unwrap_or_default();
     for line in file.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#')) {
         let (name, value) = line.split_once('=').ok_or_else(|| Failure::usage("each line of the header file must be NAME=VALUE"))?;
@@ -127,7 +128,8 @@ async fn set(session: &Session, args: &SetArgs) -> Result<(), Failure> {
     if terminal.json {
         terminal.json_document(&export)?;
     }
-    let (signals, headers) = (export.signals(), list_or(&export.header_names, "none"));
+    let signals = export.signals();
+    let headers = list_or(&export.header_names, "none");
     terminal.note(&format!("exporting {signals} to {} (headers: {headers})\n  hint: `optimus otlp` shows the status", export.url));
     Ok(())
 }
@@ -150,7 +152,8 @@ fn list_or(items: &[impl ToString], empty: &str) -> String {
 }
 
 async fn show(session: &Session) -> Result<(), Failure> {
-    let (terminal, headline) = (session.terminal, "cannot read the OTLP export");
+    let terminal = session.terminal;
+    let headline = "cannot read the OTLP export";
     // Requested first: it exists even without an export, so a server that lacks the feature is reported as an error.
     let OtlpStatus { nodes } = session.client.get("/v1/otlp/status", &[], headline).await?.value;
     let export = match session.client.get::<OtlpExport>(PATH, &[], headline).await {
@@ -180,9 +183,12 @@ async fn show(session: &Session) -> Result<(), Failure> {
 }
 
 fn node_rows(node: &OtlpNodeStatus, export: &OtlpExport, terminal: Terminal) -> Vec<Vec<String>> {
-    let (name, paint, now) = (escape_control(&node.name), terminal.stdout_paint(), now());
+    let name = escape_control(&node.name);
+    let paint = terminal.stdout_paint();
+    let now = now();
     let Some(progress) = &node.progress else {
-        let (reason, dash) = (escape_control(node.unavailable.as_deref().unwrap_or_default()), || "-".to_owned());
+        let reason = escape_control(node.unavailable.as_deref().unwrap_or_default());
+        let dash = || "-".to_owned();
         return vec![vec![name, dash(), paint.bad("unknown"), dash(), dash(), dash(), reason]];
     };
     let row = |signal: &str, status: &OtlpSignalStatus| {

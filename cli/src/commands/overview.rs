@@ -44,14 +44,16 @@ Help topics: exit-codes, environment, credentials";
 
 /// Replaces the flat command list in the help of `root` with the groups.
 pub fn with_grouped_help(root: Command) -> Command {
-    let (header, literal) = (root.get_styles().get_header(), root.get_styles().get_literal());
+    let header = root.get_styles().get_header();
+    let literal = root.get_styles().get_literal();
     let width = GROUPS.iter().flat_map(|(_, names)| names.iter()).map(|name| name.len()).max().unwrap_or(0);
     let mut template = "{about}\n\n{usage-heading} {usage}\n".to_owned();
     // Writing to a String cannot fail.
     for (title, names) in GROUPS {
         let _ = writeln!(template, "\n{header}{title}:{header:#}");
         for command in names.iter().filter_map(|name| root.find_subcommand(name)) {
-            let (name, about) = (command.get_name(), command.get_about().map(ToString::to_string).unwrap_or_default());
+            let name = command.get_name();
+            let about = command.get_about().map(ToString::to_string).unwrap_or_default();
             let _ = writeln!(template, "  {literal}{name}{literal:#}{}  {about}", " ".repeat(width - name.len()));
         }
     }

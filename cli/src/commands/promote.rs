@@ -65,7 +65,8 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
     };
     let workloads = workloads.iter().map(name).collect::<Result<Vec<_>, _>>()?;
     let request = PromoteRequest { from: from.clone(), workloads, release: *release, releases: Default::default(), if_plan: None };
-    let (path, headline) = (format!("/v1/projects/{project}/envs/{to}:promote"), format!("cannot promote from {from} to {to}"));
+    let path = format!("/v1/projects/{project}/envs/{to}:promote");
+    let headline = format!("cannot promote from {from} to {to}");
     let query = if *dry_run { vec![("dry_run", "true".to_owned())] } else { vec![] };
     let response = session.client.post_query::<PromoteResponse>(&path, &query, &request, &headline).await?;
     for warning in &response.value.warnings {

@@ -113,7 +113,8 @@ fn describe_admission(provider: &IdentityProvider) -> String {
 }
 
 pub async fn run(session: &Session, what: &ProvidersCommand) -> Result<(), Failure> {
-    let (terminal, client) = (session.terminal, &session.client);
+    let terminal = session.terminal;
+    let client = &session.client;
     match what {
         ProvidersCommand::Ls => {
             let page: Page<IdentityProvider> = client.list("/v1/identity-providers", &[], "cannot list the identity providers").await?;

@@ -42,11 +42,13 @@ pub struct Args {
 pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result<(), Failure> {
     let (session, _) = Session::open(global, &args.scope, terminal)?.with_stale_fallback(CANNOT_LIST).await?;
     let mut scope = session.scope.clone();
-    let (mut workload, mut replica_name) = (None, None);
+    let mut workload = None;
+    let mut replica_name = None;
     if let Some(text) = &args.workload {
         let found = target::resolve(&session.client, text, &session.scope, &session.defaults).await?;
         scope = Scope { project: Some(found.key.project), environment: Some(found.key.environment) };
-        (workload, replica_name) = (Some(found.key.workload), found.replica);
+        workload = Some(found.key.workload);
+        replica_name = found.replica;
     }
     let mut query = scope.query();
     query.extend(workload.as_ref().map(|workload| ("workload", workload.to_string())));
@@ -78,7 +80,8 @@ async fn show(
         return Ok(if watch { terminal.json_line(&page) } else { terminal.json_document(&page) }?);
     }
     let deployments = rollouts::in_progress(session, scope).await?;
-    let (now, paint) = (now(), terminal.stdout_paint());
+    let now = now();
+    let paint = terminal.stdout_paint();
     let mut pending = unschedulable_services(session, scope).await?;
     pending.retain(|service| replica_name.is_none() && workload.is_none_or(|named| service.key.workload == *named));
     let mut autoscaled = autoscaled_services(session, scope).await;

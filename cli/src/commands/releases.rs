@@ -58,7 +58,8 @@ async fn list(session: &Session, path: &str) -> Result<(), Failure> {
         terminal.json_document(&page)?;
         return Ok(());
     }
-    let (now, paint) = (now(), terminal.stdout_paint());
+    let now = now();
+    let paint = terminal.stdout_paint();
     let rows = page.items.iter().map(|release| {
         let resources = &release.spec.resources;
         let mut row = vec![

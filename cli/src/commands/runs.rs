@@ -54,7 +54,8 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
         terminal.note(&format!("{key} has not run yet; start it with `optimus run {key}`"));
         return Ok(());
     }
-    let (now, paint) = (now(), terminal.stdout_paint());
+    let now = now();
+    let paint = terminal.stdout_paint();
     let rows = runs
         .items
         .iter()

@@ -234,7 +234,8 @@ fn read_bounded(from: impl Read) -> Result<Zeroizing<String>, String> {
 }
 
 fn print_set_result(session: &Session, response: &SecretResponse) -> Result<(), Failure> {
-    let (terminal, secret) = (session.terminal, &response.secret);
+    let terminal = session.terminal;
+    let secret = &response.secret;
     if terminal.json {
         terminal.json_document(response)?;
         return Ok(());

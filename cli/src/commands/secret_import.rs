@@ -59,7 +59,8 @@ fn read(file: &Path) -> Result<Zeroizing<Vec<u8>>, String> {
 /// Returns the secrets of an env file, or all of its problems. The last assignment to a name counts.
 fn validate(bytes: &[u8]) -> Result<BTreeMap<String, SecretValue>, String> {
     let variables: BTreeMap<String, String> = optimus_import::envfile::parse(bytes)?.into_iter().collect();
-    let (mut secrets, mut problems) = (BTreeMap::new(), Vec::new());
+    let mut secrets = BTreeMap::new();
+    let mut problems = Vec::new();
     for (name, value) in variables {
         match (secret_name_error(&name), SecretValue::new(value)) {
             (Some(cause), _) => problems.push(format!("{name}: {cause}")),

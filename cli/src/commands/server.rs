@@ -110,7 +110,8 @@ impl HttpArgs {
     fn into_options(self) -> HttpOptions {
         let mut limits = Limits::default();
         if let Some(rate) = self.rate_limit {
-            (limits.user_rate, limits.address_rate) = (rate, rate.saturating_mul(2));
+            limits.user_rate = rate;
+            limits.address_rate = rate.saturating_mul(2);
         }
         if let Some(streams) = self.streams_per_user {
             limits.streams_per_user = streams.into();
@@ -213,7 +214,8 @@ impl Args {
     /// Resolves the configuration, reads the join token and unlocks the root key.
     pub fn config(mut self) -> Result<ServerConfig, Failure> {
         self.root_key.unlock()?;
-        let (join, join_file) = (self.join.take(), self.join_file.take());
+        let join = self.join.take();
+        let join_file = self.join_file.take();
         let config = self.without_secrets()?;
         let join = match join_file {
             Some(file) => token_file::read_unless_used(&file, || config.data_dir.join(record::FILE).exists())?,

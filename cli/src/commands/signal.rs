@@ -26,7 +26,8 @@ pub struct Args {
 pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result<(), Failure> {
     let session = Session::open(global, &args.scope, terminal)?;
     let (path, name) = session.resolve_replica(&args.copy).await?;
-    let (request, signal) = (SignalRequest { signal: args.signal }, args.signal.name());
+    let request = SignalRequest { signal: args.signal };
+    let signal = args.signal.name();
     let response = session.client.post::<ActionResponse>(&format!("{path}:signal"), &request, &format!("cannot signal {name}")).await?;
     if terminal.json {
         terminal.json_document(&response.value)?;

@@ -52,14 +52,16 @@ pub struct MoveArgs {
 
 /// Runs the command. `path` is the API path of the volume.
 pub async fn run(session: &Session, path: &str, args: &MoveArgs) -> Result<(), Failure> {
-    let (client, name) = (&session.client, &args.volume);
+    let client = &session.client;
+    let name = &args.volume;
     let Some(to) = args.to.as_ref().filter(|_| !args.cancel) else {
         let volume = client.post::<Volume>(&format!("{path}:cancel-move"), &serde_json::json!({}), "cannot cancel the move").await?.value;
         return print_result(session, &volume, &format!("cancelled the move; volume {name} stays on {}", volume.node_name));
     };
     let headline = format!("cannot move volume {name}");
     let source = select_source(args, &client.get::<Volume>(path, &[], &headline).await?.value);
-    let (action, request) = (format!("{path}:move"), VolumeMoveRequest { to: to.to_string(), source, deadline: args.deadline });
+    let action = format!("{path}:move");
+    let request = VolumeMoveRequest { to: to.to_string(), source, deadline: args.deadline };
     let preview = client.post_query::<Volume>(&action, &[("dry_run", "true".to_owned())], &request, &headline).await?.value;
     let warning = describe(last_move(&preview)?);
     if args.dry_run {
@@ -120,11 +122,13 @@ fn print_result(session: &Session, volume: &Volume, message: &str) -> Result<(),
 }
 
 async fn follow(session: &Session, path: &str, name: &str, mut volume: Volume, limit: Duration) -> Result<(), Failure> {
-    let (started, id) = (tokio::time::Instant::now(), last_move(&volume)?.id);
+    let started = tokio::time::Instant::now();
+    let id = last_move(&volume)?.id;
     let resume = format!("optimus volume inspect {name}");
     let interrupt = tokio::signal::ctrl_c();
     tokio::pin!(interrupt);
-    let (mut last_status, mut notice) = (String::new(), WaitNotice::start());
+    let mut last_status = String::new();
+    let mut notice = WaitNotice::start();
     loop {
         let current = last_move(&volume)?;
         let status = escape_control(&current.message);

@@ -110,7 +110,8 @@ async fn list(session: &Session) -> Result<(), Failure> {
 }
 
 pub(super) fn format_delivery_status(failing_since: Option<Timestamp>, delivered_at: Option<Timestamp>, terminal: Terminal) -> String {
-    let (now, paint) = (now(), terminal.stdout_paint());
+    let now = now();
+    let paint = terminal.stdout_paint();
     match (failing_since, delivered_at) {
         (Some(since), _) => paint.bad(&format!("failing for {}", format_age(now.since(since)))),
         (None, Some(at)) => format!("delivered {}", ago(at, now)),

@@ -57,7 +57,9 @@ pub async fn server(config: ServerConfig) -> anyhow::Result<()> {
     init_logging("info,openraft=error,openraft::replication=off")?;
     open_files::raise_limit();
     let mut signals = StopSignals::listen()?;
-    let (data_dir, agent_listen, bootstrap) = (config.data_dir.clone(), config.agent_listen, config.bootstrap);
+    let data_dir = config.data_dir.clone();
+    let agent_listen = config.agent_listen;
+    let bootstrap = config.bootstrap;
     let socket = std::path::absolute(data_dir.join(SOCKET_FILE)).context("failed to find the data directory")?;
     parent_dir::create_parent(&data_dir)?;
     let advertised = config.advertise.as_ref().and_then(|address| address.parse::<SocketAddr>().ok());

@@ -151,7 +151,8 @@ fn checkout(url: &str, reference: Option<&str>, path: &Path, terminal: &Terminal
     std::fs::create_dir(&dir).map_err(|error| failed(error.to_string()))?;
     // A local repository path is relative to the user's working directory.
     let url = if url.contains(':') { url.into() } else { std::path::absolute(url).map_err(|e| failed(e.to_string()))?.into_os_string() };
-    let (notice, waiting) = (RefCell::new(WaitNotice::start()), format!("waiting for git to fetch {public_url}"));
+    let notice = RefCell::new(WaitNotice::start());
+    let waiting = format!("waiting for git to fetch {public_url}");
     let git = |args: &[&std::ffi::OsStr]| {
         let mut command = Command::new("git");
         command
@@ -220,7 +221,8 @@ mod tests {
         {
             assert_eq!(name_from_image(image).as_ref().map(Name::as_str), name, "{image}");
         }
-        let (web, shop) = ("web".parse().unwrap(), "shop".parse().unwrap());
+        let web = "web".parse().unwrap();
+        let shop = "shop".parse().unwrap();
         let text = project_file_for_image("nginx:1", &web, &shop, Some(80), Some(2));
         let source = ProjectFile::new("x".into(), text, "/srv".into());
         let parsed = source.parse(None, None).unwrap();

@@ -20,7 +20,8 @@ fn check_page(name: &str, body: &str) {
 /// Converts terminal text to one line of Markdown. Code spans are kept, and any other markup is escaped.
 fn markdown(text: &str) -> String {
     let text = text.split_whitespace().collect::<Vec<_>>().join(" ");
-    let (mut out, mut in_code) = (String::new(), false);
+    let mut out = String::new();
+    let mut in_code = false;
     for (at, c) in text.char_indices() {
         let rest = &text[at + c.len_utf8()..];
         if c == '`' && (in_code || (!rest.starts_with(' ') && rest.contains('`'))) {

@@ -13,7 +13,8 @@ use super::output::Paint;
 pub fn clean_line(text: &str, paint: Paint) -> String {
     // A progress bar redraws itself after a carriage return, so only its last state is of interest.
     let mut chars = text.trim_end_matches('\r').rsplit('\r').next().unwrap_or_default().chars().peekable();
-    let (mut clean, mut coloured) = (String::new(), false);
+    let mut clean = String::new();
+    let mut coloured = false;
     while let Some(c) = chars.next() {
         match c {
             '\x1b' => match chars.next() {

@@ -129,7 +129,9 @@ pub fn truncate(text: &str, width: usize) -> String {
     if display_width(text) <= width {
         return text.to_owned();
     }
-    let (mut used, mut end, mut word_end) = (0, 0, None);
+    let mut used = 0;
+    let mut end = 0;
+    let mut word_end = None;
     for (at, c) in visible_chars(text) {
         end = at;
         if c == ' ' {

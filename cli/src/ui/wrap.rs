@@ -13,7 +13,8 @@ pub fn wrap(line: &str, width: Option<usize>) -> String {
     let Some(width) = width.filter(|width| display_width(line) > *width) else { return line.to_owned() };
     let text = line.trim_start_matches(' ');
     let indent = &line[..line.len() - text.len()];
-    let (mut wrapped, mut column) = (indent.to_owned(), indent.len());
+    let mut wrapped = indent.to_owned();
+    let mut column = indent.len();
     for (position, word) in unbreakable_parts(text).into_iter().enumerate() {
         if position > 0 && column + 1 + display_width(word) > width {
             wrapped.extend(["\n", indent, HANGING_INDENT]);
@@ -30,7 +31,9 @@ pub fn wrap(line: &str, width: Option<usize>) -> String {
 
 /// Splits `text` at the spaces where a line may break.
 fn unbreakable_parts(text: &str) -> Vec<&str> {
-    let (mut parts, mut start, mut quoted) = (Vec::new(), 0, false);
+    let mut parts = Vec::new();
+    let mut start = 0;
+    let mut quoted = false;
     for (offset, c) in text.char_indices() {
         if c == '`' {
             quoted = !quoted;

@@ -411,7 +411,8 @@ fn unreachable_server_is_exit_code_8() {
 
 #[test]
 fn only_the_clusters_ca_is_trusted() {
-    let (fake, other) = (FakeApi::start(shop), FakeApi::start(shop));
+    let fake = FakeApi::start(shop);
+    let other = FakeApi::start(shop);
     let cli = TestEnv::new();
     cli.context("mixed", &fake.url(), &other.ca_pem, TOKEN);
     let output = cli.run(&["status"]).expect(8);

@@ -11,7 +11,8 @@ fn healthcheck_reports_readiness_and_liveness_without_credentials() {
         "/healthz" => Reply::json("ok"),
         _ => Reply::problem(503, "OPT-1110", "no leader"),
     });
-    let (cli, address) = (TestEnv::with(&fake), fake.address.to_string());
+    let cli = TestEnv::with(&fake);
+    let address = fake.address.to_string();
     assert_eq!(cli.run(&["healthcheck", "--live", "--api", &address]).expect(0).out, "alive\n");
     let output = cli.run(&["healthcheck", "--api", &format!("https://{address}/")]).expect(1);
     assert!(output.err.contains("is not ready") && output.err.contains("no leader"), "{output:?}");

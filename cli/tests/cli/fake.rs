@@ -117,7 +117,8 @@ impl FakeApi {
         runtime.spawn(async move {
             loop {
                 let Ok((stream, _)) = listener.accept().await else { return };
-                let (acceptor, router) = (acceptor.clone(), router.clone());
+                let acceptor = acceptor.clone();
+                let router = router.clone();
                 tokio::spawn(async move {
                     let Ok(stream) = acceptor.accept(stream).await else { return };
                     let service = TowerToHyperService::new(router);

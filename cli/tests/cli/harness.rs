@@ -104,7 +104,8 @@ impl TestEnv {
         drop(pty_slave);
         // The read fails once the last writer has closed.
         let reader = std::thread::spawn(move || {
-            let (mut all, mut chunk) = (Vec::new(), [0; 4096]);
+            let mut all = Vec::new();
+            let mut chunk = [0; 4096];
             while let Ok(n @ 1..) = pty_master.read(&mut chunk) {
                 all.extend_from_slice(&chunk[..n]);
             }
@@ -124,7 +125,8 @@ pub fn finish(mut command: Command) -> CliOutput {
             text
         })
     }
-    let (out, err) = (read(child.stdout.take().unwrap()), read(child.stderr.take().unwrap()));
+    let out = read(child.stdout.take().unwrap());
+    let err = read(child.stderr.take().unwrap());
     let code = wait(&mut child);
     CliOutput { code, out: out.join().unwrap(), err: err.join().unwrap() }
 }
@@ -145,7 +147,8 @@ pub fn wait(child: &mut std::process::Child) -> i32 {
 
 /// Opens a pseudo-terminal and returns our end and the child's end.
 fn open_pty(columns: u16) -> (std::fs::File, OwnedFd) {
-    let (mut pty_master, mut pty_slave) = (0, 0);
+    let mut pty_master = 0;
+    let mut pty_slave = 0;
     let size = libc::winsize { ws_row: 40, ws_col: columns, ws_xpixel: 0, ws_ypixel: 0 };
     // SAFETY: both pointers refer to live integers, the size is copied, and name and termios may be null.
     let opened = unsafe { libc::openpty(&mut pty_master, &mut pty_slave, std::ptr::null_mut(), std::ptr::null(), &size) };

@@ -11,7 +11,8 @@ fn every_visible_command_has_a_page_with_a_name_section() {
     let dir = cli.dir.path().join("work/man/man1");
     for entry in fs::read_dir(&dir).unwrap() {
         let path = entry.unwrap().path();
-        let (name, page) = (path.file_stem().unwrap().to_str().unwrap(), fs::read_to_string(&path).unwrap());
+        let name = path.file_stem().unwrap().to_str().unwrap();
+        let page = fs::read_to_string(&path).unwrap();
         assert!(page.contains(&format!("\n.SH NAME\n{} \\- ", name.replace('-', "\\-"))), "{name}: {page}");
     }
     for (name, exists) in [("optimus", true), ("optimus-nodes-join-token", true), ("optimus-backup-worker", false)] {

@@ -77,7 +77,8 @@ fn project_must_be_named_only_if_several_have_a_repository() {
             _ => Reply::problem(404, "OPT-1104", "not found"),
         })
     };
-    let (one, two) = (with_projects(&["shop"]), with_projects(&["blog", "shop"]));
+    let one = with_projects(&["shop"]);
+    let two = with_projects(&["blog", "shop"]);
     assert_eq!(TestEnv::with(&one).run(&["pipelines", "show", "12", "--json"]).expect(0).json()["number"], 12);
     let cli = TestEnv::with(&two);
     assert!(cli.run(&["pipelines", "show", "12"]).expect(2).err.contains("--project"));
@@ -144,7 +145,8 @@ fn run_returns_when_approval_is_needed_and_approve_follows_to_the_end() {
 #[test]
 fn logs_join_notes_builds_and_jobs_and_skip_removed_ones() {
     let fake = FakeApi::start(|request| {
-        let (mut build, mut test) = (stage("build", "succeeded"), stage("test", "failed"));
+        let mut build = stage("build", "succeeded");
+        let mut test = stage("test", "failed");
         build["builds"] = json!([{"workload": "web", "id": id(5)}]);
         test["notes"] = json!([{"at": "2026-01-01T00:00:00Z", "text": "started the job"}]);
         test["jobs"] = json!([{"key": {"project": "shop", "environment": "ci", "workload": "tests"}}]);

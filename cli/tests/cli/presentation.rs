@@ -42,7 +42,8 @@ fn cluster() -> FakeApi {
             }
             "/v1/allocations" => {
                 let mut replica = allocation(WORKLOAD, 0, Phase::Running, false);
-                (replica.node_name, replica.reason) = (Some(NODE.into()), reason);
+                replica.node_name = Some(NODE.into());
+                replica.reason = reason;
                 Reply::json(page(vec![replica]))
             }
             _ => Reply::json(page(Vec::<Value>::new())),
@@ -114,7 +115,8 @@ fn top_level_help_is_grouped_and_fits_80_columns() {
 #[test]
 fn internal_commands_work_but_are_never_offered() {
     let cli = TestEnv::new();
-    let (help, completion) = (cli.run(&["--help"]).out, cli.run(&["completion", "fish"]).out);
+    let help = cli.run(&["--help"]).out;
+    let completion = cli.run(&["completion", "fish"]).out;
     assert!(completion.contains("-a \"deploy\""), "{completion}");
     for (name, typo) in [("wal", "wall"), ("serve", "serv"), ("backup-worker", "backup-workr"), ("pick-jar", "pick-ja")] {
         cli.run(&[name, "--help"]).expect(0);

@@ -7,7 +7,9 @@ use crate::harness::{TestEnv, id, page};
 
 #[test]
 fn a_short_id_is_resolved_unless_it_is_ambiguous_or_unknown() {
-    let (unique, twin, other_twin) = (id(0x1_aaaa_aaaa), id(0x1_bbbb_bbbb), id(0x2_bbbb_bbbb));
+    let unique = id(0x1_aaaa_aaaa);
+    let twin = id(0x1_bbbb_bbbb);
+    let other_twin = id(0x2_bbbb_bbbb);
     for (command, path) in [
         (["access", "keys", "rm"], "/v1/keys"),
         (["access", "sessions", "rm"], "/v1/sessions"),

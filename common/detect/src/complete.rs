@@ -49,7 +49,10 @@ pub fn complete(spec: &mut WorkloadSpec, source: &BuildSource, found: Detected) 
     let requested_tools = std::mem::replace(&mut plan.tools, tools);
     for tool in requested_tools {
         match plan.tools.iter_mut().find(|existing| existing.name == tool.name) {
-            Some(existing) => (existing.version, existing.why) = (tool.version, tool.why),
+            Some(existing) => {
+                existing.version = tool.version;
+                existing.why = tool.why;
+            }
             None => plan.tools.push(tool),
         }
     }
@@ -119,7 +122,8 @@ mod tests {
     fn project_file_supplies_a_missing_start_command() {
         let dir = tempfile::tempdir().unwrap();
         std::fs::write(dir.path().join("requirements.txt"), "celery\n").unwrap();
-        let (listing, options) = (Directory(dir.path().into()), Options::default());
+        let listing = Directory(dir.path().into());
+        let options = Options::default();
         let context = ParseContext { default_project: Name::new("shop").ok(), base_dir: dir.path().into(), environment: None };
         let parsed = parse_toml("optimus.toml", "name = \"web\"\nrun = \"celery worker\"\nbuild = \"auto\"\n", &context).unwrap();
         assert!(detect(&listing, &options).is_err());

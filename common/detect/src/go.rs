@@ -158,7 +158,8 @@ pub(super) fn plan(tree: &SourceTree<'_>, draft: &mut Draft) -> Result<(), Detec
     if port == Port::None
         && let Some(framework) = frameworks.iter().find(|f| source.contains(**f) || tree.text("go.mod").is_some_and(|t| t.contains(**f)))
     {
-        (port, because) = (Port::Given, format!("go.mod requires {framework}"));
+        port = Port::Given;
+        because = format!("go.mod requires {framework}");
     }
     draft.set_start(out, "the build output", port, because);
     Ok(())

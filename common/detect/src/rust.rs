@@ -166,7 +166,8 @@ pub(super) fn plan(tree: &SourceTree<'_>, draft: &mut Draft) -> Result<(), Detec
     if port == Port::None
         && let Some(framework) = ["axum", "actix-web", "warp", "poem", "salvo", "tide"].into_iter().find(|name| depends(name))
     {
-        (port, because) = (Port::Given, format!("Cargo.toml depends on {framework}"));
+        port = Port::Given;
+        because = format!("Cargo.toml depends on {framework}");
     }
     draft.set_start(out, "the build output", port, because);
     Ok(())

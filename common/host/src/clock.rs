@@ -37,7 +37,8 @@ mod tests {
     #[test]
     fn the_clocks_run_forward() {
         let clock = HostClock;
-        let (first, second) = (clock.monotonic(), clock.monotonic());
+        let first = clock.monotonic();
+        let second = clock.monotonic();
         assert!(second >= first && first > Duration::ZERO);
         assert!(clock.now() > Timestamp(1_700_000_000_000));
     }

@@ -94,7 +94,8 @@ impl DiskReserve {
     pub fn refill(&self) -> io::Result<()> {
         let _resizing = self.resizing.lock();
         let space = self.measure()?;
-        let (from, to) = (space.reserved, space.full_reserve());
+        let from = space.reserved;
+        let to = space.full_reserve();
         if from >= to || space.level() != SpaceLevel::Normal {
             return Ok(());
         }
@@ -149,7 +150,8 @@ fn allocate(file: &File, from: u64, to: u64) -> io::Result<()> {
         result => return Ok(result?),
     }
     // Zeroes would take up no space on a file system that compresses.
-    let (mut noise, mut chunk) = (blake3::Hasher::new().finalize_xof(), vec![0; RELEASE_STEP as usize]);
+    let mut noise = blake3::Hasher::new().finalize_xof();
+    let mut chunk = vec![0; RELEASE_STEP as usize];
     for at in (from..to).step_by(chunk.len()) {
         noise.fill(&mut chunk);
         file.write_all_at(&chunk[..RELEASE_STEP.min(to - at) as usize], at)?;

@@ -22,7 +22,8 @@ mod tests {
 
     #[test]
     fn two_draws_differ() {
-        let (mut a, mut b) = ([0u8; 32], [0u8; 32]);
+        let mut a = [0u8; 32];
+        let mut b = [0u8; 32];
         HostEntropy.fill(&mut a);
         HostEntropy.fill(&mut b);
         assert_ne!(a, b);

@@ -107,7 +107,9 @@ impl Resolver {
         });
         if !was_running {
             // A runtime would wait for a blocking task at shutdown, so this uses a plain thread.
-            let (lookup, host, results) = (self.lookup.clone(), host.to_owned(), sender.clone());
+            let lookup = self.lookup.clone();
+            let host = host.to_owned();
+            let results = sender.clone();
             let spawned = std::thread::Builder::new().name("resolver".into()).spawn(move || {
                 let result = lookup(&host);
                 results.send_modify(|state| state.finish(result));

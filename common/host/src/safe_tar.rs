@@ -146,7 +146,9 @@ impl<F: FnMut() -> Option<Vec<u8>>> Read for CallbackReader<F> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         while self.position == self.chunk.len() && !self.ended {
             let chunk = (self.next_chunk)().ok_or_else(|| io::Error::new(io::ErrorKind::UnexpectedEof, "the archive is truncated"))?;
-            (self.ended, self.chunk, self.position) = (chunk.is_empty(), chunk, 0);
+            self.ended = chunk.is_empty();
+            self.chunk = chunk;
+            self.position = 0;
         }
         let n = buffer.len().min(self.chunk.len() - self.position);
         buffer[..n].copy_from_slice(&self.chunk[self.position..self.position + n]);
@@ -377,7 +379,8 @@ mod tests {
 
     #[test]
     fn directory_round_trips_under_the_given_name() {
-        let (from, to) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let from = tempfile::tempdir().unwrap();
+        let to = tempfile::tempdir().unwrap();
         fs::create_dir_all(from.path().join("conf/sub")).unwrap();
         fs::write(from.path().join("conf/a"), vec![b'x'; 100_000]).unwrap();
         fs::write(from.path().join("conf/sub/run"), "#!").unwrap();
@@ -421,7 +424,8 @@ mod tests {
 
     #[test]
     fn archive_cannot_write_through_its_own_links() {
-        let (dir, outside) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let dir = tempfile::tempdir().unwrap();
+        let outside = tempfile::tempdir().unwrap();
         let entry = |tar: &mut tar::Builder<Vec<u8>>, kind, name: &str, target: Option<&Path>, data: &[u8]| {
             let mut header = Header::new_gnu();
             header.set_entry_type(kind);

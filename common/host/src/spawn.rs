@@ -96,7 +96,9 @@ mod tests {
 
     #[tokio::test]
     async fn panicking_loop_restarts_until_it_returns_or_is_cancelled() {
-        let (end, runs, before) = (CancellationToken::new(), AtomicU32::new(0), panic_count());
+        let end = CancellationToken::new();
+        let runs = AtomicU32::new(0);
+        let before = panic_count();
         let flaky = || async {
             assert!(runs.fetch_add(1, Ordering::Relaxed) >= 2, "on purpose");
         };

@@ -27,7 +27,9 @@ pub(crate) fn parse_templates(bytes: &[u8]) -> Result<Vec<Entry>, String> {
 
 fn entries(bytes: &[u8], literal_dollar: &str) -> Result<Vec<Entry>, String> {
     let text = decode(bytes)?;
-    let (mut entries, mut rest, mut line) = (Vec::new(), text.as_str(), 1);
+    let mut entries = Vec::new();
+    let mut rest = text.as_str();
+    let mut line = 1;
     while !rest.is_empty() {
         let (entry, after) = statement(rest, literal_dollar).map_err(|cause| format!("line {line}: {cause}"))?;
         entries.extend(entry.map(|(name, value)| Entry { line, name: name.to_owned(), value }));
@@ -75,7 +77,8 @@ fn statement<'t>(text: &'t str, literal_dollar: &str) -> Result<(Option<Assignme
 
 /// Reads up to the closing quote, and returns the value and the text after the quote.
 fn quoted<'t>(text: &'t str, quote: char, literal_dollar: &str) -> Option<(String, &'t str)> {
-    let (mut value, mut chars) = (String::new(), text.chars());
+    let mut value = String::new();
+    let mut chars = text.chars();
     loop {
         match (chars.next()?, quote) {
             (c, _) if c == quote => return Some((value, chars.as_str())),

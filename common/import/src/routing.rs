@@ -98,7 +98,8 @@ fn traefik_rule(rule: &str) -> Option<Vec<String>> {
     for alternative in rule.split("||") {
         let alternative = alternative.trim();
         let alternative = alternative.strip_prefix('(').and_then(|inner| inner.strip_suffix(')')).unwrap_or(alternative);
-        let (mut names, mut prefix) = (None, None);
+        let mut names = None;
+        let mut prefix = None;
         for matcher in alternative.split("&&") {
             match matcher.trim().strip_suffix(')')?.split_once('(')? {
                 ("Host", arguments) if names.is_none() => names = Some(hosts(arguments)?),

@@ -38,7 +38,8 @@ impl Source {
 
     /// Returns the outermost values that were not used. Null counts as absent.
     pub fn unused(&self) -> Vec<Node<'_>> {
-        let (mut unused, mut pending) = (Vec::new(), vec![self.root()]);
+        let mut unused = Vec::new();
+        let mut pending = vec![self.root()];
         while let Some(node) = pending.pop() {
             if !node.exists() || self.used.borrow().contains(&node.path) {
                 continue;

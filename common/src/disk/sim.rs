@@ -237,7 +237,10 @@ impl MemDisk {
         s.durable.files.retain(|file, _| reachable.contains(file));
         s.visible = s.durable.clone();
         s.generation += 1;
-        (s.powered_off, s.fail_sync, s.power_off_at, s.capacity) = (false, None, None, None);
+        s.powered_off = false;
+        s.fail_sync = None;
+        s.power_off_at = None;
+        s.capacity = None;
     }
 
     /// Cuts the power after `changes` more mutations. All later ones fail until [`MemDisk::crash`] is called.
@@ -515,7 +518,8 @@ mod tests {
         let replayed = MemDisk::new();
         disk.journal().iter().for_each(|c| replayed.redo(c));
         for seed in 0..20 {
-            let (one, two) = (disk.fork(), replayed.fork());
+            let one = disk.fork();
+            let two = replayed.fork();
             one.crash(Crash::Scattered { seed });
             two.crash(Crash::Scattered { seed });
             assert_eq!(content(&one, "a"), content(&two, "a"));

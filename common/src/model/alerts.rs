@@ -76,7 +76,9 @@ pub struct Alert {
 impl Alert {
     /// Returns the workload's scope, or the scope of nodes for an alert about a node or the cluster.
     pub fn scope(&self) -> AlertScope {
-        let (project, environment, workload) = (self.project.clone(), self.environment.clone(), self.workload.clone());
+        let project = self.project.clone();
+        let environment = self.environment.clone();
+        let workload = self.workload.clone();
         AlertScope { nodes: project.is_none(), project, environment, workload }
     }
 }

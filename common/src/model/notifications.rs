@@ -119,7 +119,8 @@ impl ReceiverSettings {
     /// Returns the first reason why the settings are invalid.
     pub fn error(&self) -> Option<String> {
         let ReceiverSettings { kind, route, group_wait, from, to, interval, console_url } = self;
-        let (is_email, is_heartbeat) = (*kind == ReceiverKind::Email, *kind == ReceiverKind::Heartbeat);
+        let is_email = *kind == ReceiverKind::Email;
+        let is_heartbeat = *kind == ReceiverKind::Heartbeat;
         let unused = [
             ("route", is_heartbeat && *route != ReceiverRoute::default()),
             ("group_wait", group_wait.is_some() && (is_heartbeat || *kind == ReceiverKind::Alertmanager)),

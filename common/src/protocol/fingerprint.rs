@@ -112,7 +112,8 @@ impl NodeFingerprint {
         if version < 3 {
             self.attributes.clear();
             self.pool = None;
-            (self.disk, self.disk_free) = (Bytes(0), Bytes(0));
+            self.disk = Bytes(0);
+            self.disk_free = Bytes(0);
             self.reserved = HostReserve::default();
             self.devices.clear();
             self.load = 0;

@@ -437,7 +437,8 @@ impl Validator {
     fn ports(&mut self, ports: &[Port]) {
         self.require(ports.len() <= PORTS_MAX, "ports", || format!("at most {PORTS_MAX} ports are allowed"));
         for (n, port) in ports.iter().enumerate().take(PORTS_MAX) {
-            let (name, earlier) = (port.name.as_str(), &ports[..n]);
+            let name = port.name.as_str();
+            let earlier = &ports[..n];
             self.require_entry(port.fixed != Some(0), "ports", name, || "a port must be from 1 to 65535".into());
             self.require_entry(!earlier.iter().any(|p| p.name == port.name), "ports", name, || format!("two ports are named `{name}`"));
             let duplicate = earlier.iter().find(|p| p.fixed.is_some() && p.fixed == port.fixed);

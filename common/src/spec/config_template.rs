@@ -117,7 +117,8 @@ pub fn find_references(template: &str) -> Result<TemplateReferences, String> {
     let mut references = TemplateReferences::default();
     for path in compiled.undeclared_variables(true) {
         let mut parts = path.split('.');
-        let (root, member) = (parts.next().unwrap_or_default(), parts.next());
+        let root = parts.next().unwrap_or_default();
+        let member = parts.next();
         match (root, member) {
             ("secret", Some(name)) => drop(references.secrets.insert(name.to_owned())),
             ("services", Some(name)) => {

@@ -21,11 +21,13 @@ pub fn parse_edited<'r>(
     current_release: impl Fn(&WorkloadKey) -> Option<CurrentRelease<'r>>,
 ) -> Result<ParsedProject, SpecErrors> {
     let read = |text: &str| {
-        let (default_project, environment) = (Some(project.clone()), Some(environment.clone()));
+        let default_project = Some(project.clone());
+        let environment = Some(environment.clone());
         parse_toml("optimus.toml", text, &ParseContext { default_project, base_dir: PLACEHOLDER_BASE_DIR.into(), environment })
     };
     let mut parsed = read(text)?;
-    let (project, environment) = (&parsed.spec.project, &parsed.spec.environment);
+    let project = &parsed.spec.project;
+    let environment = &parsed.spec.environment;
     for (workload, spec) in &mut parsed.spec.workloads {
         let key = WorkloadKey { project: project.clone(), environment: environment.clone(), workload: workload.clone() };
         if let Some((release, source)) = current_release(&key) {
@@ -65,7 +67,8 @@ mod tests {
     #[test]
     fn existing_workload_keeps_its_deployed_files() {
         let mut release = read(SOURCE, None).spec.workloads.remove(&name("web")).unwrap();
-        (release.artifact, release.dir) = (Some(Digest([7; 32])), Some("api".into()));
+        release.artifact = Some(Digest([7; 32]));
+        release.dir = Some("api".into());
         let parsed = read(&SOURCE.replace("./app", "./app --fast"), Some((&release, Some(SOURCE))));
         let spec = &parsed.spec.workloads[&name("web")];
         assert_eq!((spec.artifact, spec.dir.as_deref(), parsed.warnings.len()), (release.artifact, Some("api"), 0));

@@ -498,7 +498,8 @@ pub(super) fn child_keys(prefix: &str) -> Vec<&'static str> {
 
 /// Formats a field's documentation for display. `liveness.*` resolves to `health.*`.
 pub fn explain_field(name: &str) -> Option<String> {
-    let (field, name) = (field(name)?, standard_path(name));
+    let field = field(name)?;
+    let name = standard_path(name);
     let mut text = format!("{name}: {}\n\n{}\n\ntakes    {}\ndefault  {}\n", field.takes, field.about, field.takes, field.default);
     if let Some(released) = field.alias() {
         let _ = writeln!(text, "alias    {released}");

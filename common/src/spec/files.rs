@@ -93,7 +93,8 @@ impl ConfigFile {
     /// Returns a message if the template is invalid.
     pub fn set_template(&mut self, template: String) -> Result<(), String> {
         let TemplateReferences { secrets, services } = config_template::find_references(&template)?;
-        (self.secrets, self.services) = (secrets.into_iter().collect(), services.into_iter().collect());
+        self.secrets = secrets.into_iter().collect();
+        self.services = services.into_iter().collect();
         self.template = template;
         Ok(())
     }

@@ -198,7 +198,9 @@ mod tests {
     #[test]
     fn schedule_round_trips_and_accepts_bare_cron_expression() {
         let mut schedule = Schedule::from_cron("0 3 * * *");
-        (schedule.jitter, schedule.missed, schedule.timezone) = (Span::secs(5), MissedRunPolicy::RunAll, "Europe/Berlin".into());
+        schedule.jitter = Span::secs(5);
+        schedule.missed = MissedRunPolicy::RunAll;
+        schedule.timezone = "Europe/Berlin".into();
         let json = serde_json::to_string(&schedule).unwrap();
         assert_eq!(serde_json::from_str::<Schedule>(&json).unwrap(), schedule);
         let bytes = crate::codec::to_msgpack(&schedule);

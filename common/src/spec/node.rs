@@ -240,7 +240,9 @@ fn syntax_error(text: &str, span: Range<usize>, message: &str) -> SpecError {
 /// strings and comments.
 fn find_excess_nesting(text: &str) -> Option<usize> {
     let bytes = text.as_bytes();
-    let (mut at, mut brackets, mut dots) = (0, 0usize, 0usize);
+    let mut at = 0;
+    let mut brackets = 0usize;
+    let mut dots = 0usize;
     while at < bytes.len() {
         match bytes[at] {
             b'#' => {
@@ -251,8 +253,14 @@ fn find_excess_nesting(text: &str) -> Option<usize> {
                 at = string_end(bytes, at, quote);
                 continue;
             }
-            b'[' | b'{' => (brackets, dots) = (brackets + 1, 0),
-            b']' | b'}' => (brackets, dots) = (brackets.saturating_sub(1), 0),
+            b'[' | b'{' => {
+                brackets += 1;
+                dots = 0;
+            }
+            b']' | b'}' => {
+                brackets = brackets.saturating_sub(1);
+                dots = 0;
+            }
             b'\n' | b'=' | b',' => dots = 0,
             b'.' => dots += 1,
             _ => {}

@@ -77,10 +77,12 @@ fn apply_overlay(release: &WorkloadSpec, key: &WorkloadKey, source: Option<&str>
     let unchanged = || PromotedSpec { spec: release.clone(), inherited: InheritedFields::default(), warnings: vec![], from_file: false };
     let Some(source) = source else { return Ok(unchanged()) };
     let read = |environment: &Name| {
-        let (default_project, environment) = (Some(key.project.clone()), Some(environment.clone()));
+        let default_project = Some(key.project.clone());
+        let environment = Some(environment.clone());
         parse_toml("optimus.toml", source, &ParseContext { default_project, base_dir: PLACEHOLDER_BASE_DIR.into(), environment })
     };
-    let (mut source_project, mut target_project) = (read(&key.environment)?, read(to)?);
+    let mut source_project = read(&key.environment)?;
+    let mut target_project = read(to)?;
     let take_workload = |parsed: &mut ParsedProject| parsed.spec.workloads.remove(&key.workload);
     // The workload was deployed under a name that is not in the file, so no overlay applies.
     let (Some(old), Some(new)) = (take_workload(&mut source_project), take_workload(&mut target_project)) else { return Ok(unchanged()) };
@@ -249,7 +251,8 @@ mod tests {
         let mut release = deployed(SOURCE);
         // Values that were set outside the file or changed at runtime.
         release.labels = BTreeMap::from([("commit".into(), "ab12".into())]);
-        (release.copies, release.resources.cpu) = (Some(2), Millicores(4000));
+        release.copies = Some(2);
+        release.resources.cpu = Millicores(4000);
         let PromotedSpec { spec, inherited: inherited_fields, warnings, .. } =
             promote_spec(&release, &key(), Some(SOURCE), &name("prod")).unwrap();
         assert_eq!((spec.copies, spec.resources.memory_limit, spec.env["LEVEL"].as_str()), (Some(5), Bytes::mib(1024), "warn"));

@@ -144,7 +144,8 @@ impl SpecReader<'_> {
         };
         let overlays = self.overlays(&top);
         let environments: Vec<Name> = overlays.iter().map(|(name, _)| name.clone()).collect();
-        let (mut workloads, mut inherited_fields) = (BTreeMap::new(), BTreeMap::new());
+        let mut workloads = BTreeMap::new();
+        let mut inherited_fields = BTreeMap::new();
         let mut notes = self.unknown_environment_warnings(&environment, &environments);
         let chosen = overlays.iter().find(|(name, _)| *name == environment).map(|(_, entries)| *entries);
         let read = |r: &mut Self, env: Option<(&Name, &[Entry])>| {
@@ -158,7 +159,8 @@ impl SpecReader<'_> {
                     let inherited_fields = InheritedFields { cpu: !has_key("cpu"), memory: !has_key("memory"), secrets };
                     specs.push((found.name, spec, r.source.take(), inherited_fields));
                 }
-                (r.path, r.base) = (outer, base);
+                r.path = outer;
+                r.base = base;
             }
             specs
         };

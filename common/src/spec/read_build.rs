@@ -99,7 +99,8 @@ impl SpecReader<'_> {
         for (n, text) in self.list("tools", node).into_iter().enumerate() {
             let text = text.trim();
             let end = text.find(|c: char| !(c.is_ascii_alphanumeric() || "_-".contains(c))).unwrap_or(text.len());
-            let (name, range) = (text[..end].to_owned(), text[end..].trim());
+            let name = text[..end].to_owned();
+            let range = text[end..].trim();
             let version = (!range.is_empty()).then(|| range.to_owned());
             let tool = Tool { name, version, why: "build.tools".into(), at_run: AtRun::No };
             if end == 0 || tool.constraint().is_none() {

@@ -129,7 +129,8 @@ impl SpecReader<'_> {
             }
             return name.to_string();
         }
-        let (mut name, mut number) = (kind.as_str().to_owned(), 1);
+        let mut name = kind.as_str().to_owned();
+        let mut number = 1;
         while is_taken(&name) {
             number += 1;
             name = format!("{}-{number}", kind.as_str());

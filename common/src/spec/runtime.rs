@@ -100,7 +100,8 @@ impl RuntimeSpec {
     /// Returns the settings that need a restart to change.
     pub(super) fn restart_fields(&self) -> RuntimeSpec {
         let files = files::restart_fields(&self.files);
-        let (before_stop, after_stop) = (None, None);
+        let before_stop = None;
+        let after_stop = None;
         RuntimeSpec { actions: BTreeMap::new(), before_stop, after_stop, identity_tokens: BTreeMap::new(), files, ..self.clone() }
     }
 }

@@ -101,7 +101,8 @@ fn after_stop_runs_as_a_job_and_changes_without_restart() {
         )))
         .clone()
     };
-    let (without, with) = (spec_with(""), spec_with("after_stop = \"./clean-up all\"\nvolumes = [\"data\"]"));
+    let without = spec_with("");
+    let with = spec_with("after_stop = \"./clean-up all\"\nvolumes = [\"data\"]");
     assert_eq!(without.after_stop_spec(), None);
     let clean_up = with.after_stop_spec().unwrap();
     assert_eq!(clean_up.run, CommandLine::Argv(vec!["./clean-up".into(), "all".into()]));

@@ -185,7 +185,8 @@ impl WorkloadSpec {
     /// the agent applies or monitors at runtime, and network settings other than `expose`.
     pub fn must_restart_for(&self, new: &WorkloadSpec) -> bool {
         let restart_relevant = |spec: &WorkloadSpec| {
-            let (update, resources) = (UpdatePolicy::default(), self.resources);
+            let update = UpdatePolicy::default();
+            let resources = self.resources;
             let inside = spec.inside.restart_fields();
             let mut secret_values = spec.secret_values.clone();
             secret_values.retain(|name, _| spec.restarts_for_secret(name));
@@ -214,7 +215,8 @@ impl WorkloadSpec {
     /// replica's placement, limits and environment.
     pub fn release_step(&self) -> Option<WorkloadSpec> {
         let ReleaseStep { run, timeout } = self.update.release.clone()?;
-        let (health, update) = (super::types::Health { readiness: None, liveness: None }, UpdatePolicy::default());
+        let health = super::types::Health { readiness: None, liveness: None };
+        let update = UpdatePolicy::default();
         let super::RuntimeSpec { sandbox, files, env_references, .. } = self.inside.clone();
         let inside = super::RuntimeSpec { sandbox, files, env_references, ..Default::default() };
         // The command runs while the previous release's replicas may occupy every host and device.

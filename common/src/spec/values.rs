@@ -434,7 +434,8 @@ impl SpecReader<'_> {
         let get = |key: &str| f.as_ref().and_then(|f| f.get(key));
         self.within("io", |r| {
             let mut ops = |key: &str| get(key).and_then(|n| r.integer(key, n, 1, i64::from(u32::MAX))).map(|n| n as u32);
-            let (read_ops, write_ops) = (ops("read_ops"), ops("write_ops"));
+            let read_ops = ops("read_ops");
+            let write_ops = ops("write_ops");
             let mut size = |key: &str| get(key).and_then(|n| r.size(key, n));
             Io { read: size("read"), write: size("write"), read_ops, write_ops }
         })

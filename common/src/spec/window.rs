@@ -73,12 +73,14 @@ impl FromStr for DailyWindow {
         let minute = |part: &str| {
             let (hour, minute) = part.trim().split_once(':')?;
             let number = |digits: &str| digits.bytes().all(|b| b.is_ascii_digit()).then(|| digits.parse::<u16>().ok())?;
-            let (hour, minute) = (number(hour)?, number(minute).filter(|minute| *minute < 60)?);
+            let hour = number(hour)?;
+            let minute = number(minute).filter(|minute| *minute < 60)?;
             (hour < 24 || (hour, minute) == (24, 0)).then(|| hour * 60 + minute)
         };
         let read = || {
             let (from, until) = text.split_once('-')?;
-            let (from, until) = (minute(from)? % MINUTES_PER_DAY, minute(until)? % MINUTES_PER_DAY);
+            let from = minute(from)? % MINUTES_PER_DAY;
+            let until = minute(until)? % MINUTES_PER_DAY;
             (from != until).then_some(DailyWindow(MinuteRange { from, until }))
         };
         read().ok_or_else(|| WindowError(text.to_owned()))

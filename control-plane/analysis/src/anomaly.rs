@@ -35,7 +35,8 @@ pub fn check(samples: &[Sample]) -> Option<Anomaly> {
     }
     let expected = median(&mut usual);
     let mut all: Vec<f64> = samples.iter().map(|sample| sample.mean).collect();
-    let (low, high) = (quantile(&mut usual, 0.0), quantile(&mut usual, 1.0));
+    let low = quantile(&mut usual, 0.0);
+    let high = quantile(&mut usual, 1.0);
     let spread = (quantile(&mut all, 0.95) - quantile(&mut all, 1.0 - 0.95)).max(SPREAD_MIN * expected.abs()).max(high - low);
     let score = (low - last.mean).max(last.mean - high) / spread.max(1e-9);
     (score > SCORE_MIN).then_some(Anomaly { value: last.mean, expected, score })
@@ -55,7 +56,8 @@ mod tests {
 
     #[test]
     fn same_value_is_usual_by_day_and_unusual_by_night() {
-        let (noon, night) = (3 * 24 + 12, 3 * 24 + 2);
+        let noon = 3 * 24 + 12;
+        let night = 3 * 24 + 2;
         assert_eq!((check_at(noon, 100.0), check_at(night, 12.0)), (None, None));
         assert_eq!(check_at(night, 100.0).unwrap().expected, 10.0);
         assert_eq!(check_at(noon, 10.0).unwrap().expected, 100.0);

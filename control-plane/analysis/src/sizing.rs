@@ -46,7 +46,10 @@ pub fn recommend(resource: Resource, samples: &[Sample], now: u64) -> Result<Siz
     }
     // Short bursts of CPU are common and invisible in the samples.
     let margin = if resource == Resource::Cpu { 0.2 } else { 0.05 };
-    let (mut peak, mut rise, mut limit, mut crossings) = (0.0_f64, 0.0_f64, f64::INFINITY, 0_u32);
+    let mut peak = 0.0_f64;
+    let mut rise = 0.0_f64;
+    let mut limit = f64::INFINITY;
+    let mut crossings = 0_u32;
     for (n, sample) in recent.iter().enumerate() {
         crossings += u32::from(sample.peak > limit && sample.at >= recent[0].at + HISTORY_MIN);
         if let Some(previous) = n.checked_sub(1).map(|n| recent[n].peak).filter(|previous| *previous > 0.0) {
@@ -78,7 +81,8 @@ mod tests {
     #[test]
     fn spike_raises_the_limit_and_the_risk_for_a_week() {
         let with_spike = |hours| memory(hours, |n| if n == 30 { 200.0 } else { 100.0 }).unwrap();
-        let (steady, recent) = (memory(100, |_| 100.0).unwrap(), with_spike(100));
+        let steady = memory(100, |_| 100.0).unwrap();
+        let recent = with_spike(100);
         assert_eq!([steady, recent, with_spike(200)].map(|sizing| sizing.limit.round()), [105.0, 230.0, 105.0]);
         assert!(steady.risk > 0.0 && recent.risk > steady.risk);
     }

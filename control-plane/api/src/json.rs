@@ -99,7 +99,9 @@ fn round_trip_with<T: DeserializeOwned + Serialize>(given: &Value, pointer: &str
 
 /// Returns whether brackets nest deeper than `limit`, in one pass and without allocating.
 fn depth_exceeds(bytes: &[u8], limit: usize) -> bool {
-    let (mut depth, mut in_string, mut escaped) = (0usize, false, false);
+    let mut depth = 0usize;
+    let mut in_string = false;
+    let mut escaped = false;
     for &byte in bytes {
         if in_string {
             match byte {

@@ -56,7 +56,12 @@ pub struct ApiErrorInner {
 impl ApiError {
     pub fn new(status: StatusCode, code: Code, detail: impl Into<String>) -> Self {
         let detail = detail.into();
-        let (hint, errors, retry_after, allow, upgrade, violated) = (None, Vec::new(), None, None, None, None);
+        let hint = None;
+        let errors = Vec::new();
+        let retry_after = None;
+        let allow = None;
+        let upgrade = None;
+        let violated = None;
         ApiError(Box::new(ApiErrorInner { status, code, detail, hint, errors, retry_after, allow, upgrade, violated_policy: violated }))
     }
 
@@ -156,7 +161,8 @@ impl ApiError {
     }
 
     pub(crate) fn into_response(self, request_id: &str, path: &str, trace_id: Option<&str>) -> Response {
-        let (instance, trace_id) = (Some(path.to_owned()), trace_id.map(str::to_owned));
+        let instance = Some(path.to_owned());
+        let trace_id = trace_id.map(str::to_owned);
         let problem = Problem { instance, trace_id, ..self.problem(request_id) };
         let body = serde_json::to_vec(&problem).expect("a problem always serializes to JSON");
         let mut response = Response::new(Body::from(body));

@@ -11,7 +11,9 @@ use optimus_core::observation::{OBSERVATION_INTERVAL, Observation};
 
 fn main() {
     let mut args = std::env::args().skip(1).map(|a| a.parse::<u32>().unwrap());
-    let (nodes, workloads, replicas) = (args.next().unwrap_or(1000), args.next().unwrap_or(10_000), args.next().unwrap_or(3));
+    let nodes = args.next().unwrap_or(1000);
+    let workloads = args.next().unwrap_or(10_000);
+    let replicas = args.next().unwrap_or(3);
     let (state, mut now) = steady_cluster::build(nodes.into(), workloads, replicas);
     let gauges = Gauge::ALL.iter().fold(Gauges::default(), |gauges, gauge| gauges.with(*gauge, 1.0));
     let observation = Observation {

@@ -13,7 +13,8 @@ const NODES: u128 = 500;
 
 fn main() {
     let mut args = std::env::args().skip(1).map(|a| a.parse::<u32>().unwrap());
-    let (workloads, replicas) = (args.next().unwrap_or(10_000), args.next().unwrap_or(3));
+    let workloads = args.next().unwrap_or(10_000);
+    let replicas = args.next().unwrap_or(3);
     let (state, now) = steady_cluster::build(NODES, workloads, replicas);
     let pass = steady_cluster::median(|| assert!(reconcile(&state, now, &mut || AllocId(Uuid::nil())).plan.is_empty()));
     println!("{workloads} workloads of {replicas} copies at rest: {:.2} ms a pass", pass.as_secs_f64() * 1000.0);

@@ -63,11 +63,13 @@ impl Bench {
         let mut bench = Bench { state: State::default(), ids: 1 << 64 };
         bench.apply(Command::CreateCluster { id: ClusterId(Uuid::from_u128(1)), ca_certificate: vec![], ca_key_sealed: vec![] });
         bench.apply(Command::RaiseVersion { to: optimus_core::state::LEVEL });
-        let (token, expires_at) = (TokenId(Uuid::from_u128(2)), Timestamp(u64::MAX / 2));
+        let token = TokenId(Uuid::from_u128(2));
+        let expires_at = Timestamp(u64::MAX / 2);
         bench.apply(Command::CreateToken { id: token, secret_hash: vec![], expires_at, uses: nodes as u32, role: Role::Agent });
         for n in 0..nodes {
             let node = NodeId(Uuid::from_u128(100 + n as u128));
-            let (name, key_fingerprint) = (format!("host-{n}"), vec![n as u8, (n >> 8) as u8]);
+            let name = format!("host-{n}");
+            let key_fingerprint = vec![n as u8, (n >> 8) as u8];
             bench.apply(Command::AdmitNode { token, node, name, key_fingerprint, certificate_expires_at: expires_at });
             bench.apply(Command::NodeUp { node, facts: facts(n) });
         }
@@ -113,7 +115,8 @@ impl Bench {
     /// committing.
     fn fill(&mut self, workloads: usize, copies: u32, ready: bool) -> (f64, f64) {
         let spec = Arc::new(WorkloadSpec { copies: Some(copies), ..spec("port = \"auto\"") });
-        let (mut scheduling, mut committing) = (0.0, 0.0);
+        let mut scheduling = 0.0;
+        let mut committing = 0.0;
         for n in 0..workloads {
             let key = key(&format!("w{n}"));
             let deployment = DeploymentId(self.id());

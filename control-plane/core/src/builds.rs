@@ -211,7 +211,8 @@ fn check_eligible(state: &State, node: &Node, build: &Build) -> Result<(), Infea
     if node.cordoned || node.drain.is_some() {
         return Err(InfeasibleReason::Cordoned);
     }
-    let (wanted, found) = (build.pool.as_ref().map_or(DEFAULT_POOL, |pool| pool.as_str()), node.pool());
+    let wanted = build.pool.as_ref().map_or(DEFAULT_POOL, |pool| pool.as_str());
+    let found = node.pool();
     if wanted != found {
         return Err(InfeasibleReason::Pool { wanted: wanted.into(), found: found.into() });
     }

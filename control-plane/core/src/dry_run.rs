@@ -109,11 +109,13 @@ impl Simulation {
         let mut waits = Vec::new();
         for key in keys {
             let Some(held) = self.state.workload(key).and_then(|row| self.state.held_deployment(row)) else { continue };
-            let (id, step) = (held.id, gates::evaluate(&self.state, held, self.now).0);
+            let id = held.id;
+            let step = gates::evaluate(&self.state, held, self.now).0;
             if let Some(DeploymentStep::Hold { reason, .. }) = step {
                 waits.push((key.clone(), reason));
             }
-            let (key, release) = (held.key.clone(), held.release);
+            let key = held.key.clone();
+            let release = held.release;
             if let Some(reason) = self.state.awaited_build(held).and_then(|build| self.state.build_reason(build)) {
                 waits.push((key.clone(), reason));
                 self.state.pretend_built(&key, release);

@@ -112,7 +112,8 @@ mod tests {
     fn weights_give_exact_traffic_split() {
         for (percent, new, old) in [(10, 2, 10), (50, 1, 9), (1, 3, 7), (0, 2, 2), (100, 4, 4), (33, 10_000, 9_999)] {
             let (for_new, for_old) = weights(Some(percent), || (new, old));
-            let (all_new, all_old) = (u64::from(for_new) * u64::from(new), u64::from(for_old) * u64::from(old));
+            let all_new = u64::from(for_new) * u64::from(new);
+            let all_old = u64::from(for_old) * u64::from(old);
             assert_eq!(all_new * 100, (all_new + all_old) * u64::from(percent), "{percent} % of {new} and {old}");
         }
         assert_eq!(weights(Some(0), || (3, 0)), (DEFAULT_WEIGHT, DEFAULT_WEIGHT), "the only release with replicas gets all traffic");

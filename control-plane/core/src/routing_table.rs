@@ -113,7 +113,8 @@ pub fn affected(before: &State, now: &State) -> Affected {
         affected.services.iter().flat_map(|key| [before, now].map(|state| route_rivals(state, key))).flatten().collect();
     affected.services.extend(rivals);
     affected.services.extend(services_with_changed_grants(before, now));
-    let (old, new) = (&before.ingress, &now.ingress);
+    let old = &before.ingress;
+    let new = &now.ingress;
     if old.settings.base_domain != new.settings.base_domain {
         affected.services.extend(now.workloads.keys().cloned());
     }
@@ -154,7 +155,8 @@ mod tests {
 
     #[test]
     fn challenge_is_awaited_and_an_acknowledgement_affects_nothing() {
-        let (empty, mut ordered) = (State::default(), State::default());
+        let empty = State::default();
+        let mut ordered = State::default();
         let pending = PendingChallenge { token: "t".into(), key_authorization: "t.k".into(), index: 7 };
         Arc::make_mut(&mut ordered.ingress)
             .orders

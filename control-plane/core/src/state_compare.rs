@@ -43,7 +43,8 @@ impl StateComparator {
         }
         let are_equal = rest == *other;
         if are_equal {
-            (self.one, self.other) = (one.clone(), other.clone());
+            self.one = one.clone();
+            self.other = other.clone();
         }
         are_equal
     }

@@ -43,7 +43,8 @@ pub fn between(old: &State, new: &State) -> BTreeSet<ChangedObject> {
         changed.extend([old, new].into_iter().flat_map(|state| route_rivals(state, &row.key)).map(ChangedObject::Workload));
     }
     // These inputs of every URL rarely change, so a full scan is acceptable.
-    let (before, after) = (&old.ingress, &new.ingress);
+    let before = &old.ingress;
+    let after = &new.ingress;
     if before.settings != after.settings || before.certificates != after.certificates || old.ingress_ports() != new.ingress_ports() {
         changed.extend(new.workloads.keys().filter(|key| urls_of(old, key) != urls_of(new, key)).cloned().map(ChangedObject::Workload));
     }

@@ -93,7 +93,9 @@ impl Poll {
         let remote = remote.map_err(|error| error.to_string())?;
         let mut current = self.git.list_refs(&remote).await.map_err(|error| error.to_string())?.refs;
         let previous: Arc<Heads> = heads.clone().unwrap_or_default();
-        let (mut kinds, mut open, mut problem) = (vec![BRANCHES, TAGS], BTreeMap::new(), None);
+        let mut kinds = vec![BRANCHES, TAGS];
+        let mut open = BTreeMap::new();
+        let mut problem = None;
         if let Some(host) = self.git.host_api(&remote).filter(|_| settings.previews.enabled) {
             match self.poll_pull_requests(&host).await {
                 Ok(requests) => {
@@ -133,7 +135,8 @@ impl Poll {
     async fn poll_pull_requests(&self, host: &HostApi) -> Result<Vec<PullRequest>, String> {
         let open = host.open_pull_requests().await.map_err(|error| error.to_string())?;
         let missing: BTreeSet<u64> = {
-            let (state, project) = (self.deps.store.state(), &self.repository.project);
+            let state = self.deps.store.state();
+            let project = &self.repository.project;
             let previews = state.previews(project).filter(|row| row.removing.is_none()).map(|row| &row.pull_request);
             let runs = state.pipeline_runs(project).filter(|run| !run.status.is_final()).filter_map(|run| run.pull_request.as_ref());
             previews.chain(runs).map(|request| request.number).filter(|number| open.iter().all(|open| open.number != *number)).collect()

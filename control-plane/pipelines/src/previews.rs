@@ -48,7 +48,8 @@ pub(crate) async fn read_project(
     source: String,
     files: Digest,
 ) -> Result<ReadFileResponse, CallError> {
-    let (preview, template) = (target_of(run)?, template_scope(&run.project));
+    let preview = target_of(run)?;
+    let template = template_scope(&run.project);
     // Parsing requires `deploy` in the overlay's environment, but deploys nothing. This caller makes no other call.
     let reader = caller_in(&template, &[Permission::Deploy]);
     let request = ReadFileRequest { source, project: template.project, environment: template.environment, files: Some(files) };
@@ -66,7 +67,8 @@ fn target_of(run: &PipelineRun) -> Result<PreviewTarget, CallError> {
 /// Copies the secrets of the environment `preview`. A value that a user has set in the preview itself stays until the
 /// original changes.
 async fn copy_secrets(deps: &PipelineDeps, to: &SecretScope) -> Result<(), CallError> {
-    let (state, from) = (deps.store.state(), template_scope(&to.project));
+    let state = deps.store.state();
+    let from = template_scope(&to.project);
     let caller = caller_in(to, &[Permission::Secrets]);
     let key = |vault: &SecretScope, name: &str| SecretKey { vault: vault.clone(), name: name.to_owned() };
     let originals: Vec<_> = state.secrets_in(&from).filter_map(|(name, row)| Some((name.clone(), row.versions.last()?.clone()))).collect();
@@ -94,7 +96,9 @@ impl PreviewTask {
 
     /// Takes the next step in a preview's removal, if one is due. The resulting state change triggers the next pass.
     async fn advance(&self, preview: &Preview, now: Timestamp) -> Result<(), CallError> {
-        let (store, scope, number) = (&self.deps.store, scope_of(preview), preview.pull_request.number);
+        let store = &self.deps.store;
+        let scope = scope_of(preview);
+        let number = preview.pull_request.number;
         let state = store.state();
         // The pass may have spent a while on other previews.
         let Some(preview) = state.preview(&preview.project, number) else { return Ok(()) };

@@ -91,7 +91,8 @@ impl LeaderTask for RunTask {
 
 /// Advances a run until it has ended and its interrupted work has been aborted.
 async fn drive_run(deps: PipelineDeps, git: Git, project: Name, number: u64) {
-    let (store, clock) = (&deps.store, &deps.store.env.clock);
+    let store = &deps.store;
+    let clock = &deps.store.env.clock;
     // A new leader may not have applied the previous leader's last changes yet.
     if store.read_barrier().await.is_err() {
         return clock.sleep(RETRY_DELAY).await;

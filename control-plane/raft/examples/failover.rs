@@ -163,7 +163,8 @@ fn print_percentiles(what: &str, mut gaps: Vec<Duration>) {
     }
     gaps.sort();
     let at = |share: f64| gaps[((gaps.len() - 1) as f64 * share) as usize].as_millis();
-    let (n, worst) = (gaps.len(), gaps[gaps.len() - 1].as_millis());
+    let n = gaps.len();
+    let worst = gaps[gaps.len() - 1].as_millis();
     println!("{what:<10} n={n:<4} p10={:<5} median={:<5} p90={:<5} p99={:<5} worst={worst} ms", at(0.1), at(0.5), at(0.9), at(0.99));
 }
 
@@ -171,7 +172,9 @@ fn print_percentiles(what: &str, mut gaps: Vec<Duration>) {
 async fn main() -> Result<()> {
     let mut args = std::env::args().skip(1);
     let mut number = |otherwise: usize| args.next().map_or(Ok(otherwise), |n| n.parse());
-    let (kills, transfers, count) = (number(20)?, number(20)?, number(3)? as u64);
+    let kills = number(20)?;
+    let transfers = number(20)?;
+    let count = number(3)? as u64;
     let temporary = tempfile::tempdir()?;
     let dir = args.next().map_or(temporary.path().to_owned(), PathBuf::from);
     let network = MemoryNetwork::new();
@@ -188,12 +191,14 @@ async fn main() -> Result<()> {
     let writers: Vec<_> = (0..WRITERS as u64).map(|w| tokio::spawn(write(w, servers.clone(), acknowledged.clone()))).collect();
     let writes = || acknowledged.lock().len();
 
-    let (mut died, mut transferred) = (Vec::new(), Vec::new());
+    let mut died = Vec::new();
+    let mut transferred = Vec::new();
     for round in 0..kills + transfers {
         let before = writes();
         wait_until("writes", || writes() > before + 50).await?;
         wait_until("a leader", || leader(&servers).is_some()).await?;
-        let (from, old) = (Instant::now() - Duration::from_millis(20), leader(&servers).context("a leader")?);
+        let from = Instant::now() - Duration::from_millis(20);
+        let old = leader(&servers).context("a leader")?;
         if round < transfers {
             let node = with_servers(&servers, |s| s.get(&old).map(|s| s.node.clone())).context("the leader")?;
             let result = node.transfer_leader(None).await;

@@ -46,7 +46,8 @@ pub(crate) fn encode<M: Machine>(commands: &[M::Command]) -> Result<Vec<Blob>, P
     let encoded: Vec<Blob> = encoded.collect::<Result<_, _>>().map_err(|e| ProposeError::Encode(e.to_string()))?;
     let bytes = encoded.iter().map(|c| c.0.len()).sum();
     if encoded.len() > MAX_BATCH_COMMANDS || bytes > MAX_BATCH_BYTES {
-        let (max_commands, max_bytes) = (MAX_BATCH_COMMANDS, MAX_BATCH_BYTES);
+        let max_commands = MAX_BATCH_COMMANDS;
+        let max_bytes = MAX_BATCH_BYTES;
         return Err(ProposeError::TooLarge { commands: encoded.len(), bytes, max_commands, max_bytes });
     }
     Ok(encoded)
@@ -161,7 +162,8 @@ impl<M: Machine> Batcher<M> {
 
 /// Takes as many whole proposals from the front as fit one entry, at least one.
 pub(crate) fn next_batch<A>(waiting: &mut VecDeque<Proposal<A>>) -> Vec<Proposal<A>> {
-    let (mut commands, mut bytes) = (0, 0);
+    let mut commands = 0;
+    let mut bytes = 0;
     let fits = |p: &Proposal<A>| {
         commands += p.commands.len();
         bytes += p.bytes();

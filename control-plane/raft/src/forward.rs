@@ -266,7 +266,8 @@ impl ForwardClient {
         Counters::add(&self.counters.forwards, 1);
         Counters::add(&self.counters.forwarded, batch.len());
         let body = forwarded::encode_propose(peer.id, batch.iter().map(|p| p.commands.clone()).collect());
-        let (asked, grace) = (peer.id, grace(&self.tuning));
+        let asked = peer.id;
+        let grace = grace(&self.tuning);
         let response = self.locator.call(peer, PeerRpc::Propose, body, self.tuning.request_timeout, grace).await;
         let error = match response {
             Ok(body) => match forwarded::decode_outcomes(&body).filter(|groups| groups.len() == batch.len()) {

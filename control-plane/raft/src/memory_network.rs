@@ -48,7 +48,8 @@ impl MemoryNetwork {
 
     /// Makes `node` reachable by the others.
     pub fn connect<M: Machine>(&self, node: &RaftNode<M>) {
-        let (id, node) = (node.id(), node.clone());
+        let id = node.id();
+        let node = node.clone();
         let handler: Handler = Arc::new(move |from, kind, body| {
             let node = node.clone();
             Box::pin(async move { node.handle_peer_rpc(from, kind, body).await })
@@ -87,7 +88,8 @@ struct MemoryTransport {
 
 impl PeerTransport for MemoryTransport {
     fn call(&self, to: Peer, kind: PeerRpc, body: Bytes, _ttl: Duration) -> BoxFuture<'static, Result<Bytes, PeerError>> {
-        let (from, network) = (self.from, self.network.clone());
+        let from = self.from;
+        let network = self.network.clone();
         Box::pin(async move {
             let is_cut = |a, b| network.lock().cut.contains(&(a, b));
             let not_sent = |why: String| Err(PeerError::NotSent(why));

@@ -119,7 +119,8 @@ impl<M: Machine> RaftNode<M> {
         let snapshots = Arc::new(snapshots);
         let receiver = Arc::new(SnapshotReceiver::new(snapshots.disk(), fatal.clone(), tuning.io));
         let (mut log, writer) = LogStore::open(disk, node_id, snapshots.gate(), fatal.clone(), tuning.io).await?;
-        let (clock, log_reader) = (Arc::new(ElectionClock::new(&tuning, log.flushes())), log.reader());
+        let clock = Arc::new(ElectionClock::new(&tuning, log.flushes()));
+        let log_reader = log.reader();
 
         let append_pipeline = Arc::new(AppendPipeline::new(node_id, network.clone(), clock.clone()));
         log.set_pipeline(append_pipeline.clone());
@@ -144,8 +145,11 @@ impl<M: Machine> RaftNode<M> {
             }
         };
         let contacts = Contacts::default();
-        let (snapshot_throttle, snapshot_ttl) = (Arc::new(SnapshotThrottle::new(tuning.snapshot_rate)), tuning.snapshot_ttl);
-        let (transport, peer_contacts, peer_clock) = (network.clone(), contacts.clone(), clock.clone());
+        let snapshot_throttle = Arc::new(SnapshotThrottle::new(tuning.snapshot_rate));
+        let snapshot_ttl = tuning.snapshot_ttl;
+        let transport = network.clone();
+        let peer_contacts = contacts.clone();
+        let peer_clock = clock.clone();
         let peers = PeerNetwork {
             transport,
             snapshot_ttl,
@@ -180,7 +184,8 @@ impl<M: Machine> RaftNode<M> {
         let batcher = Runtime::spawn(fatal.clone().guard("batcher", batcher.run()));
 
         let leader_locator = LeaderLocator { id: node_id, raft: raft.clone(), transport: network.clone() };
-        let (jitter, counters) = (Arc::new(Jitter::new()), Arc::new(Counters::default()));
+        let jitter = Arc::new(Jitter::new());
+        let counters = Arc::new(Counters::default());
         let (forward_tx, queue) = mpsc::channel(tuning.queue);
         let forward_client = ForwardClient::new(leader_locator.clone(), tuning.clone(), counters.clone());
         let forwarder = Forwarder::<M> { client: forward_client, queue, stop: stopping.clone() };
@@ -370,7 +375,8 @@ impl<M: Machine> RaftNode<M> {
         if *self.inner.applied.borrow() >= index {
             return Ok(()); // the common case: committed entries are already applied
         }
-        let (mut applied, mut stop) = (self.inner.applied.clone(), self.inner.stop.subscribe());
+        let mut applied = self.inner.applied.clone();
+        let mut stop = self.inner.stop.subscribe();
         let wait = async {
             tokio::select! {
                 biased;
@@ -583,7 +589,8 @@ impl<M: Machine> RaftNode<M> {
                 if !request.entries.is_empty() && self.inner.proposer.admission.get().is_some_and(|disk| !disk.accepts_entries()) {
                     return Err(PeerError::Refused(DISK_FULL.to_owned()));
                 }
-                let (at, committed) = (Instant::now(), request.leader_commit.map_or(0, |id| id.index));
+                let at = Instant::now();
+                let committed = request.leader_commit.map_or(0, |id| id.index);
                 let response = raft.append_entries(request).await.map_err(|e| stopped(e.to_string()))?;
                 if !matches!(response, AppendEntriesResponse::HigherVote(_)) {
                     self.inner.staleness.record_commit(at, committed, *self.inner.applied.borrow());
@@ -687,7 +694,8 @@ async fn watch_metrics(
 ) {
     // openraft updates its full metrics several times per write. Wake only for changes of leader or voters, and poll
     // the age of the quorum's confirmation.
-    let (mut metrics, mut server) = (raft.metrics(), raft.server_metrics());
+    let mut metrics = raft.metrics();
+    let mut server = raft.server_metrics();
     let mut metrics_updated_at = Now::now();
     // When this server was first seen to be elected, if it currently is.
     let mut elected_at: Option<Now> = None;

@@ -178,7 +178,8 @@ pub fn salvage<M: Machine>(disk: Arc<dyn Disk>, mut machine: M) -> Result<Salvag
     refuse_half_seeded(&*disk)?;
     let store = OfflineLog::open(&*disk)?;
     let (_, newest) = SnapshotStore::open(disk)?;
-    let (mut last, mut membership) = (None, Membership::default());
+    let mut last = None;
+    let mut membership = Membership::default();
     if let Some(loaded) = newest {
         let refused = |reason| SalvageError::Snapshot { id: loaded.meta.snapshot_id.clone(), reason };
         machine.restore(&loaded.content).map_err(refused)?;
@@ -203,7 +204,8 @@ pub fn salvage<M: Machine>(disk: Arc<dyn Disk>, mut machine: M) -> Result<Salvag
                 membership = m;
             }
         }
-        (next, last) = (newest.index + 1, Some(newest));
+        next = newest.index + 1;
+        last = Some(newest);
     }
     if let Some(reason) = machine.version_error() {
         return Err(SalvageError::Outgrown(reason));

@@ -221,7 +221,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn staleness_counts_from_the_oldest_unapplied_commit() {
-        let (staleness, second) = (Staleness::default(), Duration::from_secs(1));
+        let staleness = Staleness::default();
+        let second = Duration::from_secs(1);
         assert_eq!(staleness.age_ms(0), None);
         // The server has just started, and the leader is far ahead.
         staleness.record_commit(Instant::now(), 10, 3);

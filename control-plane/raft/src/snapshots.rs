@@ -242,7 +242,8 @@ impl SnapshotStore {
         file.set_len(0).map_err(|e| fail("empty", e))?;
         let head = seal_head(meta, content);
         file.write_at(0, &head).map_err(|e| fail("write", e))?;
-        let (mut at, mut unflushed) = (head.len() as u64, 0);
+        let mut at = head.len() as u64;
+        let mut unflushed = 0;
         for chunk in content.chunks(IO_CHUNK) {
             file.write_at(at, chunk).map_err(|e| fail("write", e))?;
             at += chunk.len() as u64;

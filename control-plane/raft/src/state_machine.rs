@@ -192,7 +192,8 @@ impl<M: Machine> RaftStateMachine<Types> for StateMachine<M> {
             let reason = format!("the state machine rejected snapshot {}: {reason}", meta.snapshot_id);
             return Err(self.fail(ErrorSubject::Snapshot(None), ErrorVerb::Write, reason));
         }
-        let (snapshots, owned_meta) = (self.snapshots.clone(), meta.clone());
+        let snapshots = self.snapshots.clone();
+        let owned_meta = meta.clone();
         let saved =
             self.io.run(move || if received { snapshots.adopt(&owned_meta) } else { snapshots.save(&owned_meta, &loaded.content) }).await;
         saved.map_err(|e| snapshot_error(&self.fatal, ErrorVerb::Write, &e))?;
@@ -229,7 +230,9 @@ impl SnapshotBuilder {
     async fn write(&self, capture: Capture) -> Result<Option<Arc<OpenSnapshot>>, StoreError> {
         let content = Arc::new(self.io.run(move || catch_panic("write a snapshot", || Ok(capture())).map_err(StoreError::Stopped)).await?);
         loop {
-            let (snapshots, meta, content) = (self.snapshots.clone(), self.meta.clone(), content.clone());
+            let snapshots = self.snapshots.clone();
+            let meta = self.meta.clone();
+            let content = content.clone();
             match self.io.run(move || snapshots.save(&meta, &content).and_then(|()| snapshots.newest())).await {
                 Err(StoreError::Full { .. }) if self.fatal.get().is_none() => {
                     tracing::warn!(retry_in = ?FULL_DISK_RETRY_INTERVAL, "not enough disk space for a snapshot");

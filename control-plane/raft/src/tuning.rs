@@ -109,11 +109,13 @@ impl Tuning {
             return Err(StartError::Settings("`queue` and `snapshot_every` must be at least 1".to_owned()));
         }
         if self.heartbeat * 2 > self.election_min {
-            let (heartbeat, election_min) = (self.heartbeat, self.election_min);
+            let heartbeat = self.heartbeat;
+            let election_min = self.election_min;
             return Err(StartError::Settings(format!("`heartbeat` {heartbeat:?} must be at most half of `election_min` {election_min:?}")));
         }
         if self.heartbeat.is_zero() || self.election_min >= self.election_max {
-            let (min, max) = (self.election_min, self.election_max);
+            let min = self.election_min;
+            let max = self.election_max;
             return Err(StartError::Settings(format!(
                 "`heartbeat` must not be zero and `election_min` {min:?} must be below `election_max` {max:?}"
             )));

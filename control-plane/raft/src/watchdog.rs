@@ -38,7 +38,8 @@ pub(crate) async fn watch<A, E>(
     A: Future<Output = Result<u64, String>>,
     E: Future<Output = ()>,
 {
-    let (mut last_applied, mut stalled_ticks) = (0, 0);
+    let mut last_applied = 0;
+    let mut stalled_ticks = 0;
     while fatal.get().is_none() {
         tokio::select! {
             biased;
@@ -47,7 +48,8 @@ pub(crate) async fn watch<A, E>(
         }
         on_tick().await;
         let mut response = std::pin::pin!(probe());
-        let (mut silent, mut waited) = (0, 0);
+        let mut silent = 0;
+        let mut waited = 0;
         let committed = loop {
             tokio::select! {
                 biased;
@@ -90,7 +92,8 @@ mod tests {
         busy: impl Fn(u64) -> bool,
         applied: u64,
     ) -> (u64, Option<String>) {
-        let (fatal, began) = (FatalSignal::new(), tokio::time::Instant::now());
+        let fatal = FatalSignal::new();
+        let began = tokio::time::Instant::now();
         let second = || began.elapsed().as_secs();
         let (_stop, stopping) = watch::channel(false);
         let (_applied, applied) = watch::channel(applied);

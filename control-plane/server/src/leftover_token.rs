@@ -32,7 +32,9 @@ fn issuer(pinned_ca: &[u8; 32], cluster: &Cluster) -> Issuer {
 
 /// Refuses a token of another cluster. Returns the server addresses in a token of this cluster, even an expired one.
 pub(crate) fn check(token: &str, record: &IdentityRecord, data_dir: &Path) -> Result<Vec<String>, StartError> {
-    let (server, cluster, dir) = (record.server, record.cluster.id, data_dir.display());
+    let server = record.server;
+    let cluster = record.cluster.id;
+    let dir = data_dir.display();
     let member = format!("this server is already server {server} of cluster {cluster}");
     let token = JoinToken::decode(token).map_err(|error| step(STEP)(format!("{error}; {member}, so it also starts without a token")))?;
     let next_step = format!("to stay in this cluster, remove the token; to join the token's cluster, move {dir} away and start again");
@@ -68,9 +70,11 @@ mod tests {
             authorities: Default::default(),
             rest: None,
         };
-        let (first_ca, second_ca) = (tls::sha256(&[1]), tls::sha256(&[2]));
+        let first_ca = tls::sha256(&[1]);
+        let second_ca = tls::sha256(&[2]);
         assert_eq!([issuer(&first_ca, &cluster), issuer(&second_ca, &cluster)], [Issuer::ThisCluster, Issuer::OtherCluster]);
-        (cluster.ca_certificate, cluster.authorities.signing) = (vec![2], 1);
+        cluster.ca_certificate = vec![2];
+        cluster.authorities.signing = 1;
         assert_eq!([issuer(&first_ca, &cluster), issuer(&second_ca, &cluster)], [Issuer::Unknown, Issuer::ThisCluster]);
     }
 }

@@ -45,7 +45,8 @@ impl PeerHandler for PeerDispatcher {
                 if let Some(response) = admin::handle_address_request(from, &body, &self.hints) {
                     return Box::pin(async { Ok(response) });
                 }
-                let (admin, identity) = (RaftAdmin(self.admin.0.clone()), self.identity.clone());
+                let admin = RaftAdmin(self.admin.0.clone());
+                let identity = self.identity.clone();
                 Box::pin(async move {
                     match admin::handle_root_key_request(&body, &identity) {
                         Some(response) => Ok(response),

@@ -80,7 +80,9 @@ impl Services {
     /// Opens every service and binds the ports.
     pub async fn open(config: &ServerConfig, consensus: &mut RunningConsensus) -> Result<(Self, HttpEndpoint), StartError> {
         let sole_voter = consensus.initialize(config).await?;
-        let (raft, store, dir) = (consensus.raft.clone(), consensus.store.clone(), &config.data_dir);
+        let raft = consensus.raft.clone();
+        let store = consensus.store.clone();
+        let dir = &config.data_dir;
         let (identity, created_cluster) = open_identity(config, consensus).await?;
         let admin_token =
             admin_token::load_or_create(&dir.join(admin_token::TOKEN_FILE), &*store.env.entropy).map_err(step("load the admin token"))?;
@@ -157,7 +159,8 @@ impl Services {
 
     /// Starts the tasks that work on every server, whether or not it is the leader.
     fn spawn_server_tasks(&self, tasks: &mut Tasks, left: watch::Sender<Option<String>>) {
-        let (store, gateway) = (&self.store, self.network.gateway.clone());
+        let store = &self.store;
+        let gateway = self.network.gateway.clone();
         let deps = (self.identity.clone(), store.clone());
         tasks.spawn_supervised("identity", deps, |(identity, store), end| async move { identity.run(store, end).await });
         tasks.spawn_essential("gateway", |end| async move { gateway.run(end).await });
@@ -199,7 +202,9 @@ impl Services {
     }
 
     fn api_deps(&self, config: &ServerConfig, webhooks: WebhookSender) -> ApiDeps {
-        let (store, identity, gateway) = (&self.store, &self.identity, &self.network.gateway);
+        let store = &self.store;
+        let identity = &self.identity;
+        let gateway = &self.network.gateway;
         let raft = RaftAdmin(self.raft.clone());
         ApiDeps {
             store: store.clone(),

@@ -29,7 +29,8 @@ impl Tasks {
         S: Clone + Send + 'static,
         F: Future<Output = ()> + Send + 'static,
     {
-        let (clock, end) = (self.clock.clone(), self.shutdown.child_token());
+        let clock = self.clock.clone();
+        let end = self.shutdown.child_token();
         let task_end = end.clone();
         let start = move || run(deps.clone(), task_end.clone());
         self.tasks.push((name, tokio::spawn(async move { restart_on_panic(name, &*clock, &end, start).await })));
@@ -42,7 +43,8 @@ impl Tasks {
         name: &'static str,
         run: impl FnOnce(CancellationToken) -> F,
     ) {
-        let (raft, end) = (self.raft.clone(), self.shutdown.child_token());
+        let raft = self.raft.clone();
+        let end = self.shutdown.child_token();
         let task = run(end.clone());
         self.tasks.push((name, tokio::spawn(async move { raft.run_essential(name, end, task).await })));
     }

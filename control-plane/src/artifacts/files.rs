@@ -193,8 +193,10 @@ impl Upload {
         }
         drop(file);
         let done = tokio::task::spawn_blocking(move || {
-            let (files, digest) = (&claim.files, claim.digest);
-            let (partial, path) = (files.partial_path(digest), files.path(digest));
+            let files = &claim.files;
+            let digest = claim.digest;
+            let partial = files.partial_path(digest);
+            let path = files.path(digest);
             let file = File::open(&partial)?;
             if compute_digest(&file)? != (digest, size) {
                 fs::remove_file(&partial)?;

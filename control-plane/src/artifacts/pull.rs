@@ -36,7 +36,9 @@ pub fn serve_chunk(files: &ArtifactFiles, body: &[u8]) -> Result<Body, PeerError
     let (digest, rest) = body.split_first_chunk::<32>().ok_or_else(|| refuse("the request has no digest"))?;
     let (offset, rest) = rest.split_first_chunk::<8>().ok_or_else(|| refuse("the request has no offset"))?;
     let length = <[u8; 4]>::try_from(rest).map_err(|_| refuse("the request has no length"))?;
-    let (digest, offset, length) = (Digest(*digest), u64::from_le_bytes(*offset), u32::from_le_bytes(length).min(CHUNK_SIZE));
+    let digest = Digest(*digest);
+    let offset = u64::from_le_bytes(*offset);
+    let length = u32::from_le_bytes(length).min(CHUNK_SIZE);
     let read = || {
         let mut file = files.read(digest)?;
         file.seek(io::SeekFrom::Start(offset))?;

@@ -55,7 +55,8 @@ pub async fn run(artifacts: Arc<Artifacts>, stop: CancellationToken) {
 }
 
 async fn reconcile_loop(artifacts: &Arc<Artifacts>) -> std::convert::Infallible {
-    let (store, clock) = (&artifacts.store, &artifacts.store.env.clock);
+    let store = &artifacts.store;
+    let clock = &artifacts.store.env.clock;
     let mut applied = store.applied();
     let mut last_reconciled: Option<Arc<State>> = None;
     let mut sweep_at = clock.monotonic() + SWEEP_INTERVAL;
@@ -139,7 +140,8 @@ async fn sweep(artifacts: &Arc<Artifacts>) {
             }
         }
     }
-    let (files, state) = (artifacts.files.clone(), store.state());
+    let files = artifacts.files.clone();
+    let state = store.state();
     let swept = tokio::task::spawn_blocking(move || files.sweep(|digest| state.artifacts.contains_key(&digest))).await;
     if let Ok(Err(error)) = swept {
         tracing::warn!(%error, "failed to delete unused artifact files");
@@ -156,7 +158,8 @@ mod tests {
     fn steps_reconcile_files_with_the_state() {
         let digest = |n| Digest([n; 32]);
         let row = |size, holders: &[u64]| {
-            let (holders, at) = (holders.iter().copied().collect(), Timestamp(0));
+            let holders = holders.iter().copied().collect();
+            let at = Timestamp(0);
             Arc::new(Artifact { size: Bytes(size), holders, created_at: at, used_at: at, made_of: None })
         };
         let mut state = State::default();

@@ -171,7 +171,8 @@ mod tests {
 
     #[test]
     fn pause_is_capped() {
-        let (mut breaker, mut now) = (open_breaker(), Duration::ZERO);
+        let mut breaker = open_breaker();
+        let mut now = Duration::ZERO;
         for _ in 0..20 {
             now += PAUSE_MAX;
             assert_eq!(breaker.try_acquire(now), Ok(()));

@@ -450,8 +450,10 @@ fn membership_warnings(version: u32, servers: &[ServerView], report: &ClusterRep
     let voters: Vec<u64> = report.members.iter().filter(|m| m.voter).map(|m| m.id).collect();
     let dead: Vec<&ServerView> = servers.iter().filter(|s| voters.contains(&s.id) && !s.alive).collect();
     let mut out = Vec::new();
-    let (spare, needed) = (voters.len().saturating_sub(1) / 2, voters.len() / 2 + 1);
-    let (voter_count, reachable) = (voters.len(), voters.len() - dead.len().min(voters.len()));
+    let spare = voters.len().saturating_sub(1) / 2;
+    let needed = voters.len() / 2 + 1;
+    let voter_count = voters.len();
+    let reachable = voters.len() - dead.len().min(voters.len());
     if reachable < needed {
         out.push(format!(
             "no quorum: {reachable} of {voter_count} voting servers are reachable and {needed} are required, so no changes can be made; \

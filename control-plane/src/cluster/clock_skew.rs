@@ -17,7 +17,8 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 /// Runs until `shutdown` for server `me`.
 pub async fn run<M: Machine>(store: Store, admin: RaftAdmin<M>, me: u64, shutdown: CancellationToken) {
     let clock = store.env.clock.clone();
-    let (mut skew, mut reference) = (ClockSkew::default(), None);
+    let mut skew = ClockSkew::default();
+    let mut reference = None;
     loop {
         tokio::select! {
             () = shutdown.cancelled() => return,
@@ -31,11 +32,13 @@ pub async fn run<M: Machine>(store: Store, admin: RaftAdmin<M>, me: u64, shutdow
 }
 
 async fn measure<M: Machine>(store: &Store, admin: &RaftAdmin<M>, me: u64, skew: &mut ClockSkew, reference: &mut Option<u64>) {
-    let (state, status) = (store.state(), store.status());
+    let state = store.state();
+    let status = store.status();
     let Some(row) = state.servers.get(&me) else { return };
     let Some(leader) = status.leader else { return };
     if *reference != Some(leader) {
-        (*skew, *reference) = (ClockSkew::default(), Some(leader)); // a new leader is a new reference clock
+        *skew = ClockSkew::default();
+        *reference = Some(leader); // a new leader is a new reference clock
     }
     let clock = &store.env.clock;
     let began = clock.monotonic();

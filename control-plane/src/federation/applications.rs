@@ -60,8 +60,10 @@ impl Target<'_> {
 pub(super) fn targets(state: &State) -> Vec<Target<'_>> {
     let running = state.allocs.values().filter(|alloc| alloc.run && alloc.phase() == Phase::Running && alloc.index != RELEASE_SLOT);
     let targets = running.filter_map(|alloc| {
-        let (key, spec) = (&alloc.key, &*state.release(&alloc.key, alloc.release)?.spec);
-        let (endpoint, node) = (spec.monitoring.metrics.as_ref()?, state.nodes.get(&alloc.node)?);
+        let key = &alloc.key;
+        let spec = &*state.release(&alloc.key, alloc.release)?.spec;
+        let endpoint = spec.monitoring.metrics.as_ref()?;
+        let node = state.nodes.get(&alloc.node)?;
         let [project, environment, workload] = [&key.project, &key.environment, &key.workload].map(ToString::to_string);
         let values = [node.facts.name.clone(), project, environment, workload, alloc.name(), alloc.release.to_string()];
         Some(Target { alloc, node, spec, endpoint, values })
@@ -112,7 +114,8 @@ impl<'a> ApplicationMetrics<'a> {
         }
         let mut responses = stream::iter(responses).flatten_unordered(REQUESTS_MAX).take_until(clock.sleep(TOTAL_TIMEOUT)).boxed();
         let mut pending: BTreeMap<_, _> = targets.iter().map(|target| ((target.node.id, target.alloc.id), target)).collect();
-        let (mut scrapes, mut series) = (BTreeMap::new(), Merger::default());
+        let mut scrapes = BTreeMap::new();
+        let mut series = Merger::default();
         while let Some((mut scrape, node)) = responses.next().await {
             // A node speaks only for its own replicas, and only once for each.
             let Some(target) = pending.remove(&(node, scrape.alloc)) else { continue };

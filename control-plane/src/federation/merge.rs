@@ -103,7 +103,8 @@ mod tests {
     }
 
     fn merge(replicas: &[&str], selector: &str) -> Vec<String> {
-        let (mut merger, mut out) = (Merger::default(), String::new());
+        let mut merger = Merger::default();
+        let mut out = String::new();
         for (n, text) in replicas.iter().enumerate() {
             merger.add(&vec![("replica", n.to_string().as_str())], 7, &parse(text), &[Selector::parse(selector).unwrap()]).unwrap();
         }
@@ -142,7 +143,8 @@ mod tests {
     #[test]
     fn response_size_is_bounded() {
         let families = parse(&format!("{} 1", "a".repeat(16_000)));
-        let (mut merger, selectors) = (Merger::default(), [Selector::parse(r#"{replica="0"}"#).unwrap()]);
+        let mut merger = Merger::default();
+        let selectors = [Selector::parse(r#"{replica="0"}"#).unwrap()];
         let added = (0..3000).take_while(|_| merger.add(&vec![("replica", "0")], 7, &families, &selectors).is_ok()).count();
         assert!(added < 3000 && merger.size <= TEXT_MAX, "{added} replicas in {} bytes", merger.size);
     }

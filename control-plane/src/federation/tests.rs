@@ -92,7 +92,8 @@ fn too_many_series_are_refused() {
 
 #[test]
 fn series_of_hidden_workloads_and_nodes_are_omitted() {
-    let (state, usages) = (state(), [(NodeId(Uuid::from_u128(1)), usage(100, 1))]);
+    let state = state();
+    let usages = [(NodeId(Uuid::from_u128(1)), usage(100, 1))];
     let workloads = state.allocs.values().map(|alloc| (alloc.key.clone(), Default::default())).collect();
     let requests = [RequestCounters { server: 1, started_at: Timestamp(0), workloads }];
     let selectors = selectors(&[r#"{__name__=~".+"}"#]);

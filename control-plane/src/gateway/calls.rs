@@ -56,7 +56,8 @@ pub(super) async fn open(shared: &Shared, node: NodeId) -> Result<(SendStream, R
 pub(super) async fn is_responsive(shared: &Shared, node: NodeId) -> bool {
     let exchange = async {
         let (send, receive) = open(shared, node).await.ok()?;
-        let (mut writer, mut reader) = (FrameWriter::new(send), FrameReader::new(receive, CHUNK_MAX));
+        let mut writer = FrameWriter::new(send);
+        let mut reader = FrameReader::new(receive, CHUNK_MAX);
         // Every agent rejects a ping on this kind of stream, and the rejection proves that it is alive.
         writer.send(Ping { n: 0 }).await.ok()?;
         reader.next().await.ok()?
@@ -76,7 +77,8 @@ impl Gateway {
         let permit = self.shared.breakers.try_acquire_permit(&agent).map_err(|pause| AgentCallError::CircuitOpen(pause.into()))?;
         let exchange = async {
             let (send, receive) = open(&self.shared, node).await?;
-            let (mut writer, mut reader) = (FrameWriter::new(send), FrameReader::new(receive, limit));
+            let mut writer = FrameWriter::new(send);
+            let mut reader = FrameReader::new(receive, limit);
             let sent = async {
                 writer.send(request).await?;
                 writer.finish()
@@ -259,7 +261,8 @@ impl AgentCalls for Gateway {
         Box::pin(async move {
             let opened = async {
                 let (send, receive) = open(&self.shared, node).await?;
-                let (mut to_agent, from_agent) = (FrameWriter::new(send), FrameReader::new(receive, CHUNK_MAX));
+                let mut to_agent = FrameWriter::new(send);
+                let from_agent = FrameReader::new(receive, CHUNK_MAX);
                 to_agent.send(request).await.map_err(|_| AgentCallError::NotConnected)?;
                 Ok(AttachStream { to_agent, from_agent })
             };
@@ -270,7 +273,8 @@ impl AgentCalls for Gateway {
     fn prefetch(&self, node: NodeId, spec: Arc<WorkloadSpec>) -> FetchCall<'_> {
         Box::pin(async move {
             let (send, receive) = open(&self.shared, node).await?;
-            let (mut to_agent, mut from_agent) = (FrameWriter::new(send), FrameReader::new(receive, CHUNK_MAX));
+            let mut to_agent = FrameWriter::new(send);
+            let mut from_agent = FrameReader::new(receive, CHUNK_MAX);
             let sent = async {
                 to_agent.send(PrefetchRequestFrame { spec: Blob::encode(&*spec) }).await?;
                 to_agent.finish()
@@ -289,7 +293,8 @@ impl AgentCalls for Gateway {
     fn erase_volume(&self, node: NodeId, volume: VolumeDeleteRequest) -> FetchCall<'_> {
         Box::pin(async move {
             let (send, receive) = open(&self.shared, node).await?;
-            let (mut to_agent, mut from_agent) = (FrameWriter::new(send), FrameReader::new(receive, CHUNK_MAX));
+            let mut to_agent = FrameWriter::new(send);
+            let mut from_agent = FrameReader::new(receive, CHUNK_MAX);
             let sent = async {
                 to_agent.send(volume).await?;
                 to_agent.finish()

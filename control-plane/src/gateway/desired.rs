@@ -129,7 +129,8 @@ mod tests {
 
     fn to_desired<'a>(allocs: impl Iterator<Item = &'a Arc<Alloc>>) -> Vec<DesiredAlloc> {
         let convert = |alloc: &Arc<Alloc>| {
-            let (key, ports) = (alloc.key.clone(), alloc.ports.clone());
+            let key = alloc.key.clone();
+            let ports = alloc.ports.clone();
             DesiredAlloc { id: alloc.id, key, index: alloc.index, release: alloc.release, run: alloc.run, ports, spec: Blob(vec![]) }
         };
         allocs.map(convert).collect()
@@ -140,7 +141,8 @@ mod tests {
         let before = state((1..=200).map(|id| (id, 1, true)));
         // One is removed, one is added, one changes release and one is to stop.
         let now = state((2..=201).map(|id| (id, if id == 7 { 2 } else { 1 }, id != 9)));
-        let (old_set, new_set) = (SentSet::of(&before, NODE), SentSet::of(&now, NODE));
+        let old_set = SentSet::of(&before, NODE);
+        let new_set = SentSet::of(&now, NODE);
         let allocs = to_desired(desired_allocs(&now, NODE).filter(|alloc| !old_set.is_current(alloc)));
         let change = DesiredSetDelta { generation: 2, allocs, gone: old_set.removed_in(&new_set) };
         assert_eq!((change.allocs.len(), change.gone.len()), (3, 1));

@@ -33,7 +33,8 @@ impl SentServices {
         });
         let named = named.collect();
         if self.referenced != named {
-            (self.referenced, self.generations) = (named, vec![]);
+            self.referenced = named;
+            self.generations = vec![];
         }
     }
 

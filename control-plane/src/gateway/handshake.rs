@@ -176,8 +176,10 @@ fn is_same_host(recorded: &NodeFingerprint, reported: &NodeFingerprint) -> bool 
 /// Refuses a host that claims another live host's node identity, and records an event.
 async fn reject_duplicate(shared: &Shared, row: &Node, version: u32, reported: NodeFingerprint) -> Rejection {
     let Node { id, facts: first, .. } = row;
-    let (subject, message) = (format!("node/{}", first.name), EventDetail::duplicate_node(&reported.name, &reported.address).to_string());
-    let (now, events) = (shared.store.env.clock.now(), shared.store.state().events.clone());
+    let subject = format!("node/{}", first.name);
+    let message = EventDetail::duplicate_node(&reported.name, &reported.address).to_string();
+    let now = shared.store.env.clock.now();
+    let events = shared.store.state().events.clone();
     let is_recorded =
         events.values().any(|e| e.subject == subject && now.since(e.at) < DUPLICATE_EVENT_INTERVAL && e.render_message() == message);
     let command = Command::NodeTwice { node: *id, name: reported.name, address: reported.address };
@@ -295,7 +297,8 @@ fn check_facts(facts: &NodeFingerprint) -> Result<(), String> {
         }
     }
     for group in devices {
-        let (ids, entries) = (group.ids.len(), group.attributes.len().max(group.paths.values().map(Vec::len).sum()));
+        let ids = group.ids.len();
+        let entries = group.attributes.len().max(group.paths.values().map(Vec::len).sum());
         if ids > FACT_ENTRIES_MAX || entries > FACT_ENTRIES_MAX {
             return Err(format!(
                 "the node's facts list a device type ({ids} devices) with more than {FACT_ENTRIES_MAX} devices, attributes or paths"

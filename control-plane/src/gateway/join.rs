@@ -69,7 +69,8 @@ async fn create(shared: &Shared, role: Role, ttl: Span, uses: u32) -> Result<Joi
     let mut random = [0u8; SECRET_BYTES];
     env.entropy.fill(&mut random);
     let secret = URL_SAFE_NO_PAD.encode(random);
-    let (id, expires_at) = (TokenId(env.new_id()), if is_reusable { NEVER } else { env.clock.now() + ttl });
+    let id = TokenId(env.new_id());
+    let expires_at = if is_reusable { NEVER } else { env.clock.now() + ttl };
     let command = Command::CreateToken { id, secret_hash: tls::sha256(secret.as_bytes()).to_vec(), expires_at, uses, role };
     if let ApplyResult::Refused(refusal) = shared.store.propose(command).await? {
         return Err(JoinTokenError::Refused(refusal.to_string()));

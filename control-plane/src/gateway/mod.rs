@@ -168,7 +168,8 @@ impl Gateway {
             return Err(GatewayError::Advertise(bad.clone()));
         }
         let breakers = Arc::new(Breakers::new(store.env.clock.clone()));
-        let (sessions, stop) = (Arc::<Sessions>::default(), CancellationToken::new());
+        let sessions = Arc::<Sessions>::default();
+        let stop = CancellationToken::new();
         let leases = Leases::new(store.clone(), sessions.clone(), stop.clone());
         let requests = requests::RequestStore::new(identity.server(), store.env.clock.now());
         let shared = Shared {
@@ -287,7 +288,8 @@ impl Gateway {
         name: &'static str,
         run: impl Fn(Arc<Shared>) -> F + Send + 'static,
     ) {
-        let (shared, task_shared) = (self.shared.clone(), self.shared.clone());
+        let shared = self.shared.clone();
+        let task_shared = self.shared.clone();
         let start = move || run(task_shared.clone());
         self.shared.tasks.spawn(async move { restart_on_panic(name, &*shared.store.env.clock, &shared.stop, start).await });
     }
@@ -313,7 +315,8 @@ impl Gateway {
                 return;
             }
         };
-        let (shared, stop) = (shared.clone(), shared.stop.clone());
+        let stop = shared.stop.clone();
+        let shared = shared.clone();
         self.shared.tasks.spawn(async move {
             tokio::select! {
                 () = stop.cancelled() => {}

@@ -99,7 +99,9 @@ pub(super) async fn run(shared: Arc<Shared>) {
 /// Queries all servers, and completes the request history's step that contains `began`.
 async fn collect(shared: &Shared, began: Timestamp) -> Readings {
     let clock = &shared.store.env.clock;
-    let (at, monotonic, local) = (clock.now(), clock.monotonic(), shared.requests.counters());
+    let at = clock.now();
+    let monotonic = clock.monotonic();
+    let local = shared.requests.counters();
     shared.requests.updated_history(began);
     let (remote, mut requests) =
         tokio::join!(relay::usages_by_server(shared, &shared.endpoint), relay::request_counters(shared, &shared.endpoint));

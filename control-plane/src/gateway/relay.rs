@@ -70,7 +70,8 @@ impl Relays {
 
 /// Opens a stream to the agent of `node` through the server that it is connected to.
 pub async fn open(shared: &Shared, endpoint: &Endpoint, node: NodeId) -> Result<(SendStream, RecvStream), AgentCallError> {
-    let (state, me) = (shared.store.state(), shared.store.status().server);
+    let state = shared.store.state();
+    let me = shared.store.status().server;
     let others = state.servers.values().filter(|row| row.id != me).map(|row| row.id);
     let mut attempts: FuturesUnordered<_> = others.map(|server| open_via(shared, endpoint, server, node)).collect();
     while let Some(result) = attempts.next().await {
@@ -119,7 +120,8 @@ async fn query_all<T>(
     query: NodeId,
     read: fn(&[u8], Duration) -> Result<T, DecodeError>,
 ) -> BTreeMap<u64, T> {
-    let (state, me) = (shared.store.state(), shared.store.status().server);
+    let state = shared.store.state();
+    let me = shared.store.status().server;
     let others = state.servers.values().filter(|row| row.id != me).map(|row| row.id);
     let mut queries: FuturesUnordered<_> = others
         .map(|server| async move {
@@ -178,7 +180,8 @@ pub async fn serve(shared: &Arc<Shared>, peers: &dyn PeerServe, connection: Conn
             return peers::refuse(&connection, &reason);
         }
         let Ok((send, receive)) = connection.accept_bi().await else { return };
-        let (shared, stop) = (shared.clone(), shared.stop.clone());
+        let stop = shared.stop.clone();
+        let shared = shared.clone();
         shared.tasks.clone().spawn(async move {
             tokio::select! {
                 () = stop.cancelled() => {}

@@ -65,7 +65,8 @@ impl ReportQueue {
     pub fn submit(&self, node: NodeId, report: Report, state: &State) {
         let Report { generation: _, statuses, gone } = report;
         let mut updates = Vec::new();
-        let (mut foreign, mut malformed) = (0u32, 0u32);
+        let mut foreign = 0u32;
+        let mut malformed = 0u32;
         for blob in statuses {
             if blob.0.len() > STATUS_MAX {
                 malformed += 1;
@@ -211,7 +212,8 @@ mod tests {
     fn only_newer_statuses_of_own_allocations_are_queued() {
         let name = |n: &str| Name::new(n).unwrap();
         let key = WorkloadKey { project: name("p"), environment: name("e"), workload: name("w") };
-        let (mine, other) = (NodeId(uuid::Uuid::from_u128(1)), NodeId(uuid::Uuid::from_u128(2)));
+        let mine = NodeId(uuid::Uuid::from_u128(1));
+        let other = NodeId(uuid::Uuid::from_u128(2));
         let stored = status(10, 5);
         let alloc = Alloc {
             id: stored.id,

@@ -8,7 +8,8 @@ use super::Shared;
 
 /// Returns the `host:port` of every server, starting with this one; at most [`SERVERS_MAX`].
 pub fn addresses(shared: &Shared) -> Vec<String> {
-    let (status, state) = (shared.store.status(), shared.store.state());
+    let status = shared.store.status();
+    let state = shared.store.state();
     let mut servers = shared.advertise.clone();
     // A wildcard address such as 0.0.0.0:7443 is valid for listening but cannot be dialed.
     let is_dialable = |address: &String| {

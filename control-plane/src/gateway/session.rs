@@ -311,7 +311,9 @@ impl ActiveSession<'_> {
         let clock = &self.shared.store.env.clock;
         let mut sent = PushState::default();
         let mut table = self.proxy.table_sender(generation);
-        let (mut servers, mut usage_interval, mut trusted) = (Vec::new(), USAGE_INTERVAL, Vec::new());
+        let mut servers = Vec::new();
+        let mut usage_interval = USAGE_INTERVAL;
+        let mut trusted = Vec::new();
         self.send_servers(&mut writer, &mut servers).await?;
         self.send_trust_bundle(&mut writer, &mut trusted).await?;
         self.push_desired_set(&mut writer, generation, &mut sent, &mut table).await?;
@@ -451,7 +453,8 @@ impl ActiveSession<'_> {
                 tracing::debug!(node = %self.peer.node, held = generation, index = state.index, "the agent holds a newer desired set");
                 return Ok(());
             }
-            let (set, token_mark) = (SentSet::of(&state, self.peer.node), issuer.as_ref().map(TokenIssuer::mark).unwrap_or_default());
+            let set = SentSet::of(&state, self.peer.node);
+            let token_mark = issuer.as_ref().map(TokenIssuer::mark).unwrap_or_default();
             if sent.set.as_ref() == Some(&set) && sent.token_mark == token_mark {
                 return Ok(());
             }
@@ -471,7 +474,9 @@ impl ActiveSession<'_> {
                 Some(before) => DesiredSetDelta { generation: state.index, allocs, gone: before.removed_in(&set) }.into(),
                 None => DesiredSetFrame { generation: state.index, allocs }.into(),
             };
-            (sent.set, sent.token_mark, sent.is_delivered) = (Some(set), token_mark, true);
+            sent.set = Some(set);
+            sent.token_mark = token_mark;
+            sent.is_delivered = true;
             sent.services.refresh(&state, self.peer.node);
             message.encode()
         };

@@ -89,7 +89,8 @@ impl<L: AgentConnection> Sessions<L> {
         drop(inner);
         if let Some(older) = older {
             let silent_for = now.saturating_sub(session.heard.at());
-            let (from, to) = (older.connection.address(), session.connection.address());
+            let from = older.connection.address();
+            let to = session.connection.address();
             if silent_for < super::LEASE && !older.connection.is_closed() {
                 tracing::warn!(
                     %node, older = %from, newer = %to, silent_ms = silent_for.as_millis() as u64,
@@ -130,7 +131,8 @@ impl<L: AgentConnection> Sessions<L> {
     pub fn contacts(&self, now: Duration) -> BTreeMap<NodeId, NodeContact> {
         let inner = self.0.lock();
         let hearings = inner.heard.iter().filter_map(|(&node, heard)| {
-            let (heard, session) = (heard.at(), inner.sessions.get(&node).map(|s| s.began));
+            let heard = heard.at();
+            let session = inner.sessions.get(&node).map(|s| s.began);
             (session.is_some() || now.saturating_sub(heard) <= RECENT_WINDOW)
                 .then_some((node, NodeContact { last_heard: heard, session_start: session }))
         });

@@ -38,7 +38,8 @@ impl TokenIssuer {
     /// Returns an issuer if the node needs tokens. A leader is required only to create the first key and each month's
     /// new one.
     pub async fn for_node(shared: &Shared, node: NodeId) -> Option<Self> {
-        let (store, tokens) = (&shared.store, &*shared.identity);
+        let store = &shared.store;
+        let tokens = &*shared.identity;
         let now = store.env.clock.now();
         let current = {
             let state = store.state();

@@ -100,7 +100,8 @@ impl Git {
 impl Checkout {
     /// Packs the directory as `optimus deploy` does, so the same files give the same digest.
     pub async fn pack(&self) -> Result<SourceBundle, GitError> {
-        let (workspace, files) = (&self.workspace, self.workspace.path("files"));
+        let workspace = &self.workspace;
+        let files = self.workspace.path("files");
         tokio::fs::create_dir_all(&files).await?;
         tokio::fs::create_dir_all(workspace.path("repo/info")).await?;
         tokio::fs::write(workspace.path("repo/info/attributes"), ATTRIBUTES).await?;
@@ -166,10 +167,12 @@ fn check_tree(listing: &str) -> Result<TreeSummary, GitError> {
     let too_large = |limit: String| {
         GitError::Invalid(format!("the source has more than {limit}; connect a subdirectory, or deploy with `optimus deploy`"))
     };
-    let (mut summary, mut total) = (TreeSummary::default(), 0u64);
+    let mut summary = TreeSummary::default();
+    let mut total = 0u64;
     for (index, (fields, path)) in listing.split_terminator('\0').filter_map(|entry| entry.split_once('\t')).enumerate() {
         let mut fields = fields.split_whitespace();
-        let (mode, size) = (fields.next().unwrap_or_default(), fields.nth(2).and_then(|size| size.parse::<u64>().ok()));
+        let mode = fields.next().unwrap_or_default();
+        let size = fields.nth(2).and_then(|size| size.parse::<u64>().ok());
         total = total.saturating_add(size.unwrap_or(0));
         if index >= ENTRIES_MAX {
             return Err(too_large(format!("{ENTRIES_MAX} files")));

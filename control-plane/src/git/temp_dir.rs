@@ -48,7 +48,8 @@ fn remove_abandoned_in(parent: &Path) {
 
 fn remove_if_abandoned(entry: &DirEntry) -> io::Result<()> {
     // The metadata of an entry does not follow symlinks.
-    let (path, metadata) = (entry.path(), entry.metadata()?);
+    let path = entry.path();
+    let metadata = entry.metadata()?;
     if !metadata.is_dir() || metadata.uid() != rustix::process::geteuid().as_raw() {
         return Ok(());
     }
@@ -73,7 +74,9 @@ mod tests {
             fs::create_dir(&path).unwrap();
             path
         };
-        let (abandoned, empty, unrelated) = (create("optimus-git-abandoned"), create("optimus-git-empty"), create("unrelated"));
+        let abandoned = create("optimus-git-abandoned");
+        let empty = create("optimus-git-empty");
+        let unrelated = create("unrelated");
         let in_use = LockedTempDir::new_in(parent.path()).unwrap();
         for dir in [abandoned.as_path(), unrelated.as_path(), in_use.path()] {
             fs::write(dir.join("key"), "private").unwrap();

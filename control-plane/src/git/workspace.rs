@@ -93,7 +93,8 @@ impl Workspace {
     /// Resolves the host and pins git to the addresses that the egress policy allows. SSH accepts any host key if the
     /// remote has none.
     pub async fn new(remote: &Remote, allow_loopback: bool) -> Result<Self, GitError> {
-        let (host, port) = (remote.url.host(), remote.url.port());
+        let host = remote.url.host();
+        let port = remote.url.port();
         egress_policy::check_host(host, allow_loopback).map_err(GitError::Invalid)?;
         let addresses = egress_policy::resolve(host, port, allow_loopback).await;
         let addresses = addresses.map_err(|error| match error.kind() {
@@ -102,7 +103,8 @@ impl Workspace {
             _ => GitError::Unavailable(format!("failed to resolve {host}: {error}")),
         })?;
         let dir = LockedTempDir::new_in(&std::env::temp_dir())?;
-        let (root, url) = (dir.path().to_owned(), remote.url.clone_url(remote.host));
+        let root = dir.path().to_owned();
+        let url = remote.url.clone_url(remote.host);
         let mut workspace = Workspace { root, dir: Some(dir), url, config: vec![], ssh_command: None, login: None };
         if remote.url.is_ssh() {
             workspace.configure_ssh(remote, &addresses)?;
@@ -113,7 +115,8 @@ impl Workspace {
     }
 
     fn configure_http(&mut self, remote: &Remote, addresses: &[SocketAddr]) -> Result<(), GitError> {
-        let (host, port) = (remote.url.host(), remote.url.port());
+        let host = remote.url.host();
+        let port = remote.url.port();
         if host.parse::<IpAddr>().is_err() {
             let literal = |address: &SocketAddr| if address.is_ipv6() { format!("[{}]", address.ip()) } else { address.ip().to_string() };
             let literals: Vec<String> = addresses.iter().map(literal).collect();
@@ -141,7 +144,8 @@ impl Workspace {
         // ssh takes one address. IPv4 is preferred, because many servers have no IPv6 route.
         let address = addresses.iter().min_by_key(|address| address.is_ipv6()).expect("a resolved host has an address").ip();
         // ssh connects to the address, but must look up the key by name. A validated host name contains no quotes.
-        let (host, port) = (remote.url.host(), remote.url.port());
+        let host = remote.url.host();
+        let port = remote.url.port();
         let alias = if port == SSH_PORT { host.to_owned() } else { format!("[{host}]:{port}") };
         self.ssh_command = Some(format!(
             "{SSH_COMMAND} -o UserKnownHostsFile={KNOWN_HOSTS} -o HostKeyAlias='{alias}' -o StrictHostKeyChecking={checking} \
@@ -201,7 +205,8 @@ impl Workspace {
     async fn run(&self, args: &[&str], timeout: Duration, other: fn(String) -> GitError) -> Result<Vec<u8>, GitError> {
         let mut child = self.command(args).spawn()?;
         let mut group = ProcessGroup(child.id().and_then(|id| Pid::from_raw(id.try_into().ok()?)));
-        let (stdout, mut stderr) = (child.stdout.take().expect("stdout is piped"), child.stderr.take().expect("stderr is piped"));
+        let stdout = child.stdout.take().expect("stdout is piped");
+        let mut stderr = child.stderr.take().expect("stderr is piped");
         let read_output = async {
             let mut output = Vec::new();
             stdout.take(STDOUT_MAX.0 + 1).read_to_end(&mut output).await?;
@@ -249,7 +254,8 @@ pub(super) fn explain(stderr: &str, token: Option<&str>, other: fn(String) -> Gi
         None => one_line(first, MESSAGE_MAX),
     };
     if has(&["File too large", "over limit"]) {
-        let (pack, file) = (PACK_MAX.human(), ALLOCATION_MAX.human());
+        let pack = PACK_MAX.human();
+        let file = ALLOCATION_MAX.human();
         GitError::Invalid(format!("the commit is too large: the limits are {pack} for the download and {file} for one file"))
     } else if has(&["No space left on device"]) {
         GitError::Local("the server's temporary directory is full".into())

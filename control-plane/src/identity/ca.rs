@@ -221,7 +221,8 @@ mod tests {
     #[test]
     fn certificate_carries_identity_and_validity() {
         let env = HostEnv::new();
-        let (cluster, node) = (ClusterId(env.new_id()), NodeId(env.new_id()));
+        let cluster = ClusterId(env.new_id());
+        let node = NodeId(env.new_id());
         let (ca, _) = Ca::create(cluster, &env).unwrap();
         let key = Key::generate().unwrap();
         let request = VerifiedCsr::parse(&key.signing_request().unwrap()).unwrap();

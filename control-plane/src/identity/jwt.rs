@@ -49,7 +49,8 @@ pub struct Claims {
 impl Claims {
     /// Returns whether the token is within its validity period.
     pub fn is_valid_at(&self, now: Timestamp) -> bool {
-        let (now, skew) = (now.0 / 1000, SKEW.0 / 1000);
+        let now = now.0 / 1000;
+        let skew = SKEW.0 / 1000;
         let begun = self.nbf <= now + skew && self.iat <= now + skew;
         // Also reject a lifetime longer than that of any token we issue.
         begun && now < self.exp && self.exp <= now + skew + TOKEN_TTL.0 / 1000
@@ -91,7 +92,8 @@ impl Signer {
 
     /// Issues an access token and returns it with its expiry time.
     pub fn sign(&self, cluster: ClusterId, user: &UserName, session: SessionId, now: Timestamp) -> (String, Timestamp) {
-        let (issued_at, expires_at) = (now.0 / 1000, (now + TOKEN_TTL).0 / 1000);
+        let issued_at = now.0 / 1000;
+        let expires_at = (now + TOKEN_TTL).0 / 1000;
         let claims = Claims {
             iss: issuer(cluster),
             aud: AUDIENCE.into(),
@@ -180,12 +182,14 @@ mod tests {
     const CLUSTER: ClusterId = ClusterId(Uuid::from_u128(1));
 
     fn key(signer: &Signer) -> Arc<SigningKey> {
-        let (id, public) = (signer.id.clone(), signer.public().to_vec());
+        let id = signer.id.clone();
+        let public = signer.public().to_vec();
         Arc::new(SigningKey { id, public, seed_sealed: vec![], created_at: NOW })
     }
 
     fn claims() -> Value {
-        let (now, expires_at) = (NOW.0 / 1000, NOW.0 / 1000 + 600);
+        let now = NOW.0 / 1000;
+        let expires_at = NOW.0 / 1000 + 600;
         json!({"iss": issuer(CLUSTER), "aud": AUDIENCE, "sub": "ana", "sid": Uuid::from_u128(2), "iat": now, "nbf": now, "exp": expires_at})
     }
 
@@ -197,7 +201,8 @@ mod tests {
 
     #[test]
     fn token_is_valid_only_for_its_lifetime_cluster_and_key() {
-        let (signer, other) = (Signer::new(&[1; 32]).unwrap(), Signer::new(&[2; 32]).unwrap());
+        let signer = Signer::new(&[1; 32]).unwrap();
+        let other = Signer::new(&[2; 32]).unwrap();
         let user = UserName::new("ana").unwrap();
         let (token, expires_at) = signer.sign(CLUSTER, &user, SessionId(Uuid::from_u128(2)), NOW);
         let keys = [key(&other), key(&signer)];

@@ -135,7 +135,8 @@ mod tests {
     /// Server 90 joins a cluster led by 40 and replays the log from the start, when only server 1 existed.
     #[test]
     fn replaying_the_log_keeps_servers_that_joined_later() {
-        let (dir, env) = (tempfile::tempdir().unwrap(), HostEnv::new());
+        let dir = tempfile::tempdir().unwrap();
+        let env = HostEnv::new();
         let root = RootKey::create(dir.path(), &env).unwrap();
         let record = IdentityRecord::new(90, cluster(), &Key::generate().unwrap(), [1, 40, 90].map(row).to_vec(), &root, &env);
         let members = Members::new(record, dir.path().to_owned());
@@ -152,7 +153,8 @@ mod tests {
     /// There may be thousands of unknown replicas, and the record must stay within its size limit.
     #[test]
     fn record_omits_unknown_replicas_of_a_restored_cluster() {
-        let (dir, env) = (tempfile::tempdir().unwrap(), HostEnv::new());
+        let dir = tempfile::tempdir().unwrap();
+        let env = HostEnv::new();
         let root = RootKey::create(dir.path(), &env).unwrap();
         let mut restored = state(&[1]);
         let recovery_hold = |count: usize| {

@@ -133,8 +133,10 @@ mod tests {
 
     #[test]
     fn only_the_passphrase_opens_a_locked_key() {
-        let (env, lock) = (HostEnv::new(), |text: &str| PassphraseLock::new(Zeroizing::new(text.to_owned())));
-        let (key, right) = (RootKey::generate(&env), lock("correct horse battery"));
+        let env = HostEnv::new();
+        let lock = |text: &str| PassphraseLock::new(Zeroizing::new(text.to_owned()));
+        let key = RootKey::generate(&env);
+        let right = lock("correct horse battery");
         let text = right.seal(&key, &env);
         assert!(
             text.len() <= FILE_MAX && is_locked(text.as_bytes()) && !text.contains(key.to_text().trim_end().rsplit(':').next().unwrap())

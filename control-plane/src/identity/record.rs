@@ -145,7 +145,8 @@ mod tests {
 
     #[test]
     fn record_round_trips_and_corruption_is_detected() {
-        let (dir, env) = (tempfile::tempdir().unwrap(), HostEnv::new());
+        let dir = tempfile::tempdir().unwrap();
+        let env = HostEnv::new();
         assert!(IdentityRecord::load(dir.path()).unwrap().is_none());
         let root = RootKey::create(dir.path(), &env).unwrap();
         let cluster = Cluster {

@@ -180,7 +180,8 @@ impl RootKey {
         }
         self.store(data_dir)?;
         let modified_at = |path: &Path| path.metadata().and_then(|m| m.modified());
-        let (own, staged) = (data_dir.join(self.next_name()), staged_key_paths(data_dir).map_err(io)?);
+        let own = data_dir.join(self.next_name());
+        let staged = staged_key_paths(data_dir).map_err(io)?;
         if !staged.contains(&own) {
             return Ok(()); // adopted earlier, so all staged keys are newer
         }
@@ -311,7 +312,8 @@ mod tests {
 
     #[test]
     fn unseal_requires_the_same_key_purpose_and_context() {
-        let (dir, env) = (tempfile::tempdir().unwrap(), HostEnv::new());
+        let dir = tempfile::tempdir().unwrap();
+        let env = HostEnv::new();
         assert!(RootKey::open(dir.path()).unwrap().is_none());
         let key = RootKey::create(dir.path(), &env).unwrap();
         let sealed = key.seal(b"secret", "CA key", b"cluster", &env);
@@ -331,7 +333,8 @@ mod tests {
 
     #[test]
     fn replace_retires_the_old_key_and_removes_unused_staged_keys() {
-        let (dir, env) = (tempfile::tempdir().unwrap(), HostEnv::new());
+        let dir = tempfile::tempdir().unwrap();
+        let env = HostEnv::new();
         let old = RootKey::create(dir.path(), &env).unwrap();
         let nexts: Vec<RootKey> = (0..NEXT_MAX + 3).map(|_| RootKey::generate(&env)).collect();
         for next in &nexts {
@@ -351,9 +354,11 @@ mod tests {
 
     #[test]
     fn replace_keeps_keys_staged_later() {
-        let (dir, env) = (tempfile::tempdir().unwrap(), HostEnv::new());
+        let dir = tempfile::tempdir().unwrap();
+        let env = HostEnv::new();
         RootKey::create(dir.path(), &env).unwrap();
-        let (first, second) = (RootKey::generate(&env), RootKey::generate(&env));
+        let first = RootKey::generate(&env);
+        let second = RootKey::generate(&env);
         first.store_next(dir.path()).unwrap();
         let file = std::fs::File::options().write(true).open(dir.path().join(first.next_name())).unwrap();
         file.set_modified(std::time::SystemTime::UNIX_EPOCH).unwrap();

@@ -134,7 +134,9 @@ impl Identity {
             let key = self.environment_key(state, scope, vault)?;
             vaults.push((scope.clone(), vault.id.clone(), secret_keys::wrap(&next, scope, &key, &self.env)));
         }
-        let (steps, root_key, holders) = (active_cluster.authorities.steps, next.fingerprint(), vec![self.server]);
+        let steps = active_cluster.authorities.steps;
+        let root_key = next.fingerprint();
+        let holders = vec![self.server];
         let rewrap = Rewrap { steps, root_key, ca_key_sealed, holders, vaults };
         Ok((next, rewrap))
     }
@@ -201,7 +203,8 @@ mod tests {
 
     #[tokio::test]
     async fn interrupted_root_key_rotation_completes_on_restart() {
-        let (dir, env) = (tempfile::tempdir().unwrap(), HostEnv::new());
+        let dir = tempfile::tempdir().unwrap();
+        let env = HostEnv::new();
         let store = memory_store(env.clone());
         let before = Identity::bootstrap(dir.path(), &store, &ServerNames { server: 1, names: vec![] }).await.unwrap();
         let mut state = State::clone(&store.state());
@@ -249,7 +252,8 @@ mod tests {
 
     #[tokio::test]
     async fn staged_root_key_survives_a_restart() {
-        let (dir, env) = (tempfile::tempdir().unwrap(), HostEnv::new());
+        let dir = tempfile::tempdir().unwrap();
+        let env = HostEnv::new();
         let store = memory_store(env.clone());
         let before = Identity::bootstrap(dir.path(), &store, &ServerNames { server: 1, names: vec![] }).await.unwrap();
         let (next, rewrap) = before.next_root_key(&State::default()).unwrap();

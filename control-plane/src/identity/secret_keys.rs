@@ -142,11 +142,14 @@ mod tests {
 
     #[tokio::test]
     async fn secret_is_bound_to_its_name_and_survives_root_key_rotation() {
-        let (dir, env) = (tempfile::tempdir().unwrap(), HostEnv::new());
+        let dir = tempfile::tempdir().unwrap();
+        let env = HostEnv::new();
         let store = memory_store(env.clone());
         let identity = Identity::bootstrap(dir.path(), &store, &ServerNames { server: 1, names: vec![] }).await.unwrap();
         let mut state = State::clone(&store.state());
-        let (url, other, staging) = (key("prod", "URL"), key("prod", "OTHER"), key("staging", "URL"));
+        let url = key("prod", "URL");
+        let other = key("prod", "OTHER");
+        let staging = key("staging", "URL");
         let sealed = put(&mut state, &identity, &url, "postgres://x");
         assert!(!sealed.sealed.windows(8).any(|w| w == b"postgres"));
         assert_eq!(identity.open(&state, &url, &sealed).unwrap().reveal(), "postgres://x");
@@ -170,7 +173,8 @@ mod tests {
 
     #[tokio::test]
     async fn new_data_is_sealed_with_the_new_root_key_before_it_is_adopted() {
-        let (dir, env) = (tempfile::tempdir().unwrap(), HostEnv::new());
+        let dir = tempfile::tempdir().unwrap();
+        let env = HostEnv::new();
         let store = memory_store(env.clone());
         let identity = Identity::bootstrap(dir.path(), &store, &ServerNames { server: 1, names: vec![] }).await.unwrap();
         let mut state = State::clone(&store.state());
@@ -180,7 +184,8 @@ mod tests {
         cluster.ca_key_sealed = rewrap.ca_key_sealed;
         cluster.authorities.root_key = rewrap.root_key;
         cluster.authorities.steps += 1;
-        let (id, steps) = (cluster.id, cluster.authorities.steps);
+        let id = cluster.id;
+        let steps = cluster.authorities.steps;
 
         let url = key("prod", "URL");
         put(&mut state, &identity, &url, "postgres://x");

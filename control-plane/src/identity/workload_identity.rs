@@ -88,7 +88,9 @@ impl WorkloadTokenSigner {
     pub fn issue(&self, subject: &WorkloadIdentityClaims, audience: &str, issued_at: Timestamp) -> Option<String> {
         let issued_at = issued_at.0 / 1000;
         let header = serde_json::json!({ "alg": "ES256", "typ": "JWT", "kid": self.id });
-        let (iss, sub, exp) = (self.issuer.as_str(), subject.workload.to_string(), issued_at + TTL.0 / 1000);
+        let iss = self.issuer.as_str();
+        let sub = subject.workload.to_string();
+        let exp = issued_at + TTL.0 / 1000;
         let claims = Claims { iss, sub, aud: audience, iat: issued_at, nbf: issued_at, exp, of: subject };
         let signed = format!("{}.{}", encode(&header), encode(&claims));
         let signature = self.pair.sign(&self.random, signed.as_bytes()).ok()?;
@@ -188,8 +190,10 @@ mod tests {
     fn token_describes_its_replica_and_is_not_an_access_token() {
         let name = |text: &str| Name::new(text).unwrap();
         let now = Timestamp(1_800_000_000_000);
-        let (key, workload) = (key(now), WorkloadKey { project: name("shop"), environment: name("prod"), workload: name("web") });
-        let (allocation, node) = (AllocId(Uuid::from_u128(3)), NodeId(Uuid::from_u128(4)));
+        let key = key(now);
+        let workload = WorkloadKey { project: name("shop"), environment: name("prod"), workload: name("web") };
+        let allocation = AllocId(Uuid::from_u128(3));
+        let node = NodeId(Uuid::from_u128(4));
         let subject = WorkloadIdentityClaims {
             workload,
             project: name("shop"),

@@ -54,7 +54,8 @@ impl LeaderTask for CouncilTask {
     }
 
     fn reset(&mut self) {
-        (self.next_round, self.visited) = (None, BTreeMap::new());
+        self.next_round = None;
+        self.visited = BTreeMap::new();
     }
 }
 
@@ -65,7 +66,8 @@ impl CouncilTask {
 
     async fn try_pass(&mut self, store: &Store) -> Result<(), ProposeError> {
         self.conclude_actions(store).await?;
-        let (state, now) = (store.state(), store.env.clock.monotonic());
+        let state = store.state();
+        let now = store.env.clock.monotonic();
         let candidates = read_sources(state.clone(), &self.telemetry, store.env.clock.now(), needing_attention).await;
         let mut subjects = self.take_due(candidates, now);
         if now >= *self.next_round.get_or_insert(now + FULL_ROUND_INTERVAL / 2) {
@@ -102,7 +104,8 @@ impl CouncilTask {
             Vec::from_iter(rows.filter_map(|(key, row)| Some((key.clone(), council::measure(sources, row)?))))
         });
         for (key, (outcome, detail)) in outcomes.await {
-            let (id, deployment) = (key.1, DeploymentId(store.env.new_id()));
+            let id = key.1;
+            let deployment = DeploymentId(store.env.new_id());
             let change = CouncilChange::Conclude { key, outcome, detail, deployment };
             store.propose_as_leader(audited("conclude_recommendation", id, change)).await?;
         }
@@ -134,7 +137,8 @@ async fn heal(store: &Store, deliberated: BTreeSet<CouncilSubject>) -> Result<()
     let mut rows: Vec<_> = rows.collect();
     rows.sort_by_key(|(_, row)| row.deliberation.topic);
     for (key, row) in rows {
-        let (state, now) = (store.state(), store.env.clock.now());
+        let state = store.state();
+        let now = store.env.clock.now();
         if healing::check_automatic(&state, row, now).is_err() {
             continue;
         }
@@ -151,7 +155,9 @@ async fn heal(store: &Store, deliberated: BTreeSet<CouncilSubject>) -> Result<()
 
 /// Attributes a change to the Council in the audit log.
 fn audited(verb: &str, id: u64, change: CouncilChange) -> Command {
-    let (who, verb, object) = (COUNCIL_NAME.to_owned(), verb.to_owned(), format!("/v1/recommendations/{id}"));
+    let who = COUNCIL_NAME.to_owned();
+    let verb = verb.to_owned();
+    let object = format!("/v1/recommendations/{id}");
     let by = Actor { who, by: None, address: "leader".to_owned(), verb, object, request: String::new(), trace: None };
     Command::Acted { by: Box::new(by), command: Box::new(Command::Council(change)) }
 }

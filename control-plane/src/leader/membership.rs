@@ -38,7 +38,9 @@ impl<M: Machine> LeaderTask for MembershipTask<M> {
     }
 
     async fn pass(&mut self, store: &Store) -> NextPass {
-        let (now, state, status) = (store.env.clock.monotonic(), store.state(), self.node.status());
+        let now = store.env.clock.monotonic();
+        let state = store.state();
+        let status = self.node.status();
         let tenure = self.tenure.get_or_insert_with(|| Tenure::new(now));
         tenure.observe(now, state.servers.keys().copied());
         let Some(step) = decide(&view(&state, &status, tenure)) else {

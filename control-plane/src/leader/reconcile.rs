@@ -69,14 +69,16 @@ impl LeaderTask for ReconcileTask {
             }
             Err(error) => {
                 tracing::warn!(%error, "plan not committed");
-                (self.progress.barrier, self.progress.has_unresolved_proposal) = (None, true);
+                self.progress.barrier = None;
+                self.progress.has_unresolved_proposal = true;
                 NextPass::within(PAUSE_AFTER_FAILURE)
             }
         }
     }
 
     fn reset(&mut self) {
-        (self.progress, self.ineffective_plans) = (LoopState::default(), 0);
+        self.progress = LoopState::default();
+        self.ineffective_plans = 0;
     }
 
     fn jobs(&mut self) -> Option<&mut JoinSet<PrefetchOutput>> {
@@ -267,7 +269,8 @@ mod tests {
     #[tokio::test]
     async fn new_leader_waits_until_the_previous_leaders_entries_are_applied() {
         let store = memory_store(HostEnv::new()).wrapped(|inner| Arc::new(LaggingConsensus { inner, last_log: LAST_LOG, late: None }));
-        let (mut prefetcher, mut progress) = (Prefetcher::new(store.clone(), None), LoopState::default());
+        let mut prefetcher = Prefetcher::new(store.clone(), None);
+        let mut progress = LoopState::default();
         // Creates immediate work: a rebalance is due as soon as this is set.
         store.propose(Command::SetRebalance { automatic: true, moves: 1, every: Span::secs(1) }).await.unwrap();
         for index in 1..LAST_LOG {

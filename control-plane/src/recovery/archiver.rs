@@ -175,7 +175,9 @@ impl Archiver {
     /// Discards the in-memory state after a failure, which any of it may have caused. Merged segments are cleaned up
     /// when the chain is reopened.
     pub(super) fn reset(&mut self) {
-        (self.chain, self.pending, self.superseded) = (None, PendingEntries::default(), Vec::new());
+        self.chain = None;
+        self.pending = PendingEntries::default();
+        self.superseded = Vec::new();
     }
 
     /// Reads new entries and writes those that are due. Returns the time until the next write is due, or `None` if
@@ -272,7 +274,9 @@ impl Archiver {
             self.merge().await?;
         }
         let archive_file = ArchiveFile::Base { index: head.covers, at: head.taken_at };
-        let (lock, base, end) = (self.encryption_key.clone(), head.taken_at, head.covers);
+        let lock = self.encryption_key.clone();
+        let base = head.taken_at;
+        let end = head.covers;
         let hash = self
             .on_disk(move |disk| {
                 let put = file_format::write_atomic(disk, &archive_file.name(), |out| export::write(out, &lock, &head, &state).map(drop));
@@ -315,10 +319,12 @@ impl Archiver {
     /// Writes a segment, which becomes the tip of the chain.
     async fn write_segment(&mut self, entries: Vec<LogEntry>, previous: [u8; 32]) -> Result<Option<ArchiveFile>, ArchiverError> {
         let (Some(tip), Some(first), Some(last)) = (self.chain, entries.first(), entries.last()) else { return Ok(None) };
-        let (from, to) = (first.index, last.index);
+        let from = first.index;
+        let to = last.index;
         let head =
             ArchiveSegmentHeader { cluster: tip.cluster, server: self.node.id(), from, to, times: archive::times_of(&entries), previous };
-        let (lock, archive_file) = (self.encryption_key.clone(), ArchiveFile::Segment { from, to });
+        let lock = self.encryption_key.clone();
+        let archive_file = ArchiveFile::Segment { from, to };
         let hash = self
             .on_disk(move |disk| {
                 Ok(file_format::write_atomic(disk, &archive_file.name(), |mut out| {
@@ -361,8 +367,10 @@ impl Archiver {
 
 fn hash(disk: &dyn Disk, name: &str) -> std::io::Result<[u8; 32]> {
     let file = disk.open(name)?;
-    let (length, mut offset) = (file.len()?, 0);
-    let (mut hasher, mut chunk) = (blake3::Hasher::new(), vec![0; READ_CHUNK]);
+    let length = file.len()?;
+    let mut offset = 0;
+    let mut hasher = blake3::Hasher::new();
+    let mut chunk = vec![0; READ_CHUNK];
     while offset < length {
         let n = (length - offset).min(READ_CHUNK as u64) as usize;
         file.read_at(offset, &mut chunk[..n])?;

@@ -33,7 +33,9 @@ mod tests {
     #[test]
     fn directories_are_exchanged() {
         let dir = tempfile::tempdir().unwrap();
-        let (a, b, c) = (dir.path().join("a"), dir.path().join("b"), dir.path().join("c"));
+        let a = dir.path().join("a");
+        let b = dir.path().join("b");
+        let c = dir.path().join("c");
         for (path, text) in [(&a, "was a"), (&b, "was b")] {
             fs::create_dir(path).unwrap();
             fs::write(path.join("file"), text).unwrap();

@@ -41,7 +41,8 @@ impl ExportHeader {
     /// state is known to have reached.
     pub fn for_state(state: &State, applied: u64, term: u64, taken_at: Timestamp) -> Option<Self> {
         let cluster = state.cluster.as_ref()?.id;
-        let (index, covers) = (state.index, state.index.max(applied));
+        let index = state.index;
+        let covers = state.index.max(applied);
         Some(Self { cluster, index, covers, term, taken_at, version: env!("CARGO_PKG_VERSION").to_owned() })
     }
 

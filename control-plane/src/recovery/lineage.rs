@@ -58,7 +58,8 @@ mod tests {
     #[test]
     fn new_timeline_is_distant_and_unique() {
         let env = HostEnv::new();
-        let (a, b) = (new_timeline(70, 3, &env).unwrap(), new_timeline(70, 3, &env).unwrap());
+        let a = new_timeline(70, 3, &env).unwrap();
+        let b = new_timeline(70, 3, &env).unwrap();
         assert!(a.index >= 70 + GAP && a.index < 70 + 2 * GAP && a.server == a.index && a.term == 4);
         assert_ne!(a.server, b.server);
         assert_eq!(new_timeline(INDEX_MAX - GAP, 3, &env), Err(IndexExhausted(INDEX_MAX - GAP)));

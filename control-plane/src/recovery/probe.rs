@@ -37,7 +37,8 @@ const CONNECTION_ID: [u8; 8] = *b"optimus?";
 
 impl ServerProbe for QuicProbe {
     fn is_reachable(&self, peer: &Peer) -> Pin<Box<dyn Future<Output = bool> + Send + '_>> {
-        let (probe, addr) = (*self, peer.addr.clone());
+        let probe = *self;
+        let addr = peer.addr.clone();
         Box::pin(async move {
             let resolved = tokio::task::spawn_blocking(move || addr.to_socket_addrs().map(Iterator::collect::<Vec<_>>)).await;
             let Ok(Ok(addresses)) = resolved else { return false };

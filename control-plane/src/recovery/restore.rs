@@ -143,7 +143,8 @@ pub fn read(source: &RestoreSource<'_>) -> Result<RestoredState, RestoreError> {
         _ => {}
     }
     let known = (head.covers, head.term);
-    let (reached, export) = (head.covers, head);
+    let reached = head.covers;
+    let export = head;
     let mut restored = RestoredState { export, state, reached, reached_at: None, replayed: 0, skipped: 0, known };
     if !source.archives.is_empty() {
         replay(source, &mut restored)?;

@@ -110,7 +110,10 @@ impl Schedule {
     /// Writes an export if one is due. Returns whether it did.
     pub(crate) async fn step(&self) -> Result<bool, ScheduleError> {
         let now = self.store.env.clock.now();
-        let (disk, lock, every, keep) = (self.disk.clone(), self.encryption_key.clone(), self.every, self.keep.max(1));
+        let disk = self.disk.clone();
+        let lock = self.encryption_key.clone();
+        let every = self.every;
+        let keep = self.keep.max(1);
         let Some((head, state)) = ExportHeader::capture(&self.store) else { return Ok(false) };
         let index = head.covers;
         let work = move || -> Result<bool, ScheduleError> {

@@ -117,14 +117,17 @@ fn bases(dir: &Path) -> Vec<std::path::PathBuf> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn changes_are_archived_within_a_second_and_then_merged() {
     let temp = tempfile::tempdir().unwrap();
-    let (dir, (encryption_key, key, _)) = (temp.path().join("archive"), key_pair());
-    let (server, clock) = (server(Tuning::fast(), temp.path()).await, Arc::new(ManualClock::default()));
+    let dir = temp.path().join("archive");
+    let (encryption_key, key, _) = key_pair();
+    let server = server(Tuning::fast(), temp.path()).await;
+    let clock = Arc::new(ManualClock::default());
     let mut archiver = server.archiver_with_clock(clock.clone(), &dir, &encryption_key);
     archiver.step(false).await.unwrap();
     let mut writes = 0;
     for round in 0..300u64 {
         server.create_tokens(round as usize % 3).await;
-        let (began, changed) = (clock.monotonic(), server.store.state().index);
+        let began = clock.monotonic();
+        let changed = server.store.state().index;
         while files(&dir).last().unwrap().end() < changed {
             let due = archiver.step(false).await.unwrap();
             clock.advance(due.unwrap_or_default());
@@ -170,8 +173,10 @@ async fn changes_are_archived_within_a_second_and_then_merged() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn archiver_recovers_after_a_failure() {
     let temp = tempfile::tempdir().unwrap();
-    let (dir, (encryption_key, ..)) = (temp.path().join("archive"), key_pair());
-    let (server, clock) = (server(Tuning::fast(), temp.path()).await, Arc::new(ManualClock::default()));
+    let dir = temp.path().join("archive");
+    let (encryption_key, ..) = key_pair();
+    let server = server(Tuning::fast(), temp.path()).await;
+    let clock = Arc::new(ManualClock::default());
     let mut archiver = server.archiver_with_clock(clock.clone(), &dir, &encryption_key);
     archiver.step(false).await.unwrap();
     for minute in 0..4 {
@@ -195,7 +200,8 @@ async fn archiver_recovers_after_a_failure() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn archive_replays_to_the_same_state_and_restarts_after_a_purge() {
     let temp = tempfile::tempdir().unwrap();
-    let (dir, (encryption_key, key, _)) = (temp.path().join("archive"), key_pair());
+    let dir = temp.path().join("archive");
+    let (encryption_key, key, _) = key_pair();
     let server = server(Tuning { keep_logs: 0, ..Tuning::fast() }, temp.path()).await;
     for n in [3, 0, 5, 1] {
         server.create_tokens(n).await;
@@ -240,10 +246,12 @@ async fn archive_replays_to_the_same_state_and_restarts_after_a_purge() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_directory_of_another_cluster_is_refused() {
     let temp = tempfile::tempdir().unwrap();
-    let (dir, (encryption_key, ..)) = (temp.path().join("archive"), key_pair());
+    let dir = temp.path().join("archive");
+    let (encryption_key, ..) = key_pair();
     let homes = [temp.path().join("a"), temp.path().join("b")];
     homes.iter().for_each(|h| std::fs::create_dir(h).unwrap());
-    let (one, two) = (server(Tuning::fast(), &homes[0]).await, server(Tuning::fast(), &homes[1]).await);
+    let one = server(Tuning::fast(), &homes[0]).await;
+    let two = server(Tuning::fast(), &homes[1]).await;
     one.archive(&dir, &encryption_key).await;
     let refused = two.archiver(&dir, &encryption_key).step(true).await;
     assert!(matches!(refused, Err(ArchiverError::Foreign { .. })), "{refused:?}");
@@ -327,7 +335,8 @@ async fn scheduled_exports_are_timed_pruned_and_readable() {
 
 #[test]
 fn a_clock_that_was_set_back_does_not_stop_the_exports() {
-    let (hour, at) = (Span::secs(3600), |s: u64| optimus_common::Timestamp(s * 1000));
+    let hour = Span::secs(3600);
+    let at = |s: u64| optimus_common::Timestamp(s * 1000);
     assert!(is_due(None, hour, at(0)));
     assert!(!is_due(Some(at(7200)), hour, at(7201)) && is_due(Some(at(7200)), hour, at(10_800)));
     assert!(is_due(Some(at(900_000)), hour, at(7200)));

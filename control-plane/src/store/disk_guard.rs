@@ -34,7 +34,8 @@ impl DiskGuard {
 
     /// Refills the reserve when space returns, logs changes, and hands leadership to another server while space is low.
     pub async fn run(self, raft: RaftNode<CoreMachine>, clock: Arc<dyn Clock>, end: CancellationToken) {
-        let (mut logged, mut tried_transfer) = (SpaceLevel::Normal, false);
+        let mut logged = SpaceLevel::Normal;
+        let mut tried_transfer = false;
         loop {
             let level = self.0.level();
             if std::mem::replace(&mut logged, level) != level {

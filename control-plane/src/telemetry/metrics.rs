@@ -373,7 +373,8 @@ mod tests {
 
     #[test]
     fn failed_backup_check_sets_the_gauge_until_one_succeeds() {
-        let (metrics, mut state) = (BackupMetrics::new(&Registry::new()), State::default());
+        let metrics = BackupMetrics::new(&Registry::new());
+        let mut state = State::default();
         let name = |text: &str| text.parse::<Name>().unwrap();
         let key = WorkloadKey { project: name("shop"), environment: name("prod"), workload: name("db") };
         let run = |number, task, phase| {

@@ -85,11 +85,14 @@ impl RequestHistory {
 
     /// Returns the summed history of the selected workloads. The step in progress counts only toward `total`.
     pub fn history(&self, now: Timestamp, is_selected: &dyn Fn(&WorkloadKey) -> bool) -> TrafficHistory {
-        let (from, to) = (range_start(now), step_start(now));
+        let from = range_start(now);
+        let to = step_start(now);
         let first_step = self.first_step.unwrap_or(to);
         let current_from = (to - Span(CURRENT_POINTS as u64 * STEP.0)).max(first_step).min(to);
         let mut points = vec![RequestCounts::default(); POINTS];
-        let (mut current, mut total, mut workloads) = (RequestCounts::default(), RequestCounts::default(), Vec::new());
+        let mut current = RequestCounts::default();
+        let mut total = RequestCounts::default();
+        let mut workloads = Vec::new();
         for (key, steps) in self.workloads.iter().filter(|(key, _)| is_selected(key)) {
             for (step, counts) in steps.range(from..=to) {
                 total.add(counts);

@@ -49,7 +49,8 @@ impl NodeUsage {
     pub(crate) fn apply(&mut self, usage: UsageReport, received_at: Duration) -> bool {
         let UsageReport { at, host, allocs, gone } = usage;
         let interval = at.since(self.at);
-        (self.at, self.received_at) = (at, received_at);
+        self.at = at;
+        self.received_at = received_at;
         self.host.apply(&host, interval);
         for alloc in gone {
             self.allocs.remove(&alloc);

@@ -138,7 +138,8 @@ impl Client {
 
     /// Builds a command that sets a new version of the secret of `workload`.
     fn set_secret(&mut self, workload: &str) -> Command {
-        let (name, value) = (secret_name(workload), format!("{workload} {:x}", self.rng.u64()));
+        let name = secret_name(workload);
+        let value = format!("{workload} {:x}", self.rng.u64());
         let vault = WrappedDataKey { id: vec![1], key_sealed: vec![], root_key: vec![] };
         Command::SetSecret { key: SecretKey::for_workload(&key(workload), &name), sealed: value.into_bytes(), vault }
     }

@@ -249,7 +249,8 @@ impl Nemesis {
         if let Some(hooks) = server.hooks() {
             hooks.kill(&self.world, Crash::KeepAll, "is stopped");
         }
-        let (at, bit) = (self.rng.range(0..length), self.rng.range(0..8));
+        let at = self.rng.range(0..length);
+        let bit = self.rng.range(0..8);
         if server.disk.corrupt(&name, at, 1 << bit).is_ok() {
             self.damaged = true;
             self.world.fault("damaged record", format!("s{} {name} byte {at} of {length}, bit {bit}", server.id));

@@ -96,7 +96,8 @@ impl<'a> Search<'a> {
 
     /// Returns the operations that may come next: those invoked before any other remaining operation returned.
     fn candidates(&self) -> Vec<usize> {
-        let (mut candidates, mut first_return) = (Vec::new(), u64::MAX);
+        let mut candidates = Vec::new();
+        let mut first_return = u64::MAX;
         for at in self.remaining() {
             // All further operations were invoked, and so returned, later still.
             if self.ops[at].called > first_return {
@@ -208,7 +209,8 @@ mod tests {
     #[test]
     fn agrees_with_brute_force() {
         let mut rng = crate::entropy::Rng::new(7, 7);
-        let (mut good, mut bad) = (0, 0);
+        let mut good = 0;
+        let mut bad = 0;
         for _ in 0..3000 {
             let ops: Vec<Op> = (0..5)
                 .map(|_| {

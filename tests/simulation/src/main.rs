@@ -134,7 +134,8 @@ fn search_injected_bugs(binary: PathBuf, name: Option<String>, jobs: usize) -> a
     let mut passed = true;
     for (bug, description) in BUGS.iter().filter(|(bug, _)| name.as_deref().is_none_or(|n| n == *bug)) {
         let runner = Runner { planted: Some((*bug).to_owned()), until_found: true, ..Runner::new(binary.clone(), jobs) };
-        let (mut next, mut found) = (1, None);
+        let mut next = 1;
+        let mut found = None;
         while found.is_none() && next <= BUG_SEARCH_SEEDS {
             let summary = runner.run_many(next..BUG_SEARCH_SEEDS + 1, |_| ())?;
             let Some(bad) = summary.failed.first() else { break };

@@ -65,7 +65,8 @@ impl ServerModel {
                 if let Some(EntrySummary { index, voters: Some(voters), .. }) = snapshot {
                     self.memberships.insert(*index, voters.clone());
                 }
-                (self.committed, self.applied) = (committed.as_ref().map_or(0, |c| c.index), 0);
+                self.committed = committed.as_ref().map_or(0, |c| c.index);
+                self.applied = 0;
             }
             StoreEvent::Vote(term, server, committed) => self.vote = Some((*term, *server, *committed)),
             StoreEvent::Appended(entries) => entries.iter().for_each(|e| self.append(e)),

@@ -57,7 +57,8 @@ fn random_rollout_spec(workload: &str, value: u64, rng: &mut Rng) -> WorkloadSpe
 fn job_or_daemon_spec(kind: Kind, value: u64) -> WorkloadSpec {
     let name = if kind == Kind::Job { JOB } else { DAEMON };
     let mut spec = spec(name, value, if kind == Kind::Job { Some(1) } else { None });
-    (spec.kind, spec.ports) = (kind, vec![]);
+    spec.kind = kind;
+    spec.ports = vec![];
     spec.resources =
         Resources { cpu: Millicores(50), memory_request: Bytes::mib(20), memory_limit: Bytes::mib(30), pids: 10, io: Default::default() };
     spec

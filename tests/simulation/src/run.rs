@@ -100,7 +100,8 @@ async fn simulate(seed: u64, print: bool) -> Outcome {
     }
     let named =
         |counts: BTreeMap<&str, u64>| -> BTreeMap<String, u64> { counts.into_iter().map(|(kind, n)| (kind.to_owned(), n)).collect() };
-    let (faults, reached) = (named(world.faults()), named(world.reached()));
+    let faults = named(world.faults());
+    let reached = named(world.reached());
     let mut violations = world.checks(|c| c.violations().to_vec());
     if faults.values().sum::<u64>() == 0 {
         violations.push("no fault was injected, so the run says nothing".to_owned());
@@ -121,7 +122,8 @@ async fn run_scenario(world: &Arc<World>, rng: &mut Rng) -> Result<(), String> {
         tokio::spawn(follow_events(world.clone(), number, Rng::new(world.seed, part::READERS + number)));
     }
     tokio::spawn(run_router(world.clone(), Rng::new(world.seed, part::ROUTER)));
-    let (rng, admin) = (Rng::new(world.seed, part::FAULTS), Client::new(world, CLIENTS + 2));
+    let rng = Rng::new(world.seed, part::FAULTS);
+    let admin = Client::new(world, CLIENTS + 2);
     let nemesis = Nemesis { world: world.clone(), rng, admin, damaged: false, leaving: None };
     nemesis.run(Instant::now() + FAULT_DURATION).await;
     heal(world);
@@ -217,7 +219,8 @@ async fn settle(world: &Arc<World>) -> FinalState {
         proposal.await.filter(|ok| *ok)
     });
     end.writable = written.await.is_some();
-    let (mut comparers, mut why) = (BTreeMap::new(), None);
+    let mut comparers = BTreeMap::new();
+    let mut why = None;
     let settled = poll_until(SETTLED_WITHIN, async || {
         sync_servers(world);
         why = unsettled(world, &mut comparers);
@@ -288,10 +291,11 @@ fn unsettled(world: &Arc<World>, comparers: &mut BTreeMap<u64, StateComparator>)
     for workload in state.workloads.values().filter(|w| !is_blocked_by_release_command(&state, w)) {
         let workload_view = optimus_core::view::workload(&state, workload, now);
         // There must be no replicas beyond the desired number either.
-        let (wanted, ready) =
-            (workload_view.copies_wanted, state.allocs_of(&workload.key).filter(|a| a.run && a.is_ready()).count() as u32);
+        let wanted = workload_view.copies_wanted;
+        let ready = state.allocs_of(&workload.key).filter(|a| a.run && a.is_ready()).count() as u32;
         if (workload_view.copies_ready, ready) != (wanted, wanted) {
-            let (state, workload) = (state.clone(), workload.clone());
+            let state = state.clone();
+            let workload = workload.clone();
             return Some(Box::new(move || {
                 let replicas = describe_allocs(&state, &workload.key);
                 let explained = optimus_core::view::explain_workload(&state, &workload, now).summary;

@@ -45,7 +45,8 @@ fn main() -> io::Result<()> {
 impl App {
     fn serve(&self, stream: TcpStream) -> io::Result<()> {
         stream.set_nodelay(true)?;
-        let (mut reader, mut writer) = (BufReader::new(&stream), &stream);
+        let mut reader = BufReader::new(&stream);
+        let mut writer = &stream;
         loop {
             let head: Vec<String> = (&mut reader).lines().map_while(Result::ok).take_while(|line| !line.is_empty()).collect();
             let Some(request_line) = head.first() else { return Ok(()) };

@@ -115,7 +115,8 @@ async fn loss_duplication_and_reordering_are_applied() {
     let faults = Faults { loss: 0.2, duplicate: 0.2, reorder: 0.3, hold: Duration::from_millis(30), ..Faults::default() };
     proxy.set(Direction::ToServer, faults);
     let mut got = Vec::new();
-    let (sent, mut expected) = (200u32, 0);
+    let sent = 200u32;
+    let mut expected = 0;
     for n in 0..sent {
         send(&client, n).await;
         // Send one at a time, so that no socket buffer overflows and only the proxy causes loss.

@@ -52,7 +52,8 @@ impl Events {
         }
         order.sort_unstable();
         let len = order.len() + 1;
-        let (mut call_at, mut end_at) = (vec![NONE; ops.len()], vec![None; ops.len()]);
+        let mut call_at = vec![NONE; ops.len()];
+        let mut end_at = vec![None; ops.len()];
         let mut what = vec![(NONE, true)];
         for (at, (_, is_end, op)) in order.into_iter().enumerate() {
             match is_end {
@@ -67,7 +68,8 @@ impl Events {
     }
 
     fn unlink(&mut self, at: usize) {
-        let (before, after) = (self.previous[at], self.next[at]);
+        let before = self.previous[at];
+        let after = self.next[at];
         self.next[before] = after;
         if after != NONE {
             self.previous[after] = before;
@@ -75,7 +77,8 @@ impl Events {
     }
 
     fn relink(&mut self, at: usize) {
-        let (before, after) = (self.previous[at], self.next[at]);
+        let before = self.previous[at];
+        let after = self.next[at];
         self.next[before] = at;
         if after != NONE {
             self.previous[after] = at;

@@ -116,7 +116,8 @@ pub fn command(command: &Command) -> String {
 
 /// Formats the state as a table of nodes, workloads and allocations.
 pub fn table(world: &World) -> String {
-    let (state, mut text) = (&world.state, String::new());
+    let state = &world.state;
+    let mut text = String::new();
     let _ = writeln!(text, "  the state at {} (index {}):", clock(world.now), state.index);
     for node in state.nodes.values() {
         let shown = view::node(state, node, world.now);

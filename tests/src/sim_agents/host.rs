@@ -234,7 +234,9 @@ impl Host {
                 let ran_for = script.crash_after(replica.attempt).unwrap_or_default();
                 let exit =
                     Exit { code: Some(script.code), signal: None, oom: None, at: self.env.clock.now(), ran_for: Span::from(ran_for) };
-                (replica.phase, replica.ready, replica.exit) = (Phase::Backoff, false, Some(Box::new(exit)));
+                replica.phase = Phase::Backoff;
+                replica.ready = false;
+                replica.exit = Some(Box::new(exit));
                 let pause = BACKOFF_FIRST.saturating_mul(1 << replica.attempt.min(10)).min(BACKOFF_MAX);
                 replica.attempt += 1;
                 schedule(pause, replica.attempt, Event::Restart);
@@ -268,7 +270,8 @@ impl Host {
         for alloc in wanted {
             let replica = inner.allocs.entry(alloc.id).or_insert_with(|| {
                 let cached = self.shared.cached_release(&alloc);
-                let (phase, seq) = (Phase::Pending, self.epoch);
+                let phase = Phase::Pending;
+                let seq = self.epoch;
                 SimAlloc {
                     release: cached,
                     index: alloc.index,
@@ -299,7 +302,8 @@ impl Host {
                 (false, _) if replica.phase.is_terminal() => {}
                 (false, true) => {} // a stopped allocation is never asked to run again
                 (false, false) => {
-                    (replica.phase, replica.ready) = (Phase::Stopping, false);
+                    replica.phase = Phase::Stopping;
+                    replica.ready = false;
                     inner.due.push(Reverse((now + script.stop.unwrap_or(GRACE), alloc.id, replica.attempt, Event::Ended)));
                 }
             }

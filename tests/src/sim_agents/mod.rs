@@ -119,7 +119,9 @@ impl Fleet {
         let join_slots = Arc::new(Semaphore::new((*concurrency).max(1)));
         let mut joining = JoinSet::new();
         for number in 0..*agents {
-            let (join_slots, env, token) = (Arc::clone(&join_slots), env.clone(), token.clone());
+            let join_slots = Arc::clone(&join_slots);
+            let env = env.clone();
+            let token = token.clone();
             let name = format!("{prefix}-{number}");
             let dir = dir.join(&name);
             joining.spawn(async move {

@@ -74,7 +74,8 @@ impl TableSummary {
         if replace {
             *self = TableSummary { updates: self.updates, ..TableSummary::default() };
         }
-        (self.generation, self.updates) = (generation, self.updates + 1);
+        self.generation = generation;
+        self.updates += 1;
         for key in remove {
             match key {
                 EntryKey::Node(id) => _ = self.peers.remove(&id),

@@ -91,7 +91,8 @@ mod tests {
         quinn::udp::UdpSocketState::new((&sender).into()).unwrap().try_send((&sender).into(), &batch).unwrap();
 
         for expected in contents.chunks(SIZE) {
-            let (mut buffer, mut meta) = ([0; 4 * SIZE], [RecvMeta::default()]);
+            let mut buffer = [0; 4 * SIZE];
+            let mut meta = [RecvMeta::default()];
             std::future::poll_fn(|cx| receiver.poll_recv(cx, &mut [IoSliceMut::new(&mut buffer)], &mut meta)).await.unwrap();
             assert_eq!(&buffer[..meta[0].len], expected);
         }

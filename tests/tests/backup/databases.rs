@@ -145,8 +145,11 @@ fn point_in_time_recovery_undoes_a_dropped_table() {
     assert_eq!(db.sql("select failed_count from pg_stat_archiver"), "0", "each timeline must have its own WAL file names");
 
     // Read the WAL archive without Optimus, using only the recovery key, restic, age and zstd.
-    let (repository, wal) = (db.sandbox.path("dev/agent/backups/shop/prod"), db.wal());
-    let (repository, wal, out) = (repository.display(), wal.display(), db.sandbox.path("plain"));
+    let repository = db.sandbox.path("dev/agent/backups/shop/prod");
+    let wal = db.wal();
+    let repository = repository.display();
+    let wal = wal.display();
+    let out = db.sandbox.path("plain");
     fs::create_dir(&out).unwrap();
     shell(&format!(
         "export RESTIC_PASSWORD={key}
@@ -210,7 +213,8 @@ fn restore_drill_starts_a_server_on_the_backup() {
 #[test]
 fn wal_is_replicated_to_all_copy_destinations() {
     let server = bucket::Server::new();
-    let (bucket, disk) = (format!("s3://{BUCKET}/optimus"), tempfile::tempdir().unwrap());
+    let bucket = format!("s3://{BUCKET}/optimus");
+    let disk = tempfile::tempdir().unwrap();
     let disk = disk.path();
     let db = Postgres::with_policy(&format!("copies_to = [\"{bucket}?endpoint={}\", \"{}\"]", server.endpoint(), disk.display()));
     db.sql("create table orders (what text)");
@@ -237,7 +241,8 @@ fn wal_is_replicated_to_all_copy_destinations() {
 
 #[test]
 fn added_destination_gets_the_wal_and_reports_its_recovery_point() {
-    let (db, disk) = (Postgres::new(), tempfile::tempdir().unwrap());
+    let db = Postgres::new();
+    let disk = tempfile::tempdir().unwrap();
     db.sql("create table orders (what text)");
     db.sandbox.run(&["backup", "run", "db"]).expect(0);
     let file = db.sandbox.project("example", &[]).join("optimus.toml");
@@ -278,7 +283,8 @@ fn restored_database_accepts_a_standby() {
     db.sql("insert into orders values ('on the new timeline')");
 
     let dir = tempfile::tempdir().unwrap();
-    let (path, port) = (dir.path().display(), port_of(&db.ready()));
+    let path = dir.path().display();
+    let port = port_of(&db.ready());
     let bin = shell("ls -d /usr/lib/postgresql/*/bin | tail -n 1");
     let rows = shell(&format!(
         "chown postgres {path}; cd {path}
@@ -334,7 +340,8 @@ fn point_in_time_recovery_works_in_a_container() {
     shell(&format!("set -- {} {}; {IMAGE}", root.path().display(), engine.socket().display()));
     let mut sandbox = Sandbox::new();
     sandbox.server();
-    let (token, ports) = (sandbox.join_token(), format!("{0}-{0}", sandbox.workload_ports));
+    let token = sandbox.join_token();
+    let ports = format!("{0}-{0}", sandbox.workload_ports);
     let data = sandbox.path("agent").display().to_string();
     let mut agent = sandbox.command(&["agent", "--data-dir", &data, "--ports", &ports, "--join", &token]);
     agent.env("OPTIMUS_CONTAINER_ENGINE", engine.socket());
@@ -356,7 +363,8 @@ fn point_in_time_recovery_works_in_a_container() {
     sandbox.run(&["backup", "run", "db"]).expect(0);
     run_sql("insert into orders values ('after the backup')");
     let now = "select to_char(clock_timestamp() at time zone 'UTC', 'YYYY-MM-DD\"T\"HH24:MI:SS.MS\"Z\"')";
-    let (before, target_time) = (run_sql(now), run_sql(now));
+    let before = run_sql(now);
+    let target_time = run_sql(now);
     assert!(before < target_time);
     run_sql("drop table orders");
     let file = run_sql("select pg_walfile_name(pg_current_wal_lsn())");

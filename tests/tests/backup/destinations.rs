@@ -166,8 +166,8 @@ fn backups_are_stored_on_and_restored_from_another_node() {
 #[test]
 fn two_nodes_back_up_to_one_directory_concurrently() {
     let shared = tempfile::tempdir().unwrap();
-    let (policy, repository) =
-        (format!("{{ to = \"{}\", keep = {{ last = 1 }} }}", shared.path().display()), shared.path().join("shop/prod"));
+    let policy = format!("{{ to = \"{}\", keep = {{ last = 1 }} }}", shared.path().display());
+    let repository = shared.path().join("shop/prod");
     let cluster = TwoNodes::new(&policy);
     cluster.sandbox.run(&["volume", "create", "shop/prod/other", "--node", "host-b"]).expect(0);
     cluster.deploy_as("other", "other", &policy).expect(0);
@@ -219,14 +219,19 @@ const RUN_MS: u64 = 800;
 
 #[test]
 fn backup_runs_succeed_despite_random_agent_and_server_kills() {
-    let (kills, seed) = (number_from_env("OPTIMUS_BACKUP_KILLS", KILLS), seed_from_env("OPTIMUS_BACKUP_SEED"));
+    let kills = number_from_env("OPTIMUS_BACKUP_KILLS", KILLS);
+    let seed = seed_from_env("OPTIMUS_BACKUP_SEED");
     println!("{kills} kills; again: OPTIMUS_BACKUP_SEED={seed} OPTIMUS_BACKUP_KILLS={kills}");
     let policy = "{ keep = { last = 2 }, copies_to = [\"node:host-b\"] }";
-    let (mut cluster, mut rng, mut server, mut interrupted) = (TwoNodes::new(policy), TestRng(seed), 0, 0);
+    let mut cluster = TwoNodes::new(policy);
+    let mut rng = TestRng(seed);
+    let mut server = 0;
+    let mut interrupted = 0;
     let repositories = [cluster.sandbox.path("host-a/backups/shop/prod"), cluster.remote_repository()];
     let mut saved = BTreeMap::<String, Vec<u8>>::new(); // the expected content of each backup
     for kill in 0..kills {
-        let (name, step) = (format!("db-{}", kill / 4), (kill % 4) as usize);
+        let name = format!("db-{}", kill / 4);
+        let step = (kill % 4) as usize;
         if step == 0 {
             if kill > 0 {
                 cluster.sandbox.run(&["rm", &format!("db-{}", kill / 4 - 1), "--yes"]).expect(0);
@@ -271,7 +276,8 @@ fn backup_runs_succeed_despite_random_agent_and_server_kills() {
         assert_eq!(points.len(), [2, 4, 4, 4][step], "kill {kill}: {points:?}");
         for point in points {
             let text = |field: &str| point[field].as_str().map(str::to_owned);
-            let (id, copy_of) = (text("id").unwrap(), text("copy_of"));
+            let id = text("id").unwrap();
+            let copy_of = text("copy_of");
             let restored =
                 cluster.restic_in(&repositories[usize::from(copy_of.is_some())], &["dump", &id, &format!("/{name}/file")]).stdout;
             let wanted = saved.entry(copy_of.unwrap_or(id)).or_insert_with(|| content.clone());

@@ -200,7 +200,8 @@ fn in_place_restore_recovers_a_dropped_table_and_keeps_the_previous_data() {
 fn restore_is_rolled_back_if_the_workload_fails_to_start() {
     // Without a health check, a replica is ready after `min_ready`, so leave a margin for a busy machine.
     let bank = Bank::new("update = { min_ready = \"5s\" }\nrestart = { delay = \"500ms\" }");
-    let (broken, volumes) = (bank.database().with_file_name("broken"), bank.agent().join("volumes/shop/prod"));
+    let broken = bank.database().with_file_name("broken");
+    let volumes = bank.agent().join("volumes/shop/prod");
     fs::write(&broken, "").unwrap(); // checked only at startup
     let bad = bank.back_up();
     fs::remove_file(&broken).unwrap();
@@ -218,10 +219,12 @@ fn restore_is_rolled_back_if_the_workload_fails_to_start() {
 #[test]
 fn host_directories_are_backed_up_only_where_the_node_config_allows() {
     let mut sandbox = Sandbox::new();
-    let (site, agent) = (sandbox.path("site"), sandbox.path("dev/agent"));
+    let site = sandbox.path("site");
+    let agent = sandbox.path("dev/agent");
     fs::create_dir(&site).unwrap();
     fs::create_dir_all(&agent).unwrap();
-    let (page, path) = (site.join("index.html"), site.display().to_string());
+    let page = site.join("index.html");
+    let path = site.display().to_string();
     fs::write(&page, "first").unwrap();
     fs::write(agent.join("node.toml"), format!("[backup.directories]\nshop = [{path:?}]\n")).unwrap();
     sandbox.dev(&[]);
@@ -372,7 +375,8 @@ fn run_worker(sandbox: &Sandbox, job: &WorkerJob, kill_after: Option<Duration>) 
 /// Runs a job in a new worker process. Returns its last event and its peak memory use in bytes.
 fn run_worker_measuring_memory(sandbox: &Sandbox, job: &WorkerJob) -> (Option<BackupEvent>, u64) {
     let mut worker = sandbox.command(&[WORKER_SUBCOMMAND]).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
-    let (mut input, mut output) = (worker.stdin.take().unwrap(), worker.stdout.take().unwrap());
+    let mut input = worker.stdin.take().unwrap();
+    let mut output = worker.stdout.take().unwrap();
     writeln!(input, "{}", serde_json::to_string(job).unwrap()).unwrap();
     let status = format!("/proc/{}/status", worker.id());
     let kibibytes = || {
@@ -395,7 +399,9 @@ fn run_worker_measuring_memory(sandbox: &Sandbox, job: &WorkerJob) -> (Option<Ba
 fn backup_and_restore_memory_is_bounded() {
     const MIB: u64 = 1 << 20;
     let sandbox = Sandbox::new();
-    let (data, directory, target) = (sandbox.path("data"), sandbox.path("repository"), sandbox.path("restored"));
+    let data = sandbox.path("data");
+    let directory = sandbox.path("repository");
+    let target = sandbox.path("restored");
     fs::create_dir(&data).unwrap();
     for n in 0..10 {
         let mut noise = fs::File::open("/dev/urandom").unwrap().take(30 * MIB);
@@ -403,7 +409,9 @@ fn backup_and_restore_memory_is_bounded() {
     }
     let repository = RepositoryConfig::in_directory(&directory, SecretValue::new("secret".to_owned()).unwrap());
     let sources = vec![BackupSource { name: "data".into(), path: data }];
-    let (id, workload, host) = (String::new(), "a/b/c".into(), "h".into());
+    let id = String::new();
+    let workload = "a/b/c".into();
+    let host = "h".into();
     let backup = BackupParams { id, workload, host, sources, may_create: true, freeze: None, wal: None, tolerate: vec![], exclude: vec![] };
     let (created, peak) =
         run_worker_measuring_memory(&sandbox, &WorkerJob { repository: repository.clone(), task: WorkerTask::Backup(backup) });
@@ -418,14 +426,17 @@ fn backup_and_restore_memory_is_bounded() {
 #[test]
 fn killing_a_worker_at_any_moment_leaves_the_repository_intact_and_unlocked() {
     let sandbox = Sandbox::new();
-    let (data, directory) = (sandbox.path("data"), sandbox.path("repository"));
+    let data = sandbox.path("data");
+    let directory = sandbox.path("repository");
     fs::create_dir(&data).unwrap();
     let password = SecretValue::new("secret".to_owned()).unwrap();
     let repository = RepositoryConfig::in_directory(&directory, password);
     let job = |task: WorkerTask| WorkerJob { repository: repository.clone(), task };
     let backup = || {
         let sources = vec![BackupSource { name: "data".into(), path: data.clone() }];
-        let (id, workload, host) = (String::new(), "a/b/c".into(), "h".into());
+        let id = String::new();
+        let workload = "a/b/c".into();
+        let host = "h".into();
         job(WorkerTask::Backup(BackupParams {
             id,
             workload,
@@ -476,7 +487,8 @@ fn killing_a_worker_at_any_moment_leaves_the_repository_intact_and_unlocked() {
         let kill_after = usual.mul_f64((round * 7 % 10) as f64 / 8.0);
         match round % 5 {
             4 => {
-                let (snapshot, target) = (ids().pop().unwrap(), sandbox.path(&format!("restored-{round}")));
+                let snapshot = ids().pop().unwrap();
+                let target = sandbox.path(&format!("restored-{round}"));
                 let restore_params =
                     RestoreParams { snapshot, paths: vec![], target: target.clone(), dry_run: false, replay: None, durable: true };
                 run_worker(&sandbox, &job(WorkerTask::Restore(restore_params)), Some(kill_after));

@@ -20,11 +20,13 @@ fn volume_moves_on_request_with_a_drain_and_from_a_backup() {
     let mut sandbox = Sandbox::new();
     sandbox.server();
     let ports = |sandbox: &Sandbox, offset| format!("{}-{}", sandbox.workload_ports + offset, sandbox.workload_ports + offset + 49);
-    let (ports_a, ports_b) = (ports(&sandbox, 0), ports(&sandbox, 50));
+    let ports_a = ports(&sandbox, 0);
+    let ports_b = ports(&sandbox, 50);
     let agent_a = sandbox.another_agent("host-a", 1, &ports_a);
     wait_for("the first deploy", || (deploy(&sandbox, "").code == 0).then_some(()));
     sandbox.another_agent("host-b", 2, &ports_b);
-    let (on_a, on_b) = (sandbox.path("host-a/volumes/shop/prod/data"), sandbox.path("host-b/volumes/shop/prod/data"));
+    let on_a = sandbox.path("host-a/volumes/shop/prod/data");
+    let on_b = sandbox.path("host-b/volumes/shop/prod/data");
     let node = |sandbox: &Sandbox| sandbox.run(&["volume", "inspect", VOLUME, "--json"]).expect(0).json()["node_name"].clone();
     let wait_for_starts = |dir: &std::path::Path, count: usize| {
         wait_for("the replica to write to its volume", || {

@@ -21,7 +21,8 @@ const PROJECT: [(&str, &str); 3] = [
 
 /// Waits until `server` reports that `holders` servers hold the artifact.
 async fn wait_holders(cluster: &Cluster, server: usize, digest: &str, holders: usize) {
-    let (path, end) = (format!("/v1/artifacts/{digest}"), Instant::now() + WAIT_TIMEOUT);
+    let path = format!("/v1/artifacts/{digest}");
+    let end = Instant::now() + WAIT_TIMEOUT;
     loop {
         let response = cluster.api.get(server, &path, Duration::from_secs(10)).await;
         let holder_count = response.as_ref().ok().and_then(|a| a.body["holders"].as_array()).map_or(0, Vec::len);

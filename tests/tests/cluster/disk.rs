@@ -20,7 +20,8 @@ const BULK: usize = 200 << 10;
 const WRITES: u64 = 15;
 
 fn start(sandbox: &mut Sandbox, data: &Path) -> usize {
-    let (api, agents) = (format!("127.0.0.1:{}", sandbox.api_port), format!("127.0.0.1:{}", sandbox.agent_port));
+    let api = format!("127.0.0.1:{}", sandbox.api_port);
+    let agents = format!("127.0.0.1:{}", sandbox.agent_port);
     let data = data.display().to_string();
     sandbox.start("server", &["server", "--data-dir", &data, "--api-listen", &api, "--agent-listen", &agents])
 }
@@ -79,7 +80,8 @@ async fn full_disk_refuses_writes_serves_reads_and_recovers() {
     let mut sandbox = Sandbox::new();
     let server = start(&mut sandbox, &data);
     let api = ready(&mut sandbox, server);
-    let (full_reserve, bulk) = (reserve(), "x".repeat(BULK));
+    let full_reserve = reserve();
+    let bulk = "x".repeat(BULK);
     for value in 1..=WRITES {
         assert!(write(&api, value, &bulk).await, "a write must succeed on an empty disk");
     }

@@ -29,7 +29,8 @@ async fn scaling_from_one_to_five_to_three_servers_loses_no_acknowledged_write()
     }
     for leaving in (FINAL_SERVERS..PEAK_SERVERS).rev() {
         // Remove the leader, which is the hard case: it must transfer leadership before it loses its vote.
-        let (id, end) = (cluster.server_id(leaving).await.to_string(), Instant::now() + WAIT_TIMEOUT);
+        let id = cluster.server_id(leaving).await.to_string();
+        let end = Instant::now() + WAIT_TIMEOUT;
         while cluster.leader().await != leaving {
             let out = cluster.cli(0, &["cluster", "transfer-leader", "--to", &id]); // rejected during a membership change
             assert!(Instant::now() < end, "server {leaving} never became the leader: {}", out.all());

@@ -22,12 +22,14 @@ fn program() -> &'static Path {
 
 #[test]
 fn a_kill_at_any_point_loses_no_acknowledged_write() {
-    let (kills, seed) = (number_from_env("OPTIMUS_KILLS", KILLS), seed_from_env("OPTIMUS_KILL_SEED"));
+    let kills = number_from_env("OPTIMUS_KILLS", KILLS);
+    let seed = seed_from_env("OPTIMUS_KILL_SEED");
     println!("{kills} kills at each of {} points; again: OPTIMUS_KILL_SEED={seed} OPTIMUS_KILLS={kills}", POINTS.len());
     let mut rng = TestRng(seed);
     for point in POINTS {
         let dir = tempfile::tempdir().expect("a temporary directory");
-        let (mut acknowledged, mut n) = (Vec::new(), 0);
+        let mut acknowledged = Vec::new();
+        let mut n = 0;
         while n < kills || (acknowledged.is_empty() && n < kills + MORE_KILLS) {
             // Votes are rare: a few at startup, then one every few hundred writes. Snapshots and purges happen every 60
             // entries.

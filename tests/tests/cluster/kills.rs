@@ -22,7 +22,8 @@ const FAILPOINTS: [&str; 6] = ["log.before_sync", "log.after_sync", "vote.before
 
 /// Crashes a server just before or after a sync, vote or apply, and restarts it.
 async fn crash_at_failpoint(cluster: &mut Cluster, rng: &mut TestRng) {
-    let (victim, point) = (rng.below(3) as usize, rng.pick(&FAILPOINTS));
+    let victim = rng.below(3) as usize;
+    let point = rng.pick(&FAILPOINTS);
     let votes = point.starts_with("vote.");
     let armed = format!("{point}=kill@{}", if votes { 1 } else { 1 + rng.below(50) });
     println!("server {victim} dies at {armed}");
@@ -100,9 +101,13 @@ async fn post_retried_across_a_kill_takes_effect_once_with_the_same_response() {
     let rounds = rounds("OPTIMUS_CLUSTER_ROUNDS", 3);
     for round in 0..rounds {
         let victim = cluster.leader().await;
-        let (api, key, body) = (cluster.api.clone(), format!("repeated-{round}"), load::spec(round, 1));
+        let api = cluster.api.clone();
+        let key = format!("repeated-{round}");
+        let body = load::spec(round, 1);
         let first = tokio::spawn({
-            let (api, key, body) = (api.clone(), key.clone(), body.clone());
+            let api = api.clone();
+            let key = key.clone();
+            let body = body.clone();
             async move { api.post(victim, "/v1/deploy", &key, &body, Duration::from_secs(10)).await }
         });
         // The kill lands before, during or after the handling of the request.
@@ -207,7 +212,9 @@ impl FailoverTimes {
 async fn measure_failovers(cluster: &mut Cluster, seed: u64, max_kills: usize, failover_times: &mut FailoverTimes) {
     let load_run = LoadRun::start(cluster, seed).await;
     let load = &load_run.load;
-    let (mut quiet, mut deaths, mut hand_overs) = (Vec::new(), Vec::new(), Vec::new());
+    let mut quiet = Vec::new();
+    let mut deaths = Vec::new();
+    let mut hand_overs = Vec::new();
     let mut died = Instant::now();
     while deaths.len() < max_kills && load.acknowledged() < WRITES_PER_CLUSTER {
         let before = load.now();

@@ -33,7 +33,8 @@ async fn delay_duplication_reordering_and_one_way_silence_are_survived() {
     let cluster = Cluster::behind_proxies(3, seed).await;
     let load_run = LoadRun::start(&cluster, seed).await;
     let counts = || cluster.proxies().iter().map(|p| p.counts(Direction::ToServer)).collect::<Vec<_>>();
-    let (min_rounds, mut round) = (rounds("OPTIMUS_CLUSTER_ROUNDS", 3), 0);
+    let min_rounds = rounds("OPTIMUS_CLUSTER_ROUNDS", 3);
+    let mut round = 0;
     while round < min_rounds || !counts().iter().all(|c| c.lost > 0 && c.duplicated > 0 && c.reordered > 0) {
         assert!(round < min_rounds + MORE_ROUNDS, "not every kind of fault was injected, so the test proves nothing: {:?}", counts());
         for proxy in cluster.proxies() {

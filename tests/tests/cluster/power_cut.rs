@@ -76,7 +76,8 @@ fn cut(seed: u64, when: &CutTrigger, syncs: Option<u64>) -> (usize, Result<usize
 #[test]
 fn power_loss_loses_no_acknowledged_write() {
     remove_stale();
-    let (cuts, seed) = (number_from_env("OPTIMUS_POWER_CUTS", CUTS), seed_from_env("OPTIMUS_POWER_SEED"));
+    let cuts = number_from_env("OPTIMUS_POWER_CUTS", CUTS);
+    let seed = seed_from_env("OPTIMUS_POWER_SEED");
     println!("{cuts} power cuts; again: OPTIMUS_POWER_SEED={seed} OPTIMUS_POWER_CUTS={cuts}");
     let mut rng = TestRng(seed);
     let mut total = 0;
@@ -125,7 +126,9 @@ fn metrics_history_reopens_after_power_loss_without_wrong_values() {
         row.set(Metric::Cpu, second % 200);
         row
     };
-    let (mut history, mut now, mut found) = (open_history(&image, at(0)), 0, 0);
+    let mut history = open_history(&image, at(0));
+    let mut now = 0;
+    let mut found = 0;
     for cut in 0..6 {
         for _ in 0..200 + rng.below(800) {
             history.append(Subject::Host, row(now));

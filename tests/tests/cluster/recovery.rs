@@ -24,7 +24,8 @@ fn text(path: PathBuf) -> String {
 
 /// Starts `optimus server` with extra flags and waits until it is ready.
 fn server_with(sandbox: &mut Sandbox, extra_args: &[&str]) -> usize {
-    let (api, agent) = (format!("127.0.0.1:{}", sandbox.api_port), format!("127.0.0.1:{}", sandbox.agent_port));
+    let api = format!("127.0.0.1:{}", sandbox.api_port);
+    let agent = format!("127.0.0.1:{}", sandbox.agent_port);
     let data = text(sandbox.path("server"));
     let mut args = vec!["server", "--data-dir", &data, "--api-listen", &api, "--agent-listen", &agent];
     args.extend_from_slice(extra_args);
@@ -68,7 +69,8 @@ fn lost_server_is_restored_from_an_export_and_its_agent_reconnects() {
     let before = sandbox.ready_replicas("web", 3);
 
     let data = text(sandbox.path("server"));
-    let (root, export) = (text(sandbox.path("root.key.age")), text(sandbox.path("state.age")));
+    let root = text(sandbox.path("root.key.age"));
+    let export = text(sandbox.path("state.age"));
     sandbox.run(&["cluster", "root-key", "export", "--data-dir", &data, "--to", &root, "--recipient", &recipient]).expect(0);
     sandbox.run(&["cluster", "snapshot", "--to", &export, "--recipient", &recipient]).expect(0);
     let verified =
@@ -96,7 +98,8 @@ fn lost_server_is_restored_from_an_export_and_its_agent_reconnects() {
     wait_for("what nobody knows to be stopped", || (!Path::new(&later).exists()).then_some(()));
     // The restored desired state replaces the agent's newer one: three replicas, two of them untouched.
     let after = sandbox.ready_replicas("web", 3);
-    let (before, after): (Vec<i32>, Vec<i32>) = (before.iter().map(pid_of).collect(), after.iter().map(pid_of).collect());
+    let before: Vec<i32> = before.iter().map(pid_of).collect();
+    let after: Vec<i32> = after.iter().map(pid_of).collect();
     assert_eq!(after[..2], before[..2], "a restore must not restart running replicas");
     // The restored cluster accepts writes.
     sandbox.run(&["scale", "web", "1"]).expect(0);
@@ -129,7 +132,8 @@ fn admin_socket_admits_only_root_and_needs_no_token() {
     const NOBODY: libc::uid_t = 65534;
     let mut sandbox = Sandbox::new();
     sandbox.server();
-    let (dir, socket) = (sandbox.path("server"), sandbox.path("server/admin.sock"));
+    let dir = sandbox.path("server");
+    let socket = sandbox.path("server/admin.sock");
     assert_eq!(fs::metadata(&socket).unwrap().permissions().mode() & 0o777, 0o600);
     let out = sandbox.run(&["whoami"]).expect(0);
     assert!(out.stdout.contains("root on the server's host"), "{}", out.all());
@@ -146,7 +150,9 @@ fn export_requires_encryption_and_opens_with_its_passphrase() {
     let mut sandbox = Sandbox::new();
     sandbox.server();
     deploy(&sandbox, "one");
-    let (export, pass, bad) = (text(sandbox.path("state.age")), text(sandbox.path("pass")), text(sandbox.path("bad")));
+    let export = text(sandbox.path("state.age"));
+    let pass = text(sandbox.path("pass"));
+    let bad = text(sandbox.path("bad"));
     fs::write(&pass, "a long and secret phrase\n").unwrap();
     fs::write(&bad, "a long and other phrase\n").unwrap();
 
@@ -173,8 +179,11 @@ fn failed_restore_names_the_problem_and_writes_nothing() {
     let (_, other_key) = identity(&sandbox, "other.txt");
     let server = sandbox.server();
     deploy(&sandbox, "one");
-    let (data, target) = (text(sandbox.path("server")), text(sandbox.path("target")));
-    let (root, export, bad) = (text(sandbox.path("server/root.key")), text(sandbox.path("state.age")), text(sandbox.path("bad.age")));
+    let data = text(sandbox.path("server"));
+    let target = text(sandbox.path("target"));
+    let root = text(sandbox.path("server/root.key"));
+    let export = text(sandbox.path("state.age"));
+    let bad = text(sandbox.path("bad.age"));
     sandbox.run(&["cluster", "snapshot", "--to", &export, "-r", &recipient]).expect(0);
     let restore = |sandbox: &Sandbox, file: &str, key: &str, root: &str, dir: &str| {
         sandbox.run(&["cluster", "restore", file, "--data-dir", dir, "--identity", key, "--root-key", root])
@@ -217,7 +226,8 @@ fn failed_restore_names_the_problem_and_writes_nothing() {
 fn log_archive_restores_any_point_and_detects_a_missing_segment() {
     let mut sandbox = Sandbox::new();
     let (recipient, key) = identity(&sandbox, "key.txt");
-    let (archive, exports) = (text(sandbox.path("archive")), text(sandbox.path("exports")));
+    let archive = text(sandbox.path("archive"));
+    let exports = text(sandbox.path("exports"));
     let flags = [
         "--archive-dir",
         &archive,

@@ -41,12 +41,14 @@ async fn stream_resumes_on_another_server_without_gaps_or_duplicates() {
     let mut cluster = Cluster::behind_proxies(3, seed("streams")).await;
     let access = cluster.api.stream_access().expect("credentials");
     let start_index = cluster.api.get(0, "/v1/status", REQUEST_TIMEOUT).await.expect("an answer").index.expect("an index");
-    let (mut since, mut received) = (start_index, Vec::new());
+    let mut since = start_index;
+    let mut received = Vec::new();
     for death in 0..DEATHS {
         let server = death % 3;
         let address = cluster.api.address(server);
         let writer = cluster.api.clone();
-        let (from, next) = ((server + 1) % 3, (server + 2) % 3);
+        let from = (server + 1) % 3;
+        let next = (server + 2) % 3;
         // Generate events through another server while the client's server is killed.
         let write = async {
             for n in 0..30 {

@@ -139,7 +139,8 @@ fn moved_server_rejoins_after_a_leader_change() {
 
 #[test]
 fn agent_follows_its_server_as_the_same_node() {
-    let (mut sandbox, mut server) = (Sandbox::new(), Server::new("a"));
+    let mut sandbox = Sandbox::new();
+    let mut server = Server::new("a");
     server.start(&mut sandbox, &[]);
     let first_token = server.token(&sandbox, "nodes");
     let mut agent = connect_agent(&mut sandbox, &["--join", &first_token]);
@@ -174,7 +175,8 @@ fn server_refuses_a_token_of_another_cluster_but_starts_with_its_own() {
     real.start(&mut sandbox, &[]);
     stray.start(&mut sandbox, &[]);
     wait_log(&mut sandbox, stray.process, CREATED);
-    let (foreign, own) = (real.token(&sandbox, "cluster"), stray.token(&sandbox, "cluster"));
+    let foreign = real.token(&sandbox, "cluster");
+    let own = stray.token(&sandbox, "cluster");
     sandbox.process(stray.process).kill();
     for (token, message) in [(foreign.as_str(), "the token is for another cluster; to stay"), ("nonsense", "not a join token")] {
         stray.start(&mut sandbox, &["--join", token]);

@@ -52,7 +52,8 @@ fn exec_runs_in_the_replicas_context_and_returns_the_exit_code() {
     let mut big = vec![0u8; 3 << 20];
     big.iter_mut().enumerate().for_each(|(n, byte)| *byte = (n * 7 + n / 251) as u8);
     let mut child = sandbox.command(&["exec", "box", "--", "cat"]).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
-    let (mut stdin, mut stdout) = (child.stdin.take().unwrap(), child.stdout.take().unwrap());
+    let mut stdin = child.stdin.take().unwrap();
+    let mut stdout = child.stdout.take().unwrap();
     let sent = big.clone();
     let writer = std::thread::spawn(move || stdin.write_all(&sent).unwrap());
     let mut echoed = Vec::new();

@@ -141,7 +141,8 @@ fn cpu_limit_throttles_a_replica_to_half_a_core() {
     let replica = &sandbox.ready_replicas("cpu-burner", 1)[0];
     maximize_cpu_weight(pid_of(replica));
     let used = || cgroup_file(pid_of(replica), "cpuacct", "cpuacct.usage").unwrap().trim().parse::<u64>().unwrap();
-    let (at, before) = (Instant::now(), used());
+    let at = Instant::now();
+    let before = used();
     std::thread::sleep(Duration::from_secs(10)); // the measurement interval, not a wait for a condition
     let cores = (used() - before) as f64 / at.elapsed().as_nanos() as f64;
     // A busy machine may give the replica less.

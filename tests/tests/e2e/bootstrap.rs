@@ -119,9 +119,11 @@ fn simultaneous_servers_form_one_cluster_that_a_wiped_first_server_rejoins() {
 fn admit(sandbox: &Sandbox, member: &Server, joiner: &Server, dir: &str, version: &str) {
     let token = member.run(sandbox, &["cluster", "join-token"]).expect(0);
     assert!(token.stderr.contains("to add the server") && token.stderr.contains("sudo optimus setup --join TOKEN"), "{}", token.stderr);
-    let (address, api) = (joiner.peers.clone(), joiner.api.clone());
+    let address = joiner.peers.clone();
+    let api = joiner.api.clone();
     let facts = ServerFacts { name: joiner.name.into(), address, api, version: version.into(), level: LEVEL };
-    let (dir, env) = (sandbox.project(dir, &[]), HostEnv::new());
+    let dir = sandbox.project(dir, &[]);
+    let env = HostEnv::new();
     tokio::runtime::Runtime::new().unwrap().block_on(Box::pin(joining::join(&token.stdout, &facts, &dir, &env))).unwrap();
 }
 

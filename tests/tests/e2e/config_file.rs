@@ -20,7 +20,8 @@ fn wait_for_output(sandbox: &mut Sandbox, index: usize, text: &str) {
 /// Checks that `role` needs the token in `token.txt` for its first start, but not for the second.
 fn joins_once(sandbox: &mut Sandbox, role: &str, config: &str, token: &str) {
     let dir = sandbox.project("etc", &[("c.toml", &format!("data_dir = '../joiner'\njoin_file = 'token.txt'\n{config}"))]);
-    let (file, started) = (dir.join("c.toml"), format!("Optimus {role} "));
+    let file = dir.join("c.toml");
+    let started = format!("Optimus {role} ");
     let refused = start(sandbox, role, &file);
     assert_eq!(sandbox.process(refused).wait(), Some(2));
     assert!(sandbox.process(refused).output().contains("token.txt"));

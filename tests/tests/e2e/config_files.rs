@@ -92,7 +92,8 @@ fn config_files_and_secrets_are_updated_while_the_replica_runs() {
     sandbox.ready_replicas("db", 1);
     sandbox.ready_replicas("old", 1);
     let (replica, files) = running(&sandbox, "web");
-    let (pid, read) = (pid_of(&replica), |name: &str| std::fs::read_to_string(files.join(name)).unwrap_or_default());
+    let pid = pid_of(&replica);
+    let read = |name: &str| std::fs::read_to_string(files.join(name)).unwrap_or_default();
     assert_eq!(read("key"), "zebra-one");
     assert_eq!(variable(pid, "TLS_KEY"), None);
     assert_eq!(variable(pid, "OPTIMUS_IDENTITY_VAULT"), Some(files.join("identity/vault").display().to_string()));
@@ -192,7 +193,8 @@ fn locked_root_key_opens_only_with_its_passphrase() {
     let before = std::fs::read_to_string(&path).unwrap();
     sandbox.process(plain).kill();
     let start = |sandbox: &mut Sandbox, command: Option<&str>| {
-        let (api, agent) = (format!("127.0.0.1:{}", sandbox.api_port), format!("127.0.0.1:{}", sandbox.agent_port));
+        let api = format!("127.0.0.1:{}", sandbox.api_port);
+        let agent = format!("127.0.0.1:{}", sandbox.agent_port);
         let data = sandbox.path("server").display().to_string();
         let mut args = vec!["server", "--data-dir", &data, "--api-listen", &api, "--agent-listen", &agent];
         args.extend(command.iter().flat_map(|command| ["--root-key-command", command]));

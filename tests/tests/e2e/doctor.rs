@@ -19,7 +19,8 @@ fn without_engine(sandbox: &Sandbox, args: &[&str]) -> Command {
 
 /// Starts an agent and waits until its node is up.
 fn start_agent(sandbox: &mut Sandbox, extra_args: &[&str]) {
-    let (data, token) = (sandbox.path("agent").display().to_string(), sandbox.join_token());
+    let data = sandbox.path("agent").display().to_string();
+    let token = sandbox.join_token();
     let ports = format!("{0}-{0}", sandbox.workload_ports);
     let args = ["agent", "--data-dir", &data, "--join", &token, "--ports", &ports, "--workload-user", "root"];
     let command = without_engine(sandbox, &[&args[..], extra_args].concat());
@@ -60,7 +61,8 @@ fn a_healthy_host_passes_and_its_agent_is_not_disturbed() {
     let is_about_free_space = |check: &Value| check["id"] == "disk" || check["id"] == "inodes";
     assert!(checks.iter().any(is_about_free_space));
     assert!(checks.iter().all(|check| check["status"] != "failed" || is_about_free_space(check)), "{checks:#?}");
-    let (address, pid) = (format!("127.0.0.1:{}", sandbox.agent_port), format!("pid {}", sandbox.process(server).pid()));
+    let address = format!("127.0.0.1:{}", sandbox.agent_port);
+    let pid = format!("pid {}", sandbox.process(server).pid());
     assert_check(&checks, "process", "server", "ok", &pid);
     assert_check(&checks, "process", "agent", "ok", "running");
     assert_check(&checks, "port", &format!("{}/tcp", sandbox.api_port), "ok", &pid);
@@ -123,7 +125,8 @@ fn a_taken_port_and_an_exposed_key_are_reported_with_their_fixes() {
 fn a_stopped_server_fails_doctor_and_healthcheck() {
     let mut sandbox = Sandbox::new();
     let server = sandbox.server();
-    let (api, address) = (format!("127.0.0.1:{}", sandbox.api_port), format!("127.0.0.1:{}", sandbox.agent_port));
+    let api = format!("127.0.0.1:{}", sandbox.api_port);
+    let address = format!("127.0.0.1:{}", sandbox.agent_port);
     // Without the process, its addresses are known only from its record.
     let is_recorded = |record: Vec<u8>| String::from_utf8_lossy(&record).contains(&api).then_some(());
     wait_for("the server to record its addresses", || is_recorded(fs::read(sandbox.path("server/server.identity")).ok()?));

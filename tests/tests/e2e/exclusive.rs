@@ -62,7 +62,8 @@ fn exclusive_replica_never_runs_twice_when_its_agent_stops_or_dies_or_its_host_s
     // Freeze the whole host, as if it were suspended. Nothing there can kill the replica, but it does not run either.
     let asleep = agents.iter().find(|(name, _)| *name == second).unwrap().1;
     let pid = pid_of(&sandbox.replicas("db")[0]);
-    let (agent, runner) = (sandbox.process(asleep).pid() as i32, parent_of(pid));
+    let agent = sandbox.process(asleep).pid() as i32;
+    let runner = parent_of(pid);
     for pid in [agent, runner, pid] {
         send_signal(pid, libc::SIGSTOP);
     }

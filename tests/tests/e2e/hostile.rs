@@ -175,7 +175,8 @@ fn garbage_on_the_ports_is_rejected_without_memory_growth() {
     let warm = rss_kib(pid);
     target.round(&mut random, ROUNDS);
     // The server frees the memory of the last connections once it notices that they are closed.
-    let (max_rss, began) = (warm + warm / 10, Instant::now());
+    let max_rss = warm + warm / 10;
+    let began = Instant::now();
     while rss_kib(pid) > max_rss && began.elapsed() < 2 * HANDSHAKE_TIMEOUT {
         std::thread::sleep(Duration::from_millis(100));
     }

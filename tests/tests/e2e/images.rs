@@ -22,7 +22,8 @@ const SERVE: &str = "CMD [\"httpd\", \"-f\", \"-p\", \"8080\", \"-h\", \"/\"]\n"
 /// Starts or restarts the agent with the given engine.
 fn start_agent(sandbox: &mut Sandbox, engine: &Engine, ports: u16) {
     let from = sandbox.workload_ports;
-    let (ports, data) = (format!("{from}-{}", from + ports - 1), sandbox.path("agent").display().to_string());
+    let ports = format!("{from}-{}", from + ports - 1);
+    let data = sandbox.path("agent").display().to_string();
     let mut agent = sandbox.command(&["agent", "--data-dir", &data, "--ports", &ports]);
     if !sandbox.path("agent").join("identity").exists() {
         agent.args(["--join", &sandbox.join_token()]);

@@ -151,7 +151,8 @@ fn volume_outlives_its_replicas_and_is_removed_only_explicitly() {
 fn stale_plan_is_rejected_and_forced_drain_does_not_wait() {
     let mut sandbox = Sandbox::new();
     dev(&mut sandbox);
-    let (one, two) = ("run = \"exec sleep 601\" # ten minutes\ncopies = 2", "run = \"exec sleep 602\"\ncopies = 2");
+    let one = "run = \"exec sleep 601\" # ten minutes\ncopies = 2";
+    let two = "run = \"exec sleep 602\"\ncopies = 2";
     let out = sandbox.path("plan.json").display().to_string();
     // Returns the plan's output and the revision it was made at.
     let plan = |lines: &str| {

@@ -47,7 +47,8 @@ fn start_unit(sandbox: &mut Sandbox, name: &str, mut command: Command) -> (usize
 }
 
 fn start_agent_unit(sandbox: &mut Sandbox, name: &str) -> (usize, UnixDatagram) {
-    let (data, ports) = (sandbox.path("agent").display().to_string(), format!("{0}-{0}", sandbox.workload_ports));
+    let data = sandbox.path("agent").display().to_string();
+    let ports = format!("{0}-{0}", sandbox.workload_ports);
     let command = sandbox.command(&["agent", "--data-dir", &data, "--ports", &ports, "--workload-user", "root"]);
     let (index, socket) = start_unit(sandbox, name, command);
     wait_for_notification(&socket, "READY=1");
@@ -62,7 +63,8 @@ fn wait_for_notification(socket: &UnixDatagram, text: &str) {
 #[test]
 fn replicas_stop_with_the_host_but_not_with_the_agent() {
     let mut sandbox = Sandbox::new();
-    let (server, agent) = (sandbox.server(), sandbox.agent());
+    let server = sandbox.server();
+    let agent = sandbox.agent();
     let pid = deploy_service(&sandbox);
     terminate(&mut sandbox, server);
     terminate(&mut sandbox, agent);
@@ -93,7 +95,8 @@ fn replicas_stop_with_the_host_but_not_with_the_agent() {
 #[test]
 fn server_is_ready_although_its_context_cannot_be_written() {
     let mut sandbox = Sandbox::new();
-    let (api, agents) = (format!("127.0.0.1:{}", sandbox.api_port), format!("127.0.0.1:{}", sandbox.agent_port));
+    let api = format!("127.0.0.1:{}", sandbox.api_port);
+    let agents = format!("127.0.0.1:{}", sandbox.agent_port);
     let data = sandbox.path("optimus/server").display().to_string();
     let mut command = sandbox.command(&["server", "--data-dir", &data, "--api-listen", &api, "--agent-listen", &agents]);
     command.env_remove("HOME").env("XDG_CONFIG_HOME", "/dev/null/config");
@@ -110,7 +113,8 @@ fn agent_that_waits_to_join_reports_its_status_and_exits_on_sigterm() {
     let mut sandbox = Sandbox::new();
     let secret = sandbox.path("secret");
     fs::write(&secret, "0123456789abcdef0123456789abcdef").unwrap();
-    let (data, secret) = (sandbox.path("agent").display().to_string(), secret.display().to_string());
+    let data = sandbox.path("agent").display().to_string();
+    let secret = secret.display().to_string();
     let server = format!("127.0.0.1:{}", sandbox.api_port);
     let command = sandbox.command(&["agent", "--data-dir", &data, "--join-via", &server, "--agent-secret-file", &secret]);
     let (agent, socket) = start_unit(&mut sandbox, "agent", command);

@@ -60,7 +60,9 @@ struct Case {
 
 fn parse_case(text: &str) -> Case {
     let mut case = Case { files: Files::default(), options: Options::default(), everything: false };
-    let (mut windows, mut wide, mut last) = (false, false, String::new());
+    let mut windows = false;
+    let mut wide = false;
+    let mut last = String::new();
     let mut texts: BTreeMap<String, String> = BTreeMap::new();
     for line in text.lines() {
         if let Some(line) = line.strip_prefix("    ") {

@@ -104,7 +104,9 @@ fn facts() -> NodeFingerprint {
 }
 
 fn commands() -> Vec<(&'static str, Command)> {
-    let (node, alloc, deployment) = (NodeId(uuid(1)), AllocId(uuid(7)), DeploymentId(uuid(3)));
+    let node = NodeId(uuid(1));
+    let alloc = AllocId(uuid(7));
+    let deployment = DeploymentId(uuid(3));
     let nodes =
         vec![InfeasibleNode { node: "host-1".into(), refusal: InfeasibleReason::Cpu { asked: Millicores(500), free: Millicores(0) } }];
     let plan = Plan {
@@ -121,7 +123,8 @@ fn commands() -> Vec<(&'static str, Command)> {
         ..Plan::default()
     };
     let item = DeployItem { key: key(), spec: Arc::new(full_spec()), source: Some("name = \"web\"".into()), file: None, deployment };
-    let (key_fingerprint, certificate_expires_at) = (vec![1, 2], Timestamp(99));
+    let key_fingerprint = vec![1, 2];
+    let certificate_expires_at = Timestamp(99);
     let password = PasswordHash { memory_kib: 19_456, passes: 2, lanes: 1, salt: vec![1], hash: vec![2] };
     let user = AccessChange::AddUser { name: UserName::new("ana").unwrap(), password: Some(password) };
     let text = |text: &str| text.to_owned();
@@ -377,8 +380,10 @@ fn commands() -> Vec<(&'static str, Command)> {
 fn ingress_commands() -> Vec<(&'static str, Command)> {
     use optimus_api_types::v1::AcmeChallengeType;
     use optimus_core::state::{AcmeAccount, AcmeSettings, IngressChange, IngressSettings, StoredCertificate, WrappedDataKey};
-    let (host, name) = (|| "shop.test".to_owned(), || optimus_common::Name::new("shop").unwrap());
-    let (directory, email) = (|| "https://ca.test/directory".to_owned(), || Some("ops@shop.test".to_owned()));
+    let host = || "shop.test".to_owned();
+    let name = || optimus_common::Name::new("shop").unwrap();
+    let directory = || "https://ca.test/directory".to_owned();
+    let email = || Some("ops@shop.test".to_owned());
     let vault = || WrappedDataKey { id: vec![1], key_sealed: vec![2], root_key: vec![3] };
     let certificate = |directory| StoredCertificate {
         chain: vec![vec![4], vec![5]],
@@ -432,7 +437,8 @@ fn restore_task() -> BackupTask {
 }
 
 fn restore_until() -> BackupTask {
-    let (into, on) = (Name::new("staging").ok(), Some(NodeId(uuid(3))));
+    let into = Name::new("staging").ok();
+    let on = Some(NodeId(uuid(3)));
     BackupTask::Restore { snapshot: "4f1a".into(), paths: vec![], in_place: false, until: Some(Timestamp(70_000)), into, on }
 }
 
@@ -546,7 +552,8 @@ fn begin_volume_move(from: NodeId) -> Command {
 
 fn set_alert_rule() -> Command {
     let spec = serde_json::json!({"metric": "latency_p95", "above": 500, "for": "5m", "severity": "critical", "next_step": "call"});
-    let (scope, spec) = (optimus_api_types::alerts::AlertScope::of_workload(&key()), serde_json::from_value(spec).unwrap());
+    let scope = optimus_api_types::alerts::AlertScope::of_workload(&key());
+    let spec = serde_json::from_value(spec).unwrap();
     Command::Alerts(optimus_core::state::AlertChange::SetRule { scope, name: Name::new("slow").unwrap(), spec })
 }
 

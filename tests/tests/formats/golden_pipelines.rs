@@ -69,7 +69,9 @@ fn record() -> StageRecord {
 
 pub fn commands() -> impl Iterator<Item = (&'static str, Command)> {
     let stage = |step| PipelineChange::Stage { run: 7, attempt: 2, stage: 1, step };
-    let (run, number, by) = (7, 5, || "user ana".to_owned());
+    let run = 7;
+    let number = 5;
+    let by = || "user ana".to_owned();
     let check = StageSpec {
         name: "smoke".into(),
         kind: StageKind::Check,

@@ -81,7 +81,8 @@ fn identifiers(text: &str) -> impl Iterator<Item = &str> {
 
 /// Returns the first segment of the path that `text` starts with, or of each path in a group such as `{a::b, c}`.
 fn first_segments(text: &str) -> Vec<&str> {
-    let (mut depth, mut starts) = (0, vec![text]);
+    let mut depth = 0;
+    let mut starts = vec![text];
     for (at, c) in text.char_indices() {
         depth += i32::from(c == '{') - i32::from(c == '}');
         match (depth, c) {

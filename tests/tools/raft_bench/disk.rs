@@ -33,7 +33,8 @@ pub fn probe(dir: &str, seconds: f64, mode: &str) -> anyhow::Result<()> {
     }
     file.sync_all()?;
     let data = [7u8; WRITE_SIZE];
-    let (start, mut latencies) = (Instant::now(), Vec::new());
+    let start = Instant::now();
+    let mut latencies = Vec::new();
     while start.elapsed() < Duration::from_secs_f64(seconds) {
         let before = Instant::now();
         let at = latencies.len() * WRITE_SIZE % if mode == "append" { usize::MAX } else { PREALLOCATED };

@@ -91,7 +91,8 @@ pub async fn load(endpoints: &str, in_flight: usize, seconds: f64, pids: &[u32])
         clients.push(connect(&endpoint).await.with_context(|| format!("failed to connect to {endpoint}"))?);
     }
     let operation: Operation = Arc::new(move |writer, number| {
-        let (client, endpoint) = (clients[writer % clients.len()].clone(), endpoint.clone());
+        let client = clients[writer % clients.len()].clone();
+        let endpoint = endpoint.clone();
         Box::pin(async move { put(&client, &endpoint, etcd_wire::encode(&number.to_be_bytes(), &[b'x'; VALUE_SIZE])).await })
     });
     measure(operation, in_flight, seconds, pids).await
@@ -105,7 +106,8 @@ pub async fn api(workloads: &str, credentials: &str, in_flight: usize, seconds: 
     let certificates = reqwest::Certificate::from_pem_bundle(field("ca_pem")?.as_bytes())?;
     // HTTP/1.1: one request at a time on a connection, as most clients do.
     let http = reqwest::Client::builder().tls_certs_only(certificates).http1_only().build()?;
-    let (token, workloads): (Arc<str>, Arc<str>) = (field("token")?.into(), workloads.into());
+    let token: Arc<str> = field("token")?.into();
+    let workloads: Arc<str> = workloads.into();
     let operation: Operation = Arc::new(move |writer, number| {
         let url = format!("{workloads}/w{writer}:scale");
         let request = http.post(url).bearer_auth(&token).json(&json!({ "copies": number % 2 + 1 }));
@@ -127,9 +129,12 @@ async fn measure(operation: Operation, in_flight: usize, seconds: f64, pids: &[u
     let sequence = Arc::new(AtomicU64::new(0));
     let mut writers = JoinSet::new();
     for writer in 0..in_flight {
-        let (operation, sequence) = (operation.clone(), sequence.clone());
+        let operation = operation.clone();
+        let sequence = sequence.clone();
         writers.spawn(async move {
-            let (mut latencies, mut errors, mut error) = (Vec::with_capacity(1 << 14), 0u64, None);
+            let mut latencies = Vec::with_capacity(1 << 14);
+            let mut errors = 0u64;
+            let mut error = None;
             while Instant::now() < end && errors < ERRORS_MAX {
                 let before = Instant::now();
                 match operation(writer, sequence.fetch_add(1, Ordering::Relaxed)).await {
@@ -148,7 +153,8 @@ async fn measure(operation: Operation, in_flight: usize, seconds: f64, pids: &[u
     let before = cpu_ticks(pids);
     tokio::time::sleep_until(end.into()).await;
     let used = cpu_ticks(pids) - before;
-    let (mut latencies, mut errors) = (Vec::new(), 0);
+    let mut latencies = Vec::new();
+    let mut errors = 0;
     while let Some(writer) = writers.join_next().await {
         let (writer_latencies, failed, error) = writer?;
         if let Some(error) = error.filter(|_| errors == 0) {
@@ -178,14 +184,22 @@ async fn measure(operation: Operation, in_flight: usize, seconds: f64, pids: &[u
 /// writer whose put times out moves to the next endpoint.
 pub async fn gap(endpoints: &str, in_flight: usize, seconds: f64) -> anyhow::Result<()> {
     let endpoints: Arc<Vec<String>> = Arc::new(endpoints.split(',').map(str::to_owned).collect());
-    let (start, end) = (Instant::now(), Instant::now() + Duration::from_secs_f64(seconds));
-    let (sequence, last, longest) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicU64::new(0)), Arc::new(AtomicU64::new(0)));
+    let start = Instant::now();
+    let end = Instant::now() + Duration::from_secs_f64(seconds);
+    let sequence = Arc::new(AtomicU64::new(0));
+    let last = Arc::new(AtomicU64::new(0));
+    let longest = Arc::new(AtomicU64::new(0));
     let mut writers = JoinSet::new();
     for number in 0..in_flight {
-        let (endpoints, sequence) = (endpoints.clone(), sequence.clone());
-        let (last, longest) = (last.clone(), longest.clone());
+        let endpoints = endpoints.clone();
+        let sequence = sequence.clone();
+        let last = last.clone();
+        let longest = longest.clone();
         writers.spawn(async move {
-            let (mut at, mut client, mut puts, mut errors) = (number, None, 0u64, 0u64);
+            let mut at = number;
+            let mut client = None;
+            let mut puts = 0u64;
+            let mut errors = 0u64;
             let value = [b'x'; VALUE_SIZE];
             while Instant::now() < end {
                 let endpoint = &endpoints[at % endpoints.len()];
@@ -221,7 +235,8 @@ pub async fn gap(endpoints: &str, in_flight: usize, seconds: f64) -> anyhow::Res
             (puts, errors)
         });
     }
-    let (mut puts, mut errors) = (0, 0);
+    let mut puts = 0;
+    let mut errors = 0;
     while let Some(writer) = writers.join_next().await {
         let (writer_puts, failed) = writer?;
         puts += writer_puts;

@@ -104,7 +104,8 @@ impl HostTime {
 }
 
 async fn report_leadership(node: RaftNode<CoreMachine>) -> anyhow::Result<()> {
-    let (mut leadership, mut transfer_signal) = (node.is_leader(), signal(SignalKind::user_defined1())?);
+    let mut leadership = node.is_leader();
+    let mut transfer_signal = signal(SignalKind::user_defined1())?;
     loop {
         let is_leading = *leadership.borrow_and_update();
         println!("{}", if is_leading { "leads" } else { "follows" });

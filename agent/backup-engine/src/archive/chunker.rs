@@ -112,7 +112,8 @@ impl<R: Read> Iterator for Chunks<'_, R> {
     type Item = io::Result<Vec<u8>>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        let (mut chunk, mut scan) = (self.rest.take().unwrap_or_else(|| self.new_buffer(&[])), ScanState::default());
+        let mut chunk = self.rest.take().unwrap_or_else(|| self.new_buffer(&[]));
+        let mut scan = ScanState::default();
         loop {
             if let Some(length) = self.chunker.find_boundary(&chunk, &mut scan) {
                 self.rest = Some(self.new_buffer(&chunk[length..]));
@@ -129,7 +130,10 @@ impl<R: Read> Iterator for Chunks<'_, R> {
             // There is no boundary before the minimum size.
             let wanted = SIZE_MIN.saturating_sub(chunk.len()) + READ_SIZE;
             match self.reader.by_ref().take(wanted as u64).read_to_end(&mut chunk) {
-                Ok(read) => (self.at_eof, self.remaining) = (read < wanted, self.remaining.saturating_sub(read)),
+                Ok(read) => {
+                    self.at_eof = read < wanted;
+                    self.remaining = self.remaining.saturating_sub(read);
+                }
                 Err(error) => {
                     self.at_eof = true;
                     return Some(Err(error));

@@ -240,7 +240,8 @@ impl Archiver {
         root_dir: OpenDir,
         context: &mut PassContext<'_>,
     ) -> Result<Option<Node>, BackupFailure> {
-        let (mut ancestors, mut current) = (Vec::new(), root_dir);
+        let mut ancestors = Vec::new();
+        let mut current = root_dir;
         loop {
             context.check(&self.counters)?;
             let Some((name, stat)) = current.entries.next() else {
@@ -296,7 +297,8 @@ impl Archiver {
             Some(previous) => Some((source::describe(&handle, path_in_snapshot.file_name().unwrap_or_default(), true)?, previous)),
             None => None,
         };
-        let (current_fingerprint, previous_state) = (self.fingerprint(&entries), self.dir_states.get(&path_in_snapshot).copied());
+        let current_fingerprint = self.fingerprint(&entries);
+        let previous_state = self.dir_states.get(&path_in_snapshot).copied();
         let (content, dir_state) = match previous_state {
             Some(previous_state) if current_fingerprint.is_some() && current_fingerprint == previous_state.fingerprint => {
                 entries.retain(|(_, stat)| stat.as_ref().is_ok_and(|stat| has_type(FileType::Directory, stat)));
@@ -390,7 +392,9 @@ impl Archiver {
             }
         };
         let PassResult { files, dirs, bytes, .. } = &mut context.pass;
-        (*files, *dirs, *bytes) = (*files + dir_state.files, *dirs + 1, *bytes + dir_state.bytes);
+        *files += dir_state.files;
+        *dirs += 1;
+        *bytes += dir_state.bytes;
         let name = path.file_name().unwrap_or_default().to_owned();
         let previous_tree = self.dir_states.insert(path, dir_state).map(|previous_tree| previous_tree.tree);
         let node = node.map(|(node, previous)| (Node { subtree: Some(dir_state.tree), ..node }, previous));
@@ -433,7 +437,8 @@ impl Archiver {
                 self.store_file(&dir.handle, name, is_file, context)?
             }
         };
-        (dir.state.files, dir.state.bytes) = (dir.state.files + 1, dir.state.bytes + node.meta.size);
+        dir.state.files += 1;
+        dir.state.bytes += node.meta.size;
         nodes.push(node);
         Ok(())
     }
@@ -447,7 +452,8 @@ impl Archiver {
             return Ok(node);
         }
         // Read only up to the size at open time. Data appended since belongs to the next backup.
-        let (mut content, mut remaining) = (Vec::new(), node.meta.size);
+        let mut content = Vec::new();
+        let mut remaining = node.meta.size;
         for chunk in self.chunker.chunks(file.take(remaining), remaining, &context.packer.pool) {
             let chunk = chunk?;
             remaining -= chunk.len() as u64;

@@ -159,7 +159,8 @@ impl Pack {
 
     fn add(&mut self, checksum: &Checksum, blob: &SealedBlob) -> Result<(), BackupFailure> {
         let too_large = |_| BackupFailure::new(FailureKind::Refused, "a directory has too many files to back up");
-        let (offset, length) = (self.buffer.content.len(), u32::try_from(blob.bytes.len()).map_err(too_large)?);
+        let offset = self.buffer.content.len();
+        let length = u32::try_from(blob.bytes.len()).map_err(too_large)?;
         let offset = u32::try_from(offset + blob.bytes.len()).map_err(too_large)? - length;
         let kind = match self.kind {
             BlobType::Data => 0,
@@ -322,13 +323,18 @@ impl Packer {
         let (batches, batch_receiver) = sync_channel::<Batch>(if workload_frozen { QUEUE_DEPTH_FROZEN } else { QUEUE_DEPTH });
         let (sealed_sender, sealed) = sync_channel::<Vec<(Checksum, SealedBlob)>>(QUEUE_DEPTH);
         let (packs, pack_receiver) = sync_channel::<FinishedPack>(0);
-        let (batch_receiver, pack_receiver) = (Arc::new(Mutex::new(batch_receiver)), Arc::new(Mutex::new(pack_receiver)));
+        let batch_receiver = Arc::new(Mutex::new(batch_receiver));
+        let pack_receiver = Arc::new(Mutex::new(pack_receiver));
         let new_sealer = |buffer_pool: &BufferPool| Sealer::new(shared.cipher.clone(), buffer_pool.clone()).map_err(storage_failed);
-        let (buffer_pool, sealed_pool) = (BufferPool::new(POOLED_BUFFER_MAX), BufferPool::new(POOLED_BUFFER_MAX));
+        let buffer_pool = BufferPool::new(POOLED_BUFFER_MAX);
+        let sealed_pool = BufferPool::new(POOLED_BUFFER_MAX);
         let mut threads = Vec::new();
         for _ in 0..available_parallelism().map_or(1, |cores| cores.get().min(SEALERS_MAX)) {
-            let (mut sealer, buffer_pool) = (new_sealer(&sealed_pool)?, buffer_pool.clone());
-            let (shared, batch_receiver, sealed_sender) = (shared.clone(), batch_receiver.clone(), sealed_sender.clone());
+            let mut sealer = new_sealer(&sealed_pool)?;
+            let buffer_pool = buffer_pool.clone();
+            let shared = shared.clone();
+            let batch_receiver = batch_receiver.clone();
+            let sealed_sender = sealed_sender.clone();
             threads.push(spawn(move || {
                 while let Some(batch) = recv_shared(&batch_receiver) {
                     if shared.is_aborted() {
@@ -348,7 +354,8 @@ impl Packer {
             }));
         }
         threads.push(spawn({
-            let (shared, packs) = (shared.clone(), packs.clone());
+            let shared = shared.clone();
+            let packs = packs.clone();
             move || {
                 let buffer_pool = BufferPool::new(usize::MAX);
                 let new_pack = || Pack::new(BlobType::Data, sizes.data, &buffer_pool);
@@ -369,7 +376,8 @@ impl Packer {
             }
         }));
         for _ in 0..WRITERS {
-            let (shared, pack_receiver) = (shared.clone(), pack_receiver.clone());
+            let shared = shared.clone();
+            let pack_receiver = pack_receiver.clone();
             threads.push(spawn(move || {
                 while let Some(pack) = recv_shared(&pack_receiver) {
                     if !shared.is_aborted()
@@ -380,8 +388,10 @@ impl Packer {
                 }
             }));
         }
-        let (sealer, trees) = (new_sealer(&BufferPool::new(0))?, Pack::new(BlobType::Tree, sizes.trees, &BufferPool::new(usize::MAX)));
-        let (batches, packs) = (Some(batches), Some(packs));
+        let sealer = new_sealer(&BufferPool::new(0))?;
+        let trees = Pack::new(BlobType::Tree, sizes.trees, &BufferPool::new(usize::MAX));
+        let batches = Some(batches);
+        let packs = Some(packs);
         Ok(Packer {
             pool: buffer_pool,
             shared,
@@ -497,7 +507,8 @@ mod tests {
         let (done_sender, done_receiver) = mpsc::channel();
         let reader = spawn(move || {
             for n in 0..40u8 {
-                let (blob, json) = (vec![n; BATCH_BYTES], [n]);
+                let blob = vec![n; BATCH_BYTES];
+                let json = [n];
                 packer.add(sha256(&blob), blob).unwrap();
                 packer.add_tree(&sha256(&json), &json).unwrap();
             }
@@ -515,7 +526,8 @@ mod tests {
     fn next_pack_reuses_the_buffer_of_a_written_one() {
         let pool = BufferPool::new(usize::MAX);
         let new = || Pack::new(BlobType::Data, 1 << 20, &pool);
-        let (first, second) = (new().close(&Cipher::new([7; 64])), new());
+        let first = new().close(&Cipher::new([7; 64]));
+        let second = new();
         let address = first.content.as_ptr();
         assert_ne!(second.buffer.content.as_ptr(), address, "a buffer that is still in use must not be reused");
         drop(first);

@@ -99,8 +99,8 @@ mod tests {
     #[test]
     fn blobs_round_trip_and_are_compressed_only_if_smaller() {
         let cipher = Arc::new(Cipher::new([7; 64]));
-        let (mut sealer, mut opener) =
-            (Sealer::new(cipher.clone(), BufferPool::new(usize::MAX)).unwrap(), BlobOpener::new(cipher).unwrap());
+        let mut sealer = Sealer::new(cipher.clone(), BufferPool::new(usize::MAX)).unwrap();
+        let mut opener = BlobOpener::new(cipher).unwrap();
         let mut state = 1u64;
         let next = |_| {
             state = state.wrapping_mul(6364136223846793005).wrapping_add(1442695040888963407);
@@ -108,7 +108,8 @@ mod tests {
         };
         let noise: Vec<u8> = (0..20_000).map(next).collect();
         let mut decoded = vec![1; 7];
-        let (small, repetitive) = (&b"{}\n"[..], vec![7; 100_000]);
+        let small = &b"{}\n"[..];
+        let repetitive = vec![7; 100_000];
         for (plain, is_tree, is_compressed) in [
             (&noise[..], false, false),
             (small, false, false),

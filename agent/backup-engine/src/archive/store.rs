@@ -89,7 +89,8 @@ impl BlobStore {
         for index in repository.stream_files::<IndexFile>()? {
             for pack in index?.1.packs {
                 for blob in pack.blobs {
-                    let (blob_location, length) = (blob.location, u64::from(blob.location.length));
+                    let blob_location = blob.location;
+                    let length = u64::from(blob.location.length);
                     self.unique_bytes += u64::from(blob_location.data_length());
                     match blob.tpe {
                         BlobType::Data => {
@@ -209,7 +210,8 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let storage: Arc<dyn Storage> = Arc::new(LocalStorage::new(dir.path()));
         storage.create().unwrap();
-        let (guard, cipher) = (StorageGuard::new(storage.clone(), Arc::default()), Arc::new(Cipher::new([7; 64])));
+        let guard = StorageGuard::new(storage.clone(), Arc::default());
+        let cipher = Arc::new(Cipher::new([7; 64]));
         let mut store = BlobStore::new(guard, storage, cipher, Arc::default(), &ConfigFile::new(2, Default::default(), 7)).unwrap();
         let mut packer = store.packer(false).unwrap();
         let [one, two] = ["one", "two"].map(|name| {

@@ -171,7 +171,9 @@ impl Restic {
     /// Loads the index, for writing to the repository.
     fn open_blob_store(&self, guard: &Arc<StorageGuard>) -> Result<BlobStore, BackupFailure> {
         let repository = self.open_repository(guard)?;
-        let (storage, cipher, cancelled) = (self.storage.clone(), self.cipher.clone(), self.counters.cancelled.clone());
+        let storage = self.storage.clone();
+        let cipher = self.cipher.clone();
+        let cancelled = self.counters.cancelled.clone();
         let mut store = BlobStore::new(guard.clone(), storage, cipher, cancelled, repository.config())?;
         store.read_index(&repository).map_err(self.classify_error(guard, FailureKind::Damaged))?;
         Ok(store)
@@ -181,7 +183,8 @@ impl Restic {
     fn usage_of(&self, snapshots: impl Iterator<Item = u64>, unique_bytes: u64) -> Result<RepositoryUsage, BackupFailure> {
         let mut usage = RepositoryUsage { unique_bytes, ..RepositoryUsage::default() };
         for bytes in snapshots {
-            (usage.snapshots, usage.restored_bytes) = (usage.snapshots + 1, usage.restored_bytes + bytes);
+            usage.snapshots += 1;
+            usage.restored_bytes += bytes;
         }
         for kind in Kind::PERSISTENT {
             usage.stored_bytes += self.storage.list(kind).map_err(storage_failed)?.iter().map(|(_, size)| size).sum::<u64>();
@@ -319,9 +322,14 @@ impl Engine for Restic {
         let mut archive = Archiver::new(store, request, self.counters.clone(), settled_before);
         let SnapshotData { pass, at, bytes, stored_bytes, frozen } =
             passes::run_passes(request, &mut archive, parent_snapshot.map(|s| s.tree))?;
-        (summary.total_files_processed, summary.total_dirs_processed, summary.total_bytes_processed) = (pass.files, pass.dirs, pass.bytes);
-        (summary.data_added, summary.data_added_packed, summary.backup_end) = (bytes, stored_bytes, Zoned::now());
-        let (mut tags, mut paths) = (StringList::default(), StringList::default());
+        summary.total_files_processed = pass.files;
+        summary.total_dirs_processed = pass.dirs;
+        summary.total_bytes_processed = pass.bytes;
+        summary.data_added = bytes;
+        summary.data_added_packed = stored_bytes;
+        summary.backup_end = Zoned::now();
+        let mut tags = StringList::default();
+        let mut paths = StringList::default();
         tags.add(request.workload.clone());
         request.sources.iter().for_each(|source| paths.add(format!("/{}", source.name)));
         let snapshot = SnapshotFile {
@@ -349,7 +357,8 @@ impl Engine for Restic {
             let _ = self.storage.remove(Kind::Snapshot, &snapshot.id);
         }
         let snapshots = existing_snapshots.iter().filter(|s| !wal_key::is_key_snapshot(s)).chain([&snapshot]).map(|s| to_snapshot(s).bytes);
-        let (missed, usage) = (pass.skipped.missed, self.usage_of(snapshots, archive.store.unique_bytes));
+        let missed = pass.skipped.missed;
+        let usage = self.usage_of(snapshots, archive.store.unique_bytes);
         Ok(CreatedSnapshot {
             snapshot: id.to_hex().to_string(),
             at: to_timestamp(&snapshot.time),
@@ -408,7 +417,8 @@ impl Engine for Restic {
         let guard = self.new_guard();
         let repository = self.open_repository(&guard)?;
         self.check_integrity(&repository, &guard, subset)?;
-        let (mut files, mut bytes) = (0, 0);
+        let mut files = 0;
+        let mut bytes = 0;
         for kind in Kind::PERSISTENT {
             for (_, size) in self.storage.list(kind).map_err(storage_failed)? {
                 files += 1;
@@ -436,12 +446,14 @@ impl Engine for Restic {
             return Ok(BackupTaskOutput::Forgotten { snapshots: forgotten, freed_bytes: 0, held_bytes: 0 });
         }
         self.storage.sweep().map_err(storage_failed)?;
-        let (mut options, hold) = (PruneOptions::default(), hold.max(self.storage.min_retention()));
+        let mut options = PruneOptions::default();
+        let hold = hold.max(self.storage.min_retention());
         options.keep_delete = jiff::Span::new().milliseconds(i64::try_from(hold.0).unwrap_or(i64::MAX));
         options.max_repack = LimitOption::Unlimited;
         let plan = repository.prune_plan(&options).map_err(self.classify_error(&guard, FailureKind::Damaged))?;
         let size = plan.stats.size_sum();
-        let (freed, retained) = (plan.stats.size_to_delete.remove, plan.stats.size_to_delete.keep + size.remove + size.repackrm);
+        let freed = plan.stats.size_to_delete.remove;
+        let retained = plan.stats.size_to_delete.keep + size.remove + size.repackrm;
         lock.check()?;
         repository.prune(&options, plan).map_err(self.classify_error(&guard, FailureKind::Storage))?;
         Ok(BackupTaskOutput::Forgotten { snapshots: forgotten, freed_bytes: freed, held_bytes: retained })
@@ -460,12 +472,15 @@ impl Engine for Restic {
 
     fn copy(&self, request: &CopyParams) -> Result<BackupTaskOutput, BackupFailure> {
         let target = Restic::open_at(&request.to, request.may_create, self.counters.clone())?;
-        let (_lock, target_lock) = (self.lock(false)?, target.lock(false)?);
-        let (source_guard, target_guard) = (self.new_guard(), target.new_guard());
+        let _lock = self.lock(false)?;
+        let target_lock = target.lock(false)?;
+        let source_guard = self.new_guard();
+        let target_guard = target.new_guard();
         let target_snapshots = target.snapshot_files(&target_guard)?;
         let copy_of =
             |id: SnapshotId| target_snapshots.iter().find(|copy| copy.original == Some(id)).map(|copy| copy.id.to_hex().to_string());
-        let (mut copied, mut missing) = (Vec::new(), Vec::new());
+        let mut copied = Vec::new();
+        let mut missing = Vec::new();
         let source_snapshots = self.snapshot_files(&source_guard)?;
         let newest = source_snapshots.iter().filter(|s| s.tags.contains(&request.workload)).map(|s| to_timestamp(&s.time)).max();
         for snapshot in source_snapshots {
@@ -499,7 +514,9 @@ impl Engine for Restic {
             target_guard.allow_snapshots();
             for mut snapshot in missing {
                 let source_id = snapshot.id;
-                (snapshot.original, snapshot.parent, snapshot.parents) = (Some(source_id), None, vec![]);
+                snapshot.original = Some(source_id);
+                snapshot.parent = None;
+                snapshot.parents = vec![];
                 repository.save_snapshots(vec![snapshot]).map_err(target.classify_error(&target_guard, FailureKind::Storage))?;
                 let id =
                     target_guard.last_snapshot().ok_or_else(|| BackupFailure::new(FailureKind::Storage, "the snapshot was not written"))?;

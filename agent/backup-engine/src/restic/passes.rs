@@ -162,7 +162,9 @@ mod tests {
         fs::create_dir(&data).unwrap();
         fs::write(data.join("file"), "before").unwrap();
         fs::write(&state, "stands").unwrap();
-        let (is_first, changing, stopped) = (AtomicBool::new(true), data.join("file"), file.clone());
+        let is_first = AtomicBool::new(true);
+        let changing = data.join("file");
+        let stopped = file.clone();
         let storage = hooked_storage(&repository, move |kind| {
             if kind != Kind::Pack {
                 return;
@@ -188,10 +190,12 @@ mod tests {
         fs::write(data.join("file"), "content").unwrap();
         fs::write(&state, "stands").unwrap();
         let switch = |file: &Path, reached: &str| {
-            let (file, state) = (file.to_owned(), state.clone());
+            let file = file.to_owned();
+            let state = state.clone();
             FreezeSwitch { file, frozen: "stop".into(), thawed: "go".into(), state, reached: reached.into() }
         };
-        let (switches, now) = (vec![switch(&limit, ""), switch(&before, "stands")], Some(query_file.clone()));
+        let switches = vec![switch(&limit, ""), switch(&before, "stands")];
+        let now = Some(query_file.clone());
         let reply = serde_json::to_vec(&Ok::<_, String>(vec![switch(&started, "stands")])).unwrap();
         let agent = std::thread::spawn(move || {
             while !query_file.exists() {

@@ -30,7 +30,8 @@ impl Restic {
         replay: &ReplayParams,
     ) -> Result<WalReplayEnd, BackupFailure> {
         let failed = |error| BackupFailure::new(FailureKind::Incomplete, format!("point-in-time recovery failed: {error}"));
-        let (backup_time, until): (Timestamp, Timestamp) = (to_timestamp(&snapshot.time), replay.until);
+        let backup_time: Timestamp = to_timestamp(&snapshot.time);
+        let until: Timestamp = replay.until;
         // If the target time is not after the backup, restore the backup even if no database is recognized by name.
         let found = detect_database(repository, snapshot.tree)?.or((until <= backup_time).then_some(DatabaseKind::Sqlite));
         let Some(found) = found else {
@@ -54,7 +55,8 @@ impl Restic {
 }
 
 fn detect_database<S: IndexedFull>(repository: &Repository<S>, root_tree: TreeId) -> Result<Option<DatabaseKind>, BackupFailure> {
-    let (mut level, mut found) = (vec![root_tree], None);
+    let mut level = vec![root_tree];
+    let mut found = None;
     for _ in 0..=DEPTH_MAX.max(sqlite::DEPTH_MAX + 1) {
         let mut next_level = Vec::new();
         for tree in level {

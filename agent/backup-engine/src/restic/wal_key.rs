@@ -51,7 +51,8 @@ impl Restic {
     }
 
     fn make_wal_key(&self) -> Result<WalKey, BackupFailure> {
-        let (key, mut store) = (WalKey::generate(), self.open_blob_store(&self.new_guard())?);
+        let key = WalKey::generate();
+        let mut store = self.open_blob_store(&self.new_guard())?;
         let mut packer = store.packer(false)?;
         let text = key.text().expose_secret().as_bytes().to_vec();
         // File modes use Go's encoding.
@@ -64,7 +65,8 @@ impl Restic {
         dir.subtree = Some(store.put_tree(vec![file], &mut packer)?);
         let tree = store.put_tree(vec![dir], &mut packer)?;
         store.finish(packer)?;
-        let (mut tags, mut paths) = (StringList::default(), StringList::default());
+        let mut tags = StringList::default();
+        let mut paths = StringList::default();
         tags.add(KEY_TAG.to_owned());
         paths.add(format!("/{KEY_DIR}"));
         let snapshot = SnapshotFile { time: Zoned::now(), program_version: PROGRAM.into(), tags, paths, tree, ..SnapshotFile::default() };

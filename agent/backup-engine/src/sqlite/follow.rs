@@ -124,7 +124,8 @@ impl OpenDatabase {
             if !position.is_before(&index.salts) {
                 return Ok(PollOutcome::Lost);
             }
-            (*position, *began) = (WalPosition::beginning(index.salts), true);
+            *position = WalPosition::beginning(index.salts);
+            *began = true;
         }
         if position.frames > index.frames {
             return Ok(PollOutcome::Lost);
@@ -137,7 +138,9 @@ impl OpenDatabase {
             return Ok(PollOutcome::Lost);
         }
         // An index that was rebuilt after a crash counts from zero.
-        (*transactions, *began, self.inconsistent_since) = (index.transactions, false, None);
+        *transactions = index.transactions;
+        *began = false;
+        self.inconsistent_since = None;
         Ok(PollOutcome::CaughtUp)
     }
 
@@ -203,7 +206,9 @@ impl Database {
         };
         // A killed follower may have archived more than it recorded. New changes must be dated later, whatever the
         // clock says.
-        let (since, archived_up_to, pages) = (archived_up_to, archived_up_to.max(newest), ChangedPages::default());
+        let since = archived_up_to;
+        let archived_up_to = archived_up_to.max(newest);
+        let pages = ChangedPages::default();
         Ok(Database {
             name,
             root,
@@ -244,14 +249,17 @@ impl Database {
         if let State::Open(open) = &mut self.state {
             // Check before reading: files that were already removed get no more writes.
             let index = self.root.open(&with_suffix(&self.path, SHM_SUFFIX), OFlags::PATH).and_then(|file| file.metadata());
-            let (meta, is_detached) = (open.index.metadata()?, index.as_ref().is_err_and(is_missing));
+            let meta = open.index.metadata()?;
+            let is_detached = index.as_ref().is_err_and(is_missing);
             let is_detached = is_detached || index?.ino() != meta.ino();
-            let (before, outcome) = (open.cursor.transactions, open.poll(&mut self.pages));
+            let before = open.cursor.transactions;
+            let outcome = open.poll(&mut self.pages);
             self.is_busy = open.cursor.transactions != before;
             match outcome {
                 // The last connection to close checkpoints the WAL and then removes it.
                 Ok(PollOutcome::CaughtUp) if is_detached => {
-                    let (removed, written) = (open.wal.metadata()?, mtime_nanos(&self.root, &self.path)?);
+                    let removed = open.wal.metadata()?;
+                    let written = mtime_nanos(&self.root, &self.path)?;
                     let removed = nanoseconds(removed.ctime(), removed.ctime_nsec());
                     self.state = if written <= removed { State::Closed(written) } else { State::New };
                 }
@@ -283,7 +291,9 @@ impl Database {
 
     /// Starts a new chain at `at`, discarding earlier changes.
     fn restart_chain(&mut self, at: Timestamp) {
-        (self.pages, self.saved, self.needs_chain_marker) = (ChangedPages::default(), None, true);
+        self.pages = ChangedPages::default();
+        self.saved = None;
+        self.needs_chain_marker = true;
         // Do not start where an earlier file ends, or the new chain would appear to continue it.
         self.archived_until = at.max(self.archived_until + Span(1));
         self.since = self.archived_until;
@@ -311,10 +321,12 @@ impl Database {
         if self.pages.is_dirty {
             let until = at.max(self.archived_until + Span(1));
             write(SqliteSegment { from: self.since, until }, &self.pages.to_wal())?;
-            (self.archived_until, self.pages.is_dirty) = (until, false);
+            self.archived_until = until;
+            self.pages.is_dirty = false;
         }
         if at.since(self.since) >= MERGE_SPAN_MAX || self.pages.bytes() >= MERGE_BYTES_MAX {
-            (self.since, self.pages) = (self.archived_until, ChangedPages::default());
+            self.since = self.archived_until;
+            self.pages = ChangedPages::default();
         }
         self.saved = match &self.state {
             State::New => None,
@@ -350,7 +362,8 @@ struct Follower<'a> {
 impl Follower<'_> {
     fn search(&mut self) -> io::Result<()> {
         let unlogged = std::mem::take(&mut self.unlogged); // some may be gone
-        let (request, mut last_poll) = (self.request, Instant::now());
+        let request = self.request;
+        let mut last_poll = Instant::now();
         for volume in &request.volumes {
             let root = Arc::new(SourceRoot::new(&volume.path)?);
             // Keep polling during the search, or the WALs would be overwritten.
@@ -376,7 +389,8 @@ impl Follower<'_> {
                         return Err(io::Error::other(format!("found more than {DATABASES_MAX} databases")));
                     }
                     Some(true) => {
-                        let (saved_progress, newest) = (self.saved.remove(&name), archive_end(&self.request.log, &name));
+                        let saved_progress = self.saved.remove(&name);
+                        let newest = archive_end(&self.request.log, &name);
                         self.databases.insert(name.clone(), Database::new(name, root.clone(), path, saved_progress, newest)?);
                     }
                 }
@@ -428,7 +442,8 @@ impl Follower<'_> {
             && !progress.is_empty()
             && text != self.progress_json
         {
-            let (path, temp_path) = (self.request.log.join(POSITION_FILE), self.request.log.join(format!("{POSITION_FILE}.new")));
+            let path = self.request.log.join(POSITION_FILE);
+            let temp_path = self.request.log.join(format!("{POSITION_FILE}.new"));
             if fs::write(&temp_path, &text).and_then(|()| fs::rename(temp_path, path)).is_ok() {
                 self.progress_json = text;
             }
@@ -470,7 +485,9 @@ pub fn follow(request: &WalWatchParams, stop: &AtomicBool, clock: &dyn Clock, re
         boot,
         problem: None,
     };
-    let (mut next_search, mut next_archive, mut reported) = (clock.now(), clock.now(), false);
+    let mut next_search = clock.now();
+    let mut next_archive = clock.now();
+    let mut reported = false;
     loop {
         let is_stopping = stop.load(Ordering::Relaxed);
         let began = clock.now();
@@ -572,7 +589,8 @@ mod tests {
 
     impl Fixture {
         fn new() -> (Self, Connection) {
-            let (dir, key) = (tempfile::tempdir().unwrap(), WalKey::generate());
+            let dir = tempfile::tempdir().unwrap();
+            let key = WalKey::generate();
             let log = dir.path().join("log");
             fs::create_dir(dir.path().join("data")).unwrap();
             set_recipient(&log, &key.recipient()).unwrap();
@@ -621,7 +639,8 @@ mod tests {
     fn connect(dir: &Path) -> Connection {
         let mut sqlite = Command::new("sqlite3");
         let mut sqlite = sqlite.arg("-batch").arg(dir.join(NAME)).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
-        let (input, output) = (sqlite.stdin.take().unwrap(), BufReader::new(sqlite.stdout.take().unwrap()).lines());
+        let input = sqlite.stdin.take().unwrap();
+        let output = BufReader::new(sqlite.stdout.take().unwrap()).lines();
         Connection { sqlite, input, output }
     }
 
@@ -685,7 +704,9 @@ mod tests {
             inbox: None,
         };
         let count = || WalArchive::read(&log, None).unwrap().files(database_id(NAME)).len();
-        let (stop, mut changed, mut latencies) = (AtomicBool::new(false), None::<(Duration, usize)>, Vec::<Duration>::new());
+        let stop = AtomicBool::new(false);
+        let mut changed = None::<(Duration, usize)>;
+        let mut latencies = Vec::<Duration>::new();
         let clock = FakeClock::new(|now| match changed {
             // Just after archiving, the wait until the next time is longest.
             Some((at, before)) if count() > before => {
@@ -713,7 +734,8 @@ mod tests {
     #[test]
     fn clock_set_back_between_followers_hides_no_change() {
         let (mut fixture, mut connection) = Fixture::new();
-        let (base, saved_progress) = (fixture.back_up("base"), fixture.followed.saved.clone());
+        let base = fixture.back_up("base");
+        let saved_progress = fixture.followed.saved.clone();
         connection.run("insert into t (b) values ('first')");
         fixture.followed.poll().unwrap();
         let ahead = now() + Span::secs(3600);
@@ -730,7 +752,8 @@ mod tests {
     #[test]
     fn small_changes_are_merged_into_few_files() {
         let (mut fixture, mut connection) = Fixture::new();
-        let (base, began) = (fixture.back_up("base"), now() + Span::secs(60));
+        let base = fixture.back_up("base");
+        let began = now() + Span::secs(60);
         for n in 0..13 {
             if n < 12 {
                 connection.run("insert into t (b) values ('small')");

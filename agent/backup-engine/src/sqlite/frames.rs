@@ -105,7 +105,8 @@ impl WalHeader {
         if fill(wal, &mut head, 0)? < WAL_HEADER_LEN {
             return Ok(None);
         }
-        let (magic, page) = (read_u32(&head, 0), read_u32(&head, 8));
+        let magic = read_u32(&head, 0);
+        let page = read_u32(&head, 8);
         let big_endian = magic & 1 == 1;
         let sum = WalChecksum::default().update(&head[..24], big_endian);
         let is_valid = magic & !1 == MAGIC && read_u32(&head, 4) == VERSION && page.is_power_of_two() && (512..=65536).contains(&page);
@@ -141,7 +142,10 @@ impl WalIndex {
         // The index uses native byte order.
         let word = |offset: usize| u32::from_ne_bytes([index[offset], index[offset + 1], index[offset + 2], index[offset + 3]]);
         let is_valid = index == second_copy && word(0) == VERSION && index[12] == 1;
-        let (transactions, frames, sum, salts) = (word(8), word(16), WalChecksum(word(24), word(28)), salts(index, 32));
+        let transactions = word(8);
+        let frames = word(16);
+        let sum = WalChecksum(word(24), word(28));
+        let salts = salts(index, 32);
         Ok(is_valid.then_some(WalIndex { transactions, frames, salts, sum }))
     }
 }
@@ -186,11 +190,16 @@ impl WalPosition {
         }
         if self.frames == 0 {
             let Some(head) = WalHeader::read(wal)?.filter(|head| head.salts == self.salts) else { return Ok(0) };
-            (self.page, self.big_endian, self.sum) = (head.page_size, head.big_endian, head.sum);
+            self.page = head.page_size;
+            self.big_endian = head.big_endian;
+            self.sum = head.sum;
         }
         let size = FRAME_HEADER_LEN + self.page as usize;
         let mut block = vec![0; size * (READ_SIZE / size).max(1)];
-        let (mut frames, mut sum, mut transaction, mut count) = (self.frames, self.sum, BTreeMap::new(), 0);
+        let mut frames = self.frames;
+        let mut sum = self.sum;
+        let mut transaction = BTreeMap::new();
+        let mut count = 0;
         while frames < until && !pages.is_full() {
             let wanted = size.saturating_mul((until - frames) as usize).min(block.len());
             let read = fill(wal, &mut block[..wanted], WAL_HEADER_LEN as u64 + u64::from(frames) * size as u64)?;
@@ -199,7 +208,8 @@ impl WalPosition {
             }
             for frame in block[..read].chunks_exact(size) {
                 let (head, content) = frame.split_at(FRAME_HEADER_LEN);
-                let (page, database) = (read_u32(head, 0), read_u32(head, 4));
+                let page = read_u32(head, 0);
+                let database = read_u32(head, 4);
                 sum = sum.update(&head[..8], self.big_endian).update(content, self.big_endian);
                 if page == 0 || salts(head, 8) != self.salts || sum != WalChecksum::read(head, 16) {
                     return Ok(count);
@@ -211,7 +221,9 @@ impl WalPosition {
                 }
                 if database > 0 {
                     pages.add(self.page, database, std::mem::take(&mut transaction));
-                    (self.frames, self.sum, count) = (frames, sum, count + 1);
+                    self.frames = frames;
+                    self.sum = sum;
+                    count += 1;
                     if pages.is_full() {
                         return Ok(count);
                     }
@@ -236,7 +248,9 @@ pub struct ChangedPages {
 
 impl ChangedPages {
     fn add(&mut self, new_page_size: u32, page_count: u32, mut changed: BTreeMap<u32, Vec<u8>>) {
-        (self.page_size, self.database_pages, self.is_dirty) = (new_page_size, page_count, true);
+        self.page_size = new_page_size;
+        self.database_pages = page_count;
+        self.is_dirty = true;
         self.content.append(&mut changed);
         drop(self.content.split_off(&page_count.saturating_add(1)));
     }
@@ -282,7 +296,10 @@ pub fn apply_wal(database: &File, wal: &dyn ReadAt) -> io::Result<u32> {
     let position = |frame: u32| WAL_HEADER_LEN as u64 + u64::from(frame) * (FRAME_HEADER_LEN as u64 + size);
     let mut frame = vec![0; FRAME_HEADER_LEN + page as usize];
     // First find the end of the last transaction. Later frames must not reach the database.
-    let (mut frames, mut end, mut pages, mut count) = (0, 0, 0, 0);
+    let mut frames = 0;
+    let mut end = 0;
+    let mut pages = 0;
+    let mut count = 0;
     while fill(wal, &mut frame, position(frames))? == frame.len() {
         let (head, content) = frame.split_at(FRAME_HEADER_LEN);
         sum = sum.update(&head[..8], big_endian).update(content, big_endian);
@@ -291,7 +308,9 @@ pub fn apply_wal(database: &File, wal: &dyn ReadAt) -> io::Result<u32> {
         }
         frames += 1;
         if read_u32(head, 4) > 0 {
-            (end, pages, count) = (frames, read_u32(head, 4), count + 1);
+            end = frames;
+            pages = read_u32(head, 4);
+            count += 1;
         }
     }
     for n in 0..end {
@@ -321,7 +340,8 @@ mod tests {
         let written = pages(&[1, 3, 9], 7);
         let wal = written.to_wal();
         let read = |wal: &Vec<u8>| {
-            let (mut position, mut pages) = (WalPosition::beginning(Salts::default()), ChangedPages::default());
+            let mut position = WalPosition::beginning(Salts::default());
+            let mut pages = ChangedPages::default();
             let count = position.read_transactions(wal, u32::MAX, &mut pages).unwrap();
             assert_eq!(position.read_transactions(wal, u32::MAX, &mut pages).unwrap(), 0);
             (count, position.frames, pages.content)
@@ -340,10 +360,12 @@ mod tests {
 
     #[test]
     fn transaction_too_large_to_follow_is_still_applied() {
-        let (size, count) = (1 << 16, (TRANSACTION_MAX >> 16) as u32 + 1);
+        let size = 1 << 16;
+        let count = (TRANSACTION_MAX >> 16) as u32 + 1;
         let mut pages = ChangedPages::default();
         pages.add(size, count, (1..=count).map(|number| (number, vec![7; size as usize])).collect());
-        let (wal, file) = (pages.to_wal(), tempfile::tempfile().unwrap());
+        let wal = pages.to_wal();
+        let file = tempfile::tempfile().unwrap();
         assert!(WalPosition::beginning(Salts::default()).read_transactions(&wal, u32::MAX, &mut ChangedPages::default()).is_err());
         assert_eq!(apply_wal(&file, &wal).unwrap(), 1);
         assert_eq!(file.metadata().unwrap().len(), u64::from(count) * u64::from(size));

@@ -54,7 +54,8 @@ fn with_suffix(database: &Path, suffix: &str) -> PathBuf {
 /// Finds candidate database paths in a volume. This is slow in a large volume, so `on_directory` is called for each
 /// directory.
 fn find_databases(root: &SourceRoot, on_directory: &mut dyn FnMut()) -> io::Result<BTreeSet<PathBuf>> {
-    let (mut found, mut dirs) = (BTreeSet::new(), vec![(PathBuf::new(), 0)]);
+    let mut found = BTreeSet::new();
+    let mut dirs = vec![(PathBuf::new(), 0)];
     while let Some((dir, depth)) = dirs.pop() {
         on_directory();
         let listed = match depth {

@@ -27,7 +27,8 @@ fn chain(files: &[ArchivedFile], from: Timestamp, until: Timestamp) -> Chain<'_>
         files.iter().filter_map(|file| Some((SqliteSegment::parse(&file.name)?, file))).collect();
     segments.retain(|(segment, _)| segment.until > from);
     segments.sort_by_key(|(segment, _)| (segment.until, segment.from));
-    let (mut chain, mut end) = (Chain::default(), from);
+    let mut chain = Chain::default();
+    let mut end = from;
     for (segment, file) in segments {
         if segment.from > end && end < until {
             chain.reached.missing = Some(format!("the period from {end} to {}", segment.from));

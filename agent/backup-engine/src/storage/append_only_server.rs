@@ -96,7 +96,8 @@ fn handle_request(storage: &LocalStorage, directory: &Path, request: StorageRequ
 
 fn check_free_space(directory: &Path, needed: u64) -> io::Result<()> {
     let disk = rustix::fs::statvfs(directory)?;
-    let (free, total) = (disk.f_bavail * disk.f_frsize, disk.f_blocks * disk.f_frsize);
+    let free = disk.f_bavail * disk.f_frsize;
+    let total = disk.f_blocks * disk.f_frsize;
     let reserved = RESERVED_MAX.min(total / 50);
     if free < needed + reserved {
         let message = format!("the disk is full: {} MiB free, {} MiB reserved for pruning old backups", free >> 20, reserved >> 20);

@@ -57,7 +57,8 @@ impl NodeStorage {
 
     fn connect(&self) -> io::Result<UnixStream> {
         // Connect through the directory's descriptor, because socket paths are limited to 107 bytes.
-        let (dir, name) = (self.socket.parent().unwrap_or(Path::new("/")), self.socket.file_name().unwrap_or_default());
+        let dir = self.socket.parent().unwrap_or(Path::new("/"));
+        let name = self.socket.file_name().unwrap_or_default();
         let dir = File::open(dir)?;
         let mut stream = UnixStream::connect(format!("/proc/self/fd/{}/{}", dir.as_raw_fd(), name.to_string_lossy()))?;
         stream.set_read_timeout(Some(IO_TIMEOUT))?;

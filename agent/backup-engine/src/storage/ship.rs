@@ -68,7 +68,8 @@ impl<'a> Shipper<'a> {
     fn poll_listing(&mut self, storage: &Arc<dyn Storage>, now: Duration) -> Option<io::Result<Vec<WalFile>>> {
         if self.listing.is_none() && now >= self.next_listing {
             let (tx, listing) = mpsc::channel();
-            let (storage, name) = (Arc::clone(storage), self.request.name.clone());
+            let storage = Arc::clone(storage);
+            let name = self.request.name.clone();
             std::thread::spawn(move || {
                 let _ = tx.send(storage.list_wal(&name)); // shipping may have stopped
             });
@@ -97,7 +98,8 @@ impl<'a> Shipper<'a> {
         }
         if let Some(remote_files) = self.poll_listing(&storage, now) {
             // Files shipped since the listing began are shipped again, which is harmless.
-            let (remote_files, local_files) = (remote_files?, list(archive_dir)?);
+            let remote_files = remote_files?;
+            let local_files = list(archive_dir)?;
             let redundant_paths = redundant_files(&remote_files);
             self.redundant = remote_files.iter().filter(|file| redundant_paths.contains(&file.path)).cloned().collect();
             self.skipped_paths =
@@ -152,9 +154,14 @@ fn with_watchdog<T: Send>(limit: Duration, work: impl FnOnce() -> T + Send, on_s
 /// on every change.
 pub fn ship(request: &WalShippingParams, stop: &AtomicBool, clock: &dyn Clock, report: &mut dyn FnMut(Option<&UnarchivedChanges>)) {
     let mut shipper = Shipper::new(request);
-    let (mut complete_until, mut shipped_mtime, mut reported, mut idle_deadline) = (wall_time(), None, None, Duration::ZERO);
+    let mut complete_until = wall_time();
+    let mut shipped_mtime = None;
+    let mut reported = None;
+    let mut idle_deadline = Duration::ZERO;
     loop {
-        let (is_stopping, poll_start, archive_mtime) = (stop.load(Ordering::Relaxed), wall_time(), last_modified(&request.log).ok());
+        let is_stopping = stop.load(Ordering::Relaxed);
+        let poll_start = wall_time();
+        let archive_mtime = last_modified(&request.log).ok();
         let now = clock.now();
         // An idle database needs the listings too, because the destination may have lost files.
         let has_work = now >= shipper.next_listing
@@ -170,7 +177,8 @@ pub fn ship(request: &WalShippingParams, stop: &AtomicBool, clock: &dyn Clock, r
         let shipped = if has_work { with_watchdog(SLOW_POLL, || shipper.ship_new_files(now), report_slow) } else { Ok(()) };
         let unshipped = match shipped {
             Ok(()) => {
-                (complete_until, shipped_mtime) = (poll_start, archive_mtime);
+                complete_until = poll_start;
+                shipped_mtime = archive_mtime;
                 None
             }
             Err(error) => {
@@ -225,7 +233,8 @@ mod tests {
 
     #[test]
     fn wal_is_shipped_from_the_backup_onwards() {
-        let (local, remote) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let local = tempfile::tempdir().unwrap();
+        let remote = tempfile::tempdir().unwrap();
         let hour = 3_600_000;
         let file = |path: &str, at: u64| WalFile { at: Timestamp(at), path: path.to_owned(), size: 1 };
         let files =
@@ -235,8 +244,9 @@ mod tests {
         }
         fs::write(local.path().join(RECIPIENT), "age1").unwrap();
         fs::write(local.path().join("7/.3.zst.age.1-1"), "not whole").unwrap();
-        let (request, stop, storage) =
-            (shipping_request(local.path(), remote.path(), 8 * hour), AtomicBool::new(true), LocalStorage::new(remote.path()));
+        let request = shipping_request(local.path(), remote.path(), 8 * hour);
+        let stop = AtomicBool::new(true);
+        let storage = LocalStorage::new(remote.path());
         let mut reported = 0;
         let mut ship =
             || ship(&request, &stop, &FakeClock::new(|_| ()), &mut |unshipped| reported += 1 + usize::from(unshipped.is_some()) * 100);
@@ -252,14 +262,17 @@ mod tests {
 
     #[test]
     fn new_files_ship_within_two_seconds_and_failures_are_reported() {
-        let (local, remote) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-        let (request, stop, storage) =
-            (shipping_request(local.path(), remote.path(), 0), AtomicBool::new(false), LocalStorage::new(remote.path()));
+        let local = tempfile::tempdir().unwrap();
+        let remote = tempfile::tempdir().unwrap();
+        let request = shipping_request(local.path(), remote.path(), 0);
+        let stop = AtomicBool::new(false);
+        let storage = LocalStorage::new(remote.path());
         let write = |n: u64| put(local.path(), &WalFile { at: Timestamp(n), path: format!("7/{n}.zst.age"), size: 1 }, b"x").unwrap();
         write(1);
         let blocked = remote.path().join("wal");
         fs::write(&blocked, "").unwrap(); // blocks the WAL directory
-        let (mut step_times, mut reported) = (Vec::<Duration>::new(), Vec::new());
+        let mut step_times = Vec::<Duration>::new();
+        let mut reported = Vec::new();
         let clock = FakeClock::new(|now| match (step_times.len(), storage.list_wal("db").map_or(0, |files| files.len())) {
             (0, _) if now > Duration::from_secs(20) => {
                 fs::remove_file(&blocked).unwrap();
@@ -282,7 +295,8 @@ mod tests {
 
     #[test]
     fn nothing_is_written_to_an_unmounted_disk() {
-        let (local, remote) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let local = tempfile::tempdir().unwrap();
+        let remote = tempfile::tempdir().unwrap();
         let request = shipping_request(local.path(), remote.path(), 0);
         fs::remove_file(remote.path().join("config")).unwrap();
         put(local.path(), &WalFile { at: Timestamp(1), path: "7/1.zst.age".into(), size: 1 }, b"x").unwrap();
@@ -294,9 +308,11 @@ mod tests {
 
     #[test]
     fn removing_redundant_files_does_not_delay_shipping() {
-        let (local, remote) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-        let (request, stop, storage) =
-            (shipping_request(local.path(), remote.path(), 0), AtomicBool::new(false), LocalStorage::new(remote.path()));
+        let local = tempfile::tempdir().unwrap();
+        let remote = tempfile::tempdir().unwrap();
+        let request = shipping_request(local.path(), remote.path(), 0);
+        let stop = AtomicBool::new(false);
+        let storage = LocalStorage::new(remote.path());
         let file =
             |name: &str, hour: u64| WalFile { at: Timestamp(hour * 3_600_000), path: format!("7/{name}{ENCRYPTED_SUFFIX}"), size: 1 };
         let segment = "000000010000000000000001";
@@ -321,9 +337,11 @@ mod tests {
 
     #[test]
     fn slow_listing_does_not_delay_shipping() {
-        let (local, remote) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-        let (request, is_first, (unblock, unblocked)) =
-            (shipping_request(local.path(), remote.path(), 0), AtomicBool::new(true), mpsc::channel::<()>());
+        let local = tempfile::tempdir().unwrap();
+        let remote = tempfile::tempdir().unwrap();
+        let request = shipping_request(local.path(), remote.path(), 0);
+        let is_first = AtomicBool::new(true);
+        let (unblock, unblocked) = mpsc::channel::<()>();
         let unblocked = Mutex::new(unblocked);
         let mut shipper = Shipper::new(&request);
         shipper.storage = Some(slow_to_list(remote.path(), move || {
@@ -351,13 +369,16 @@ mod tests {
 
     #[test]
     fn file_lost_at_the_destination_is_shipped_again_while_the_database_is_idle() {
-        let (local, remote) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-        let (request, stop) = (shipping_request(local.path(), remote.path(), 0), AtomicBool::new(false));
+        let local = tempfile::tempdir().unwrap();
+        let remote = tempfile::tempdir().unwrap();
+        let request = shipping_request(local.path(), remote.path(), 0);
+        let stop = AtomicBool::new(false);
         put(local.path(), &WalFile { at: Timestamp(1), path: "7/1.zst.age".into(), size: 1 }, b"x").unwrap();
         for dir in [local.path().to_owned(), local.path().join("7")] {
             fs::File::open(dir).unwrap().set_modified(SystemTime::UNIX_EPOCH).unwrap();
         }
-        let (shipped, deadline) = (remote.path().join("wal/db/7/1.zst.age"), Instant::now() + Duration::from_secs(60));
+        let shipped = remote.path().join("wal/db/7/1.zst.age");
+        let deadline = Instant::now() + Duration::from_secs(60);
         let mut is_removed = false;
         let clock = FakeClock::new(|_| {
             if !std::mem::replace(&mut is_removed, true) {

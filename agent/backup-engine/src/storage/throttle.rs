@@ -29,7 +29,8 @@ impl Throttle {
     /// Reserves `bytes` and returns how long to wait before sending them.
     pub fn reserve(&self, bytes: usize) -> Duration {
         let Some(rate) = &self.0 else { return Duration::ZERO };
-        let (mut next_send, now) = (rate.next_send.lock(), Instant::now());
+        let mut next_send = rate.next_send.lock();
+        let now = Instant::now();
         let send_at = (*next_send).max(now);
         *next_send = send_at + Duration::from_secs_f64(bytes as f64 / rate.bytes_per_second as f64);
         send_at - now
@@ -59,7 +60,8 @@ mod tests {
     fn each_send_waits_for_the_previous_ones() {
         let throttle = Throttle::new(Some(1_000_000));
         assert_eq!(throttle.reserve(500_000), Duration::ZERO);
-        let (second, third) = (throttle.reserve(500_000), throttle.clone().reserve(1));
+        let second = throttle.reserve(500_000);
+        let third = throttle.clone().reserve(1);
         assert!(second > Duration::from_millis(300) && second <= Duration::from_millis(500), "{second:?}");
         assert!(third > second);
         assert_eq!(Throttle::default().reserve(usize::MAX), Duration::ZERO);

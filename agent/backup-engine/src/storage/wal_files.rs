@@ -81,7 +81,8 @@ pub fn put(dir: &Path, file: &WalFile, content: &[u8]) -> io::Result<()> {
     // Gives concurrent writes distinct temporary names. Names that start with a dot are not WAL files.
     static WRITES: AtomicU64 = AtomicU64::new(0);
     let path = dir.join(&file.path);
-    let (parent_dir, name) = (path.parent().unwrap_or(dir), path.file_name().unwrap_or_default().to_string_lossy());
+    let parent_dir = path.parent().unwrap_or(dir);
+    let name = path.file_name().unwrap_or_default().to_string_lossy();
     let temp_path = parent_dir.join(format!(".{name}.{}-{}", std::process::id(), WRITES.fetch_add(1, Ordering::Relaxed)));
     DirBuilder::new().recursive(true).mode(0o700).create(parent_dir)?;
     let write = || {
@@ -129,7 +130,8 @@ pub(super) fn redundant_files(files: &[WalFile]) -> BTreeSet<String> {
     }
     ranges.sort();
     // Latest end among the ranges that have started so far.
-    let (mut latest_end, mut contained) = (("", Timestamp(0)), Vec::new());
+    let mut latest_end = ("", Timestamp(0));
+    let mut contained = Vec::new();
     for (system, _, Reverse(until), file) in ranges {
         if system == latest_end.0 && until <= latest_end.1 {
             contained.push(file);
@@ -241,7 +243,8 @@ mod tests {
             let segment = SqliteSegment { from: Timestamp(1_777_897_800_000 + from), until: Timestamp(1_777_897_800_000 + until) };
             WalFile { at: segment.until, path: format!("8/{segment}{ENCRYPTED_SUFFIX}"), size: 1 }
         };
-        let (segment_name, incomplete_segment) = ("7/000000010000000000000001", "7/000000010000000000000002");
+        let segment_name = "7/000000010000000000000001";
+        let incomplete_segment = "7/000000010000000000000002";
         let mut files = vec![at(0, 0), at(0, 7), at(0, 14), at(0, 21), at(21, 28), at(10, 30), at(30, 37)];
         for (path, minutes) in [
             (format!("{segment_name}.unfinished-1777897800250{ENCRYPTED_SUFFIX}"), 0),
@@ -311,8 +314,10 @@ mod tests {
 
     #[test]
     fn wal_is_copied_from_the_newest_backup_onwards() {
-        let (local, remote) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-        let (from, to) = (LocalStorage::new(local.path()), LocalStorage::new(remote.path()));
+        let local = tempfile::tempdir().unwrap();
+        let remote = tempfile::tempdir().unwrap();
+        let from = LocalStorage::new(local.path());
+        let to = LocalStorage::new(remote.path());
         let hour = 3_600_000;
         let files = [("7/00000002.history.zst.age", 1), ("7/1.zst.age", hour), ("7/2.zst.age", 9 * hour)].map(|(path, at)| {
             let file = WalFile { at: Timestamp(at), path: path.to_owned(), size: 1 };

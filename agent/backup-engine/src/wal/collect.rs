@@ -47,7 +47,8 @@ pub fn collect_pending(request: &CollectWalParams) -> io::Result<u64> {
 
 /// Archives the files in a server's data directory that it has not archived itself.
 fn collect_from_data_dir(request: &CollectWalParams, recipient: &str, root: &SourceRoot, data: &Path) -> io::Result<u64> {
-    let (dir, mut archived) = (data.join("pg_wal"), 0);
+    let dir = data.join("pg_wal");
+    let mut archived = 0;
     let mut ready = Vec::new();
     for entry in fs::read_dir(fd_path(&root.open(&dir.join("archive_status"), OFlags::RDONLY | OFlags::DIRECTORY)?))? {
         let name = entry?.file_name().to_string_lossy().into_owned();
@@ -96,7 +97,8 @@ pub(super) fn current_segment(root: &SourceRoot, data: &Path) -> io::Result<Opti
     if root.open(&data.join(RECOVERY_SIGNAL), OFlags::PATH).is_ok() {
         return Ok(None);
     }
-    let (dir, mut newest) = (data.join("pg_wal"), None);
+    let dir = data.join("pg_wal");
+    let mut newest = None;
     for entry in fs::read_dir(fd_path(&root.open(&dir, OFlags::RDONLY | OFlags::DIRECTORY)?))? {
         let name = entry?.file_name().to_string_lossy().into_owned();
         let mut head = [0; SEGMENT_HEADER_LEN];
@@ -187,7 +189,8 @@ mod tests {
 
     #[test]
     fn complete_files_are_archived_once_and_unneeded_ones_dropped() {
-        let (inbox, log) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let inbox = tempfile::tempdir().unwrap();
+        let log = tempfile::tempdir().unwrap();
         let request = CollectWalParams {
             inbox: Some(inbox.path().to_owned()),
             volumes: vec![],
@@ -222,10 +225,13 @@ mod tests {
 
     #[test]
     fn unarchived_segments_are_collected_and_left_in_place() {
-        let (volume, log, size) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap(), 16u32 << 20);
+        let volume = tempfile::tempdir().unwrap();
+        let log = tempfile::tempdir().unwrap();
+        let size = 16u32 << 20;
         crate::wal::set_recipient(log.path(), &WalKey::generate().recipient()).unwrap();
         let data = volume.path().join("main");
-        let (wal, status) = (data.join("pg_wal"), data.join("pg_wal/archive_status"));
+        let wal = data.join("pg_wal");
+        let status = data.join("pg_wal/archive_status");
         for dir in [&status, &data.join("global")] {
             fs::create_dir_all(dir).unwrap();
         }

@@ -54,7 +54,8 @@ struct SegmentCapture {
 /// Hashes the pages from offset `from` up to the last one that the server has written. Later pages are left over from a
 /// recycled segment.
 fn page_hashes(file: &File, header: &SegmentHeader, from: u64) -> io::Result<Vec<u64>> {
-    let (mut hashes, mut page) = (Vec::new(), [0; PAGE_SIZE]);
+    let mut hashes = Vec::new();
+    let mut page = [0; PAGE_SIZE];
     for offset in (from..u64::from(header.size)).step_by(PAGE_SIZE) {
         match file.read_exact_at(&mut page, offset) {
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => break,
@@ -105,14 +106,17 @@ impl SegmentCapture {
             return Ok(());
         }
         if self.part_count >= MAX_PARTS_PER_CAPTURE {
-            (self.offset, self.captured_hashes, self.part_count) = (0, vec![], 0);
+            self.offset = 0;
+            self.captured_hashes = vec![];
+            self.part_count = 0;
             return self.capture(archive_dir, root, data_dir);
         }
         // Capture the last known page again. It may have been read just before the server filled it, and the next page
         // just after.
         let unchanged_pages = unchanged_pages.min(self.captured_hashes.len().saturating_sub(1));
         let page = PAGE_SIZE as u64;
-        let (start_offset, length) = (self.offset + unchanged_pages as u64 * page, (hashes.len() - unchanged_pages) as u64 * page);
+        let start_offset = self.offset + unchanged_pages as u64 * page;
+        let length = (hashes.len() - unchanged_pages) as u64 * page;
         self.last_part_at = timestamp.max(self.last_part_at + Span(1));
         let part_suffix = match start_offset / page {
             0 => format!("{UNFINISHED_INFIX}{:013}", self.last_part_at.0),
@@ -126,7 +130,9 @@ impl SegmentCapture {
             &WalFile { at: self.last_part_at, path: format!("{}{part_suffix}{ENCRYPTED_SUFFIX}", self.path), size: 0 },
             &sealed,
         )?;
-        (self.offset, self.captured_hashes, self.part_count) = (start_offset, hashes[unchanged_pages..].to_vec(), self.part_count + 1);
+        self.offset = start_offset;
+        self.captured_hashes = hashes[unchanged_pages..].to_vec();
+        self.part_count += 1;
         Ok(())
     }
 }
@@ -157,10 +163,14 @@ fn drain_inbox(request: &WalWatchParams, root: &SourceRoot, data_dir: &Path) -> 
 /// Follows a workload's server until `stop` is set. Calls `report` when changes become at risk, and again when that
 /// ends.
 pub fn follow(request: &WalWatchParams, stop: &AtomicBool, clock: &dyn Clock, report: &mut dyn FnMut(Option<&UnarchivedChanges>)) {
-    let (mut server, mut segment_capture, mut archived_until, mut reported_failing) = (None, SegmentCapture::default(), wall_time(), false);
+    let mut server = None;
+    let mut segment_capture = SegmentCapture::default();
+    let mut archived_until = wall_time();
+    let mut reported_failing = false;
     let mut next_capture = clock.now();
     loop {
-        let (is_stopping, poll_start) = (stop.load(Ordering::Relaxed), wall_time());
+        let is_stopping = stop.load(Ordering::Relaxed);
+        let poll_start = wall_time();
         let is_capture_due = is_stopping || clock.now() >= next_capture;
         if reported_failing && !is_capture_due {
             // Only a successful capture ends the failure.
@@ -241,7 +251,8 @@ mod tests {
     #[test]
     fn persistent_failure_is_reported_once_and_not_cleared_between_captures() {
         let dir = tempfile::tempdir().unwrap();
-        let (archive_dir, data_dir) = (dir.path().join("log"), dir.path().join("data"));
+        let archive_dir = dir.path().join("log");
+        let data_dir = dir.path().join("data");
         let segment = create_data_dir(&data_dir);
         set_recipient(&archive_dir, &WalKey::generate().recipient()).unwrap();
         write_pages(&segment, 5 * SIZE, 0..3, 1);
@@ -257,28 +268,33 @@ mod tests {
     #[test]
     fn writes_are_captured_within_seven_seconds_and_reassembled() {
         let dir = tempfile::tempdir().unwrap();
-        let (archive_dir, data_dir, key) = (dir.path().join("log"), dir.path().join("data"), WalKey::generate());
+        let archive_dir = dir.path().join("log");
+        let data_dir = dir.path().join("data");
+        let key = WalKey::generate();
         let file = create_data_dir(&data_dir);
         set_recipient(&archive_dir, &key.recipient()).unwrap();
         write_pages(&file, 2 * SIZE, 0..PAGES, 9); // a recycled segment
         write_pages(&file, 5 * SIZE, 0..3, 1);
         // Steps are popped from the end. The last ones simulate a page that is read before it is complete, while the
         // next page is read later.
-        let (mut end, mut steps) = (3 * PAGE_SIZE, vec![(4..6, 5), (5..6, 4), (4..5, 3), (2..5, 2)]);
+        let mut end = 3 * PAGE_SIZE;
+        let mut steps = vec![(4..6, 5), (5..6, 4), (4..5, 3), (2..5, 2)];
         let archived_parts = || {
             let mut files = WalArchive::read(&archive_dir, None).unwrap().files(7);
             files.sort_by_key(|file| file.at);
             files
         };
         let restored = || {
-            let (files, assembled) = (archived_parts(), tempfile::tempfile().unwrap());
+            let files = archived_parts();
+            let assembled = tempfile::tempfile().unwrap();
             let parts: Vec<_> = files.iter().collect();
             assemble_segment(&WalArchive::read(&archive_dir, None).unwrap(), &key, &parts, 5 * SIZE, SIZE as u32, &assembled).unwrap();
             let mut content = vec![0; SIZE as usize];
             assembled.read_exact_at(&mut content, 0).unwrap();
             content
         };
-        let (stop, mut last_write) = (AtomicBool::new(false), Duration::ZERO);
+        let stop = AtomicBool::new(false);
+        let mut last_write = Duration::ZERO;
         let clock = FakeClock::new(|now| {
             let mut written = vec![0; SIZE as usize];
             file.read_exact_at(&mut written[..end], 0).unwrap();
@@ -287,7 +303,8 @@ mod tests {
             } else if now - last_write > Duration::from_secs(20) {
                 match steps.pop() {
                     Some((pages, content)) => {
-                        (end, last_write) = (end.max(pages.end as usize * PAGE_SIZE), now);
+                        end = end.max(pages.end as usize * PAGE_SIZE);
+                        last_write = now;
                         write_pages(&file, 5 * SIZE, pages, content);
                     }
                     None => stop.store(true, Ordering::Relaxed),
@@ -310,9 +327,12 @@ mod tests {
     #[test]
     fn current_segment_is_recaptured_when_the_recipient_changes() {
         let dir = tempfile::tempdir().unwrap();
-        let (archive_dir, data_dir, keys) = (dir.path().join("log"), dir.path().join("data"), [WalKey::generate(), WalKey::generate()]);
-        let (file, root, mut segment_capture) =
-            (create_data_dir(&data_dir), SourceRoot::new(&data_dir).unwrap(), SegmentCapture::default());
+        let archive_dir = dir.path().join("log");
+        let data_dir = dir.path().join("data");
+        let keys = [WalKey::generate(), WalKey::generate()];
+        let file = create_data_dir(&data_dir);
+        let root = SourceRoot::new(&data_dir).unwrap();
+        let mut segment_capture = SegmentCapture::default();
         for (key, pages) in keys.iter().zip([0..3, 3..5]) {
             set_recipient(&archive_dir, &key.recipient()).unwrap();
             write_pages(&file, 5 * SIZE, pages, 1);
@@ -328,7 +348,8 @@ mod tests {
 
     /// Returns the number of parts and the number of pages in the last one.
     fn part_stats(archive_dir: &Path, key: &WalKey) -> (usize, usize) {
-        let (archive, mut content) = (WalArchive::read(archive_dir, None).unwrap(), Vec::new());
+        let archive = WalArchive::read(archive_dir, None).unwrap();
+        let mut content = Vec::new();
         let files = archive.files(7);
         let last = files.iter().max_by_key(|file| file.at).unwrap();
         archive.open(key, last).unwrap().read_to_end(&mut content).unwrap();
@@ -338,8 +359,11 @@ mod tests {
     #[test]
     fn clock_set_back_between_followers_hides_no_change() {
         let dir = tempfile::tempdir().unwrap();
-        let (archive_dir, data_dir, key) = (dir.path().join("log"), dir.path().join("data"), WalKey::generate());
-        let (file, root) = (create_data_dir(&data_dir), SourceRoot::new(&data_dir).unwrap());
+        let archive_dir = dir.path().join("log");
+        let data_dir = dir.path().join("data");
+        let key = WalKey::generate();
+        let file = create_data_dir(&data_dir);
+        let root = SourceRoot::new(&data_dir).unwrap();
         set_recipient(&archive_dir, &key.recipient()).unwrap();
         let ahead = SegmentCapture { last_part_at: wall_time() + Span::secs(3600), ..SegmentCapture::default() };
         for (mut segment_capture, pages) in [(ahead, 0..3), (SegmentCapture::default(), 3..5)] {
@@ -352,9 +376,12 @@ mod tests {
     #[test]
     fn long_lived_segment_is_recaptured_periodically() {
         let dir = tempfile::tempdir().unwrap();
-        let (archive_dir, data_dir, key) = (dir.path().join("log"), dir.path().join("data"), WalKey::generate());
-        let (file, root, mut segment_capture) =
-            (create_data_dir(&data_dir), SourceRoot::new(&data_dir).unwrap(), SegmentCapture::default());
+        let archive_dir = dir.path().join("log");
+        let data_dir = dir.path().join("data");
+        let key = WalKey::generate();
+        let file = create_data_dir(&data_dir);
+        let root = SourceRoot::new(&data_dir).unwrap();
+        let mut segment_capture = SegmentCapture::default();
         set_recipient(&archive_dir, &key.recipient()).unwrap();
         write_pages(&file, 5 * SIZE, 0..3, 1);
         segment_capture.capture(&archive_dir, &root, Path::new("")).unwrap();

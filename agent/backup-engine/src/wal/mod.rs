@@ -217,7 +217,8 @@ mod tests {
     #[test]
     fn sealed_file_opens_only_with_its_key_and_detects_tampering() {
         let dir = tempfile::tempdir().unwrap();
-        let (key, content) = (WalKey::generate(), b"a change of data".repeat(10_000));
+        let key = WalKey::generate();
+        let content = b"a change of data".repeat(10_000);
         let path = dir.path().join(format!("000000010000000000000001{ENCRYPTED_SUFFIX}"));
         seal(&key.recipient(), &mut &content[..], &mut File::create(&path).unwrap()).unwrap();
         let read = |key: &WalKey| {
@@ -236,8 +237,10 @@ mod tests {
 
     #[test]
     fn remote_file_is_downloaded_with_its_checksum_on_read() {
-        let (local, remote) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-        let (key, storage) = (WalKey::generate(), LocalStorage::new(remote.path()));
+        let local = tempfile::tempdir().unwrap();
+        let remote = tempfile::tempdir().unwrap();
+        let key = WalKey::generate();
+        let storage = LocalStorage::new(remote.path());
         let mut sealed = Vec::new();
         seal(&key.recipient(), &mut &b"a change"[..], &mut sealed).unwrap();
         for (path, content) in

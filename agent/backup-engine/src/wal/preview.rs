@@ -44,7 +44,9 @@ fn segments(files: &[ArchivedFile]) -> Vec<(Timestamp, ArchivedSegment<'_>)> {
 
 /// Joins the parts of a segment. A page in a later part replaces the same page in an earlier one.
 fn join_parts(parts: impl Iterator<Item = io::Result<impl Read>>) -> io::Result<Vec<u8>> {
-    let (mut segment, mut segment_start, mut page) = (Vec::new(), None, [0; PAGE_SIZE]);
+    let mut segment = Vec::new();
+    let mut segment_start = None;
+    let mut page = [0; PAGE_SIZE];
     for part in parts {
         let mut part = part?;
         loop {
@@ -55,7 +57,8 @@ fn join_parts(parts: impl Iterator<Item = io::Result<impl Read>>) -> io::Result<
             // Pages past the written ones are left over from a recycled segment.
             let offset = page_position(&page).and_then(|position| position.checked_sub(*segment_start.get_or_insert(position)));
             let Some(offset) = offset.filter(|offset| *offset <= segment.len() as u64) else { break };
-            let (start, end) = (offset as usize, offset as usize + PAGE_SIZE);
+            let start = offset as usize;
+            let end = offset as usize + PAGE_SIZE;
             segment.resize(segment.len().max(end), 0);
             segment[start..end].copy_from_slice(&page);
         }
@@ -83,7 +86,8 @@ pub fn preview(archive: &WalArchive, system: u64, key: &WalKey, from: Timestamp,
     };
     // A segment archived before the target time holds nothing after it.
     let (before, after) = segments.split_at(segments.partition_point(|(at, _)| *at < until).saturating_sub(1));
-    let (mut reached, mut reader) = (WalReplayEnd::default(), RecordReader::default());
+    let mut reached = WalReplayEnd::default();
+    let mut reader = RecordReader::default();
     for (_, segment) in after {
         scan(segment, &mut reader, &mut reached)?;
         if reached.next.is_some() {

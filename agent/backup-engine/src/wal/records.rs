@@ -59,8 +59,10 @@ impl SegmentHeader {
         if u16::from_le_bytes(bytes_at(page, 2)?) & FLAG_LONG_HEADER == 0 {
             return None;
         }
-        let (timeline, position) = (u32::from_le_bytes(bytes_at(page, 4)?), u64::from_le_bytes(bytes_at(page, 8)?));
-        let (system, size) = (u64::from_le_bytes(bytes_at(page, 24)?), u32::from_le_bytes(bytes_at(page, 32)?));
+        let timeline = u32::from_le_bytes(bytes_at(page, 4)?);
+        let position = u64::from_le_bytes(bytes_at(page, 8)?);
+        let system = u64::from_le_bytes(bytes_at(page, 24)?);
+        let size = u32::from_le_bytes(bytes_at(page, 32)?);
         let page = u32::from_le_bytes(bytes_at(page, 36)?);
         (size.is_power_of_two() && size >= 1 << 20).then_some(SegmentHeader { timeline, system, position, size, page_size: page })
     }
@@ -94,7 +96,8 @@ impl RecordReader {
         if flags & FLAG_CONTINUATION == 0 {
             self.remaining = 0; // the record was cut off by a crash
         } else if self.remaining != rest as usize {
-            (self.remaining, self.prefix) = (rest as usize, None);
+            self.remaining = rest as usize;
+            self.prefix = None;
         }
         let mut offset = if flags & FLAG_LONG_HEADER == 0 { PAGE_HEADER_LEN } else { SEGMENT_HEADER_LEN };
         loop {
@@ -104,7 +107,8 @@ impl RecordReader {
                     let prefix_len = RECORD_PREFIX_LEN.saturating_sub(head.len()).min(available);
                     head.extend_from_slice(&page[offset..offset + prefix_len]);
                 }
-                (offset, self.remaining) = (offset + available, self.remaining - available);
+                offset += available;
+                self.remaining -= available;
                 if self.remaining > 0 {
                     return true;
                 }
@@ -117,7 +121,8 @@ impl RecordReader {
             if (length as usize) < RECORD_HEADER_LEN {
                 return false; // zeros: the segment was switched early
             }
-            (self.remaining, self.prefix) = (length as usize, Some(Vec::with_capacity(RECORD_PREFIX_LEN)));
+            self.remaining = length as usize;
+            self.prefix = Some(Vec::with_capacity(RECORD_PREFIX_LEN));
         }
     }
 }
@@ -149,7 +154,8 @@ mod tests {
 
     fn record(manager: u8, info: u8, time: i64, padding: usize) -> Vec<u8> {
         let mut record = vec![0; RECORD_HEADER_LEN];
-        (record[16], record[17]) = (info, manager);
+        record[16] = info;
+        record[17] = manager;
         record.extend([253, 0, 0, 254]);
         record.extend((8 + padding as u32).to_le_bytes());
         record.extend(time.to_le_bytes());

@@ -43,7 +43,9 @@ impl Segment {
     /// Parses a segment name: three numbers of eight hex digits. Returns `None` for other kinds of file.
     fn parse(name: &str, size: u32) -> Option<Self> {
         let part = |n: usize| name.get(n * 8..n * 8 + 8).and_then(|part| u32::from_str_radix(part, 16).ok());
-        let (timeline, high, low) = (part(0)?, part(1)?, part(2)?);
+        let timeline = part(0)?;
+        let high = part(1)?;
+        let low = part(2)?;
         (name.len() == 24).then(|| Segment { timeline, number: u64::from(high) * ((1 << 32) / u64::from(size)) + u64::from(low) })
     }
 
@@ -220,7 +222,8 @@ fn newest_segment(data: &Path) -> io::Result<(Segment, u32)> {
     let mut newest = None;
     for entry in fs::read_dir(&dir)? {
         let entry = entry?;
-        let (name, mut head) = (entry.file_name(), [0; 40]);
+        let name = entry.file_name();
+        let mut head = [0; 40];
         if name.len() != 24 || File::open(entry.path())?.read_exact(&mut head).is_err() {
             continue;
         }
@@ -252,7 +255,8 @@ pub fn prepare(target: &Path, archive: &WalArchive, key: &WalKey, from: Timestam
     let system_id = system_identifier(&fs::read(data.join(CONTROL))?).ok_or_else(|| io::Error::other("pg_control is empty"))?;
     let files = archive.files(system_id);
     let timeline = timeline_at(&files, &archive.restores(), &archive.undone(), start.timeline, until);
-    let (root, mut histories) = (SourceRoot::new(&data)?, BTreeMap::new());
+    let root = SourceRoot::new(&data)?;
+    let mut histories = BTreeMap::new();
     for file in files.iter().filter(|file| file.name.ends_with(".history")) {
         // The backup has the history files from before it. The archived ones may be encrypted for an earlier
         // destination.
@@ -285,7 +289,8 @@ pub fn prepare(target: &Path, archive: &WalArchive, key: &WalKey, from: Timestam
         _ => DirBuilder::new().mode(0o700).create(&dir)?,
     }
     chown(&dir)?;
-    let (mut reached, mut reader) = (WalReplayEnd::default(), RecordReader::default());
+    let mut reached = WalReplayEnd::default();
+    let mut reader = RecordReader::default();
     for (name, text) in &histories {
         let path = format!("{RESTORE_DIR}/{name}");
         create(&path)?.write_all(text)?;
@@ -380,14 +385,18 @@ mod tests {
 
     /// Creates a restored data directory and its WAL archive.
     fn restored(dir: &Path, key: &WalKey) -> (PathBuf, PathBuf) {
-        let (data, archive) = (dir.join("restored/main"), dir.join("log"));
+        let data = dir.join("restored/main");
+        let archive = dir.join("log");
         for directory in [data.join("global"), data.join("pg_wal/archive_status"), archive.join("7")] {
             fs::create_dir_all(directory).unwrap();
         }
         fs::write(data.join(VERSION), "16").unwrap();
         fs::write(data.join(CONTROL), 7u64.to_le_bytes()).unwrap();
-        let (timeline, position, system) = (1u32.to_le_bytes(), (4 * u64::from(SIZE)).to_le_bytes(), 7u64.to_le_bytes());
-        let (size, page) = (SIZE.to_le_bytes(), (PAGE_SIZE as u32).to_le_bytes());
+        let timeline = 1u32.to_le_bytes();
+        let position = (4 * u64::from(SIZE)).to_le_bytes();
+        let system = 7u64.to_le_bytes();
+        let size = SIZE.to_le_bytes();
+        let page = (PAGE_SIZE as u32).to_le_bytes();
         let segment = [&[0, 0, 2, 0][..], &timeline, &position, &[0; 8], &system, &size, &page].concat();
         fs::write(data.join("pg_wal").join(FOURTH), &segment).unwrap();
         seal(&key.recipient(), &mut &segment[..], &mut File::create(archive.join(format!("7/{FOURTH}{ENCRYPTED_SUFFIX}"))).unwrap())
@@ -398,8 +407,10 @@ mod tests {
     /// Prepares a data directory in which `at` is a symlink to the outside. Returns true if the link was replaced by a
     /// file.
     fn prepare_with_symlink(at: &str) -> io::Result<bool> {
-        let (dir, key) = (tempfile::tempdir().unwrap(), WalKey::generate());
-        let ((data, archive), outside) = (restored(dir.path(), &key), dir.path().join("outside"));
+        let dir = tempfile::tempdir().unwrap();
+        let key = WalKey::generate();
+        let (data, archive) = restored(dir.path(), &key);
+        let outside = dir.path().join("outside");
         fs::create_dir(&outside).unwrap();
         fs::write(outside.join("file"), "as it was").unwrap();
         let link = data.join(at);
@@ -431,9 +442,11 @@ mod tests {
 
     #[test]
     fn history_encrypted_for_an_earlier_destination_is_read_from_the_backup() {
-        let (dir, key) = (tempfile::tempdir().unwrap(), WalKey::generate());
+        let dir = tempfile::tempdir().unwrap();
+        let key = WalKey::generate();
         let (data, archive) = restored(dir.path(), &key);
-        let (name, text) = ("00000002.history", "1\t0/3000158\tno recovery target specified\n");
+        let name = "00000002.history";
+        let text = "1\t0/3000158\tno recovery target specified\n";
         let mut sealed = File::create(archive.join(format!("7/{name}{ENCRYPTED_SUFFIX}"))).unwrap();
         seal(&WalKey::generate().recipient(), &mut text.as_bytes(), &mut sealed).unwrap();
         fs::write(data.join("pg_wal").join(name), text).unwrap();
@@ -461,7 +474,8 @@ mod tests {
             "000000010000000000000006.more-5-12",
         ];
         let files = files(&names);
-        let (start, lineage) = (Segment { timeline: 1, number: 4 }, lineage(1, "", SIZE));
+        let start = Segment { timeline: 1, number: 4 };
+        let lineage = lineage(1, "", SIZE);
         assert_eq!(chain(&files, &lineage, start, SIZE).0.len(), 1);
         let found = |number, from| {
             let (name, parts) = segment_parts(&files, &lineage, number, SIZE, Timestamp(from))?;

@@ -40,7 +40,8 @@ pub(super) fn include(data: &Path) -> io::Result<()> {
     let flags = (rustix::fs::OFlags::NOFOLLOW | rustix::fs::OFlags::NONBLOCK).bits() as i32;
     let mut options = OpenOptions::new();
     let mut file = options.read(true).write(true).create(true).truncate(false).mode(0o600).custom_flags(flags).open(data.join(SETTINGS))?;
-    let (meta, mut text) = (file.metadata()?, Vec::new());
+    let meta = file.metadata()?;
+    let mut text = Vec::new();
     if !meta.is_file() || meta.len() > SETTINGS_MAX {
         return Err(io::Error::other(format!("{SETTINGS} must be a regular file of at most {SETTINGS_MAX} bytes")));
     }

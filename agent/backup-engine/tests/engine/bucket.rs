@@ -85,7 +85,8 @@ impl Server {
     pub fn flaky_proxy(&self) -> (String, Arc<AtomicUsize>) {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let endpoint = format!("http://{}", listener.local_addr().unwrap());
-        let (faults, server) = (Arc::new(AtomicUsize::new(0)), self.port);
+        let faults = Arc::new(AtomicUsize::new(0));
+        let server = self.port;
         let count = faults.clone();
         // The thread ends with the process. No connections arrive after the test.
         std::thread::spawn(move || {

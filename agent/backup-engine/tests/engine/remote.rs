@@ -30,7 +30,8 @@ fn open(repo_config: &RepositoryConfig) -> Restic {
 
 #[test]
 fn backup_over_a_flaky_connection_to_a_bucket_is_readable_by_restic() {
-    let (fixture, server) = (Fixture::new(), Server::new());
+    let fixture = Fixture::new();
+    let server = Server::new();
     fixture.create_files();
     for n in 0..200 {
         fs::create_dir(fixture.data.join(format!("dir-{n}"))).unwrap();
@@ -64,7 +65,8 @@ fn backup_over_a_flaky_connection_to_a_bucket_is_readable_by_restic() {
 
 #[test]
 fn wrong_key_or_bucket_fails_fast_and_config_is_not_overwritten() {
-    let (fixture, server) = (Fixture::new(), Server::new());
+    let fixture = Fixture::new();
+    let server = Server::new();
     // The server takes some seconds for its first response.
     let storage = storage::open(&server.config(server.endpoint()).site).unwrap();
     assert_eq!(storage.list(Kind::Config).unwrap(), []);
@@ -136,7 +138,8 @@ fn failure_of(repository: RepositoryConfig, task: WorkerTask) -> BackupFailure {
 
 #[test]
 fn revoked_keys_are_reported_and_valid_ones_resume() {
-    let (fixture, server) = (Fixture::new(), Server::new());
+    let fixture = Fixture::new();
+    let server = Server::new();
     fixture.create_files();
     fs::write(fixture.data.join("large"), random_bytes(2, 40 << 20)).unwrap(); // several packs
     let repo_config = server.config(server.endpoint());
@@ -167,11 +170,13 @@ fn revoked_keys_are_reported_and_valid_ones_resume() {
 
 #[test]
 fn snapshots_are_copied_once_and_only_whole_ones() {
-    let (fixture, server) = (Fixture::new(), Server::new());
+    let fixture = Fixture::new();
+    let server = Server::new();
     fixture.create_files();
     let mut snapshots = vec![fixture.open().backup(&fixture.backup_params()).unwrap().snapshot];
     let copy = |snapshots: &[String]| {
-        let (to, workload) = (server.config(server.endpoint()), fixture.backup_params().workload);
+        let to = server.config(server.endpoint());
+        let workload = fixture.backup_params().workload;
         let params = CopyParams { snapshots: snapshots.to_vec(), to, may_create: true, workload };
         fixture.open().copy(&params)
     };
@@ -226,12 +231,15 @@ fn start_relay(socket: &Path, directory: &Path, breaks_after: usize) -> Arc<Rela
             Ok(read)
         }
     }
-    let (listener, directory) = (UnixListener::bind(socket).unwrap(), directory.to_owned());
+    let listener = UnixListener::bind(socket).unwrap();
+    let directory = directory.to_owned();
     let relay = Arc::new(RelayState::default());
     let shared = relay.clone();
     std::thread::spawn(move || {
         for stream in listener.incoming() {
-            let (mut stream, directory, relay) = (stream.unwrap(), directory.clone(), shared.clone());
+            let mut stream = stream.unwrap();
+            let directory = directory.clone();
+            let relay = shared.clone();
             // Each connection lasts longer than the previous one, so that the largest file eventually gets through.
             let byte_budget = breaks_after.saturating_mul(relay.opened.fetch_add(1, Ordering::Relaxed) + 1);
             std::thread::spawn(move || {
@@ -287,7 +295,8 @@ fn assert_fails_then_recovers(
     let first = open(&repo_config).backup(&fixture.backup_params()).unwrap();
     fs::write(fixture.data.join("large"), random_bytes(2, 60 << 20)).unwrap(); // several packs
     let packs = || files_below(&directory.join("data")).len();
-    let (before, share) = (packs(), BackupLimits { rate: Some(20 << 20), ..BackupLimits::default() });
+    let before = packs();
+    let share = BackupLimits { rate: Some(20 << 20), ..BackupLimits::default() };
     let refused = std::thread::scope(|threads| {
         let backup =
             threads.spawn(|| failure_of(RepositoryConfig { share, ..repo_config.clone() }, WorkerTask::Backup(fixture.backup_params())));
@@ -401,6 +410,7 @@ fn new_password_is_added_by_a_backup_and_the_old_one_removed_by_a_prune() {
     open(&repo_config).forget(&[created.snapshot], Span(0)).unwrap();
     fixture.restic_with(PASSWORD, &["snapshots"]).unwrap_err();
     fixture.restic_with("new", &["check", "--read-data"]).unwrap();
-    (repo_config.password, repo_config.former) = (secret("unknown"), vec![]);
+    repo_config.password = secret("unknown");
+    repo_config.former = vec![];
     assert_eq!(Restic::open_at(&repo_config, true, Arc::default()).err().unwrap().kind, FailureKind::WrongKey);
 }

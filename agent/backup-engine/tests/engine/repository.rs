@@ -93,7 +93,8 @@ fn a_prune_that_cannot_see_everything_removes_nothing() {
     fixture.open().backup(&fixture.backup_params()).unwrap();
     let before = files_below(&fixture.repo);
     // Root ignores permissions, so replace the directory with a file to make it unreadable.
-    let (snapshots, aside) = (fixture.repo.join("snapshots"), fixture.repo.join("aside"));
+    let snapshots = fixture.repo.join("snapshots");
+    let aside = fixture.repo.join("aside");
     fs::rename(&snapshots, &aside).unwrap();
     fs::write(&snapshots, "").unwrap();
     let failed = fixture.open().forget(std::slice::from_ref(&first.snapshot), Span(0)).unwrap_err();
@@ -149,7 +150,8 @@ fn unreferenced_data_is_held_and_then_removed() {
 /// The pack is unindexed until one prune marks it, and the next prune loses its size.
 #[test]
 fn pack_of_a_killed_backup_is_held_then_removed_and_blocks_nothing() {
-    let (fixture, hold) = (Fixture::new(), Span::secs(3600));
+    let fixture = Fixture::new();
+    let hold = Span::secs(3600);
     fixture.create_files();
     let mut before = fixture.open().backup(&fixture.backup_params()).unwrap();
     let orphan_pack = fixture.repo.join("data/c4").join(format!("c4{}", "0".repeat(62)));
@@ -359,7 +361,8 @@ fn excluded_paths_are_skipped_and_their_directories_kept() {
     let created = fixture.open().backup(&request).unwrap();
     let restored = fixture.restore(&created.snapshot).unwrap().join("data");
     assert_eq!(fs::read_dir(restored.join("cache")).unwrap().count(), 0);
-    let (restored_count, all) = (files_below(&restored).len(), files_below(&fixture.data).len());
+    let restored_count = files_below(&restored).len();
+    let all = files_below(&fixture.data).len();
     assert_eq!((restored_count + 3, created.files), (all, restored_count as u64));
     assert!(!restored.join("core").exists());
 }
@@ -378,10 +381,13 @@ fn changes_up_to_the_freeze_are_in_the_backup() {
         std::io::Write::write_all(&mut file, content.as_bytes()).unwrap();
         file.set_modified(time).unwrap();
     };
-    let (file, state) = (fixture.dir.path().join("switch"), fixture.dir.path().join("state"));
+    let file = fixture.dir.path().join("switch");
+    let state = fixture.dir.path().join("state");
     fs::write(&state, "runs").unwrap();
     let workload = std::thread::spawn({
-        let (file, state, data) = (file.clone(), state.clone(), fixture.data.clone());
+        let file = file.clone();
+        let state = state.clone();
+        let data = fixture.data.clone();
         move || {
             while !fs::read_to_string(&file).is_ok_and(|value| value == "stop") {
                 write("first!");
@@ -478,7 +484,8 @@ fn directory_is_backed_up_during_writes() {
     fixture.create_files();
     let writing = Arc::new(std::sync::atomic::AtomicBool::new(true));
     let writer = std::thread::spawn({
-        let (writing, data) = (writing.clone(), fixture.data.clone());
+        let writing = writing.clone();
+        let data = fixture.data.clone();
         move || {
             let mut log = fs::OpenOptions::new().append(true).create(true).open(data.join("growing")).unwrap();
             let mut n = 0u64;
@@ -506,7 +513,8 @@ fn directory_is_backed_up_during_writes() {
 #[test]
 fn symlink_swapped_for_a_directory_is_not_followed() {
     let fixture = Fixture::new();
-    let (inner, outer) = (fixture.data.join("dir"), fixture.dir.path().join("of-others"));
+    let inner = fixture.data.join("dir");
+    let outer = fixture.dir.path().join("of-others");
     fs::create_dir(&outer).unwrap();
     fs::write(outer.join("secret"), "of others").unwrap();
     let running = Arc::new(std::sync::atomic::AtomicBool::new(true));
@@ -541,7 +549,8 @@ fn host_directory_has_one_name_and_is_not_reached_through_symlinks() {
     let fixture = Fixture::new();
     fixture.create_files();
     let base_dir = fs::canonicalize(fixture.dir.path()).unwrap();
-    let (data, name) = (base_dir.join("volume"), directory::to_entry_name(base_dir.join("volume").to_str().unwrap()));
+    let data = base_dir.join("volume");
+    let name = directory::to_entry_name(base_dir.join("volume").to_str().unwrap());
     let params_for =
         |path: &Path| BackupParams { sources: vec![BackupSource { name: name.clone(), path: path.to_owned() }], ..fixture.backup_params() };
     let created = fixture.open().backup(&params_for(&data)).unwrap();

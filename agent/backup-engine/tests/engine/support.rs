@@ -28,7 +28,8 @@ pub fn secret(text: &str) -> SecretValue {
 impl Fixture {
     pub fn new() -> Self {
         let dir = tempfile::tempdir().unwrap();
-        let (data, repo) = (dir.path().join("volume"), dir.path().join("repo"));
+        let data = dir.path().join("volume");
+        let repo = dir.path().join("repo");
         fs::create_dir(&data).unwrap();
         Fixture { dir, data, repo }
     }
@@ -90,7 +91,8 @@ impl Fixture {
 }
 
 pub fn restore_params(snapshot: &str, target: &Path) -> RestoreParams {
-    let (snapshot, target) = (snapshot.to_owned(), target.to_owned());
+    let snapshot = snapshot.to_owned();
+    let target = target.to_owned();
     RestoreParams { snapshot, paths: vec![], target, dry_run: false, replay: None, durable: true }
 }
 
@@ -143,7 +145,8 @@ pub fn assert_same_tree(a: &Path, b: &Path) {
         entries.sort();
         entries
     };
-    let (a, b) = (list(a), list(b));
+    let a = list(a);
+    let b = list(b);
     assert_eq!(a.iter().map(|e| &e.0).collect::<Vec<_>>(), b.iter().map(|e| &e.0).collect::<Vec<_>>());
     for (a, b) in a.iter().zip(&b) {
         assert!(a == b, "{} differs: {:?} {:?}", a.0.display(), (a.1, a.2, a.3, a.4, a.5.len()), (b.1, b.2, b.3, b.4, b.5.len()));

@@ -54,9 +54,11 @@ enum AttemptError {
 pub async fn forward(shared: &Shared, mut attempts: Attempts, mut request: Request<RequestBody>) -> Result<Response<ReplicaBody>, Failure> {
     let upload = request.body().upload();
     let is_repeatable = upload.is_none() && request.method().is_idempotent();
-    let (mut repeats, mut last) = (0, None);
+    let mut repeats = 0;
+    let mut last = None;
     while let Some(lease) = attempts.next(shared).await {
-        let (endpoint, backend) = (&lease.0, Arc::clone(&attempts.backend));
+        let endpoint = &lease.0;
+        let backend = Arc::clone(&attempts.backend);
         let fail = |status, reason| Err(Failure { status, reason, endpoint: Some(endpoint.clone()) });
         let pooled = take_connection(endpoint, request.version(), is_repeatable);
         let is_reused = pooled.is_some();
@@ -160,7 +162,8 @@ async fn exchange(
         })
     };
     let watch = async {
-        let (timeout, mut since) = (backend.policy.timeout.as_duration(), Instant::now());
+        let timeout = backend.policy.timeout.as_duration();
+        let mut since = Instant::now();
         loop {
             tokio::time::sleep(CHECK_INTERVAL.min(timeout.saturating_sub(since.elapsed()))).await;
             if upload.is_some_and(|upload| upload.advanced.swap(false, Ordering::Relaxed)) {
@@ -186,7 +189,9 @@ async fn exchange(
 
 fn copy_head(request: &Request<RequestBody>) -> Request<RequestBody> {
     let mut copy = Request::new(RequestBody::default());
-    (*copy.method_mut(), *copy.uri_mut(), *copy.version_mut()) = (request.method().clone(), request.uri().clone(), request.version());
+    *copy.method_mut() = request.method().clone();
+    *copy.uri_mut() = request.uri().clone();
+    *copy.version_mut() = request.version();
     *copy.headers_mut() = request.headers().clone();
     copy
 }

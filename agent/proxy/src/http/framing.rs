@@ -70,7 +70,8 @@ impl Scanner {
         } else if line.is_empty() {
             self.is_ambiguous |= self.has_transfer_encoding && self.content_length.is_some();
             self.is_done = self.has_transfer_encoding;
-            (self.in_head, self.body_remaining) = (false, self.content_length.take().unwrap_or(0));
+            self.in_head = false;
+            self.body_remaining = self.content_length.take().unwrap_or(0);
         } else if let Some(value) = value_of(b"content-length:") {
             let length = str::from_utf8(value).ok().and_then(|value| value.trim().parse().ok()).filter(|_| self.line.len() < LINE_MAX);
             self.is_ambiguous |= length.is_none();

@@ -67,7 +67,8 @@ fn route(connection: &Connection, table: &Table, request: &Request<Incoming>) ->
         return Err(Box::new(error(StatusCode::METHOD_NOT_ALLOWED, "CONNECT is not supported")));
     }
     let authority = authority(request).ok_or_else(|| error(StatusCode::BAD_REQUEST, "the request needs exactly one valid Host header"))?;
-    let (host, path) = (normalize(authority.host()), request.uri().path());
+    let host = normalize(authority.host());
+    let path = request.uri().path();
     if let Some(token) = path.strip_prefix(CHALLENGE_PATH)
         && let Some((challenge, _)) = table.challenges.get(&*host).filter(|(challenge, _)| challenge.token == token)
     {
@@ -110,8 +111,11 @@ fn normalize(host: &str) -> Cow<'_, str> {
 }
 
 async fn serve(connection: &Connection, routed: Routed, mut request: Request<Incoming>) -> Response<ResponseBody> {
-    let (shared, backend, started) = (&connection.shared, &routed.backend, Instant::now());
-    let (method, uri) = (request.method().clone(), request.uri().clone());
+    let shared = &connection.shared;
+    let backend = &routed.backend;
+    let started = Instant::now();
+    let method = request.method().clone();
+    let uri = request.uri().clone();
     let finish = |response: Response<ResponseBody>, endpoint: Option<&Endpoint>| {
         record(shared, &routed, (&method, &uri), response.status(), endpoint, started);
         response
@@ -159,7 +163,8 @@ async fn serve(connection: &Connection, routed: Routed, mut request: Request<Inc
 
 /// Returns the refusal if the route's policy does not admit the request.
 fn check_policy(routed: &Routed, request: &Request<Incoming>, now: Instant) -> Option<Response<ResponseBody>> {
-    let (backend, client) = (&routed.backend, routed.origin.client);
+    let backend = &routed.backend;
+    let client = routed.origin.client;
     if !backend.allows_client(client) {
         return Some(error(StatusCode::FORBIDDEN, "your address is not allowed"));
     }
@@ -180,7 +185,8 @@ fn rewrite(
     upgrade: Option<HeaderValue>,
 ) -> Option<Request<RequestBody>> {
     let (mut head, body) = request.into_parts();
-    let (policy, headers) = (&routed.backend.policy, &mut head.headers);
+    let policy = &routed.backend.policy;
+    let headers = &mut head.headers;
     let is_grpc_type =
         |value: &HeaderValue| value.as_bytes().strip_prefix(b"application/grpc").is_some_and(|rest| !rest.starts_with(b"-web"));
     let is_grpc = head.version == Version::HTTP_2 && headers.get(header::CONTENT_TYPE).is_some_and(is_grpc_type);
@@ -211,7 +217,8 @@ fn rewrite(
         if let Some(protocol) = upgrade {
             headers::set_upgrade(headers, protocol);
         }
-        (head.uri, head.version) = (target.into(), Version::HTTP_11);
+        head.uri = target.into();
+        head.version = Version::HTTP_11;
     }
     Some(Request::from_parts(head, RequestBody::new(body, policy.max_body.map(|limit| limit.0))))
 }
@@ -225,9 +232,13 @@ fn record(
     endpoint: Option<&Endpoint>,
     started: Instant,
 ) {
-    let (backend, replica, latency) = (&routed.backend, endpoint.and_then(Endpoint::replica), started.elapsed());
+    let backend = &routed.backend;
+    let replica = endpoint.and_then(Endpoint::replica);
+    let latency = started.elapsed();
     let line = (backend.policy.access_log && shared.logged.fetch_add(1, Ordering::Relaxed) < ACCESS_LOG_MAX).then(|| {
-        let (client, host, name) = (routed.origin.client, routed.authority.host(), replica.map_or("-", |replica| &replica.name));
+        let client = routed.origin.client;
+        let host = routed.authority.host();
+        let name = replica.map_or("-", |replica| &replica.name);
         let path = &uri.path()[..uri.path().floor_char_boundary(LOGGED_PATH_MAX)];
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         (Timestamp(now.as_millis() as u64), format!("{client} {method} {host}{path} {} {}ms {name}", status.as_u16(), latency.as_millis()))

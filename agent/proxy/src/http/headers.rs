@@ -43,7 +43,8 @@ pub fn set_forwarded(headers: &mut HeaderMap, peer: &HeaderValue, is_trusted: bo
         name == PROXY_TOKEN_HEADER || (!is_trusted && (name == "forwarded" || name.starts_with("x-forwarded-")))
     };
     remove_matching(headers, is_forged);
-    let (mut chain, mut client) = (peer.clone(), peer.clone());
+    let mut chain = peer.clone();
+    let mut client = peer.clone();
     if is_trusted {
         let hops: Vec<&str> = list(headers, &FORWARDED_FOR).chain(peer.to_str()).collect();
         chain = HeaderValue::try_from(hops.join(", ")).unwrap_or(chain);
@@ -129,7 +130,8 @@ mod tests {
 
     fn forwarded(peer: &str, sent: &[(&str, &str)]) -> HeaderMap {
         let is_trusted = |address: IpAddr| address.to_string().starts_with("10.");
-        let (mut sent, client) = (headers(sent), peer.parse().unwrap());
+        let mut sent = headers(sent);
+        let client = peer.parse().unwrap();
         let origin = origin(&sent, Origin { client, is_https: false }, is_trusted);
         set_forwarded(&mut sent, &address_value(client), is_trusted(client), origin, &HeaderValue::from_static("a.test"));
         sent

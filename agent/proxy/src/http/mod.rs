@@ -160,7 +160,8 @@ struct CertificateResolver(Arc<Shared>);
 
 impl ResolvesServerCert for CertificateResolver {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        let (table, host) = (self.0.table.load(), hello.server_name()?);
+        let table = self.0.table.load();
+        let host = hello.server_name()?;
         match hello.alpn().is_some_and(|protocols| protocols.eq([ACME_ALPN])) {
             true => table.challenges.get(host).map(|(_, certificate)| Arc::clone(certificate)),
             false => table.certificates.get(host).cloned(),

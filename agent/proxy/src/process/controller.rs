@@ -41,7 +41,8 @@ pub struct Controller {
 
 impl Controller {
     pub fn new(shared: Arc<Shared>) -> io::Result<Self> {
-        let (listeners, build) = (Listeners::new(&shared).map_err(io::Error::other)?, control::build_id());
+        let listeners = Listeners::new(&shared).map_err(io::Error::other)?;
+        let build = control::build_id();
         Ok(Controller { shared, build, settings: None, source: RoutingTable::default(), listeners, steering: None, problems: vec![] })
     }
 
@@ -97,7 +98,8 @@ impl Controller {
         for local in self.shared.runs.matching(LocalRun::has_exited) {
             self.shared.runs.remove(local.run.alloc);
         }
-        let (table, now) = (self.shared.table.load_full(), Instant::now());
+        let table = self.shared.table.load_full();
+        let now = Instant::now();
         for backend in table.services.values().chain(&table.api) {
             backend.activity.rate_limiter.lock().prune(now);
             backend.endpoints.iter().for_each(|endpoint| endpoint.health.pool.lock().prune(now));
@@ -151,7 +153,8 @@ impl Controller {
         // Whether steering works decides which other listeners are needed, so its listener comes first.
         if let (Some(subnet), None) = (self.settings.as_ref().map(|settings| settings.subnet), &self.steering) {
             let key = ListenerKey { purpose: Purpose::HostSteering, address: control::steering_address(subnet) };
-            let (mut wanted, socket) = (self.wanted_listeners(), inherited.remove_entry(&key));
+            let mut wanted = self.wanted_listeners();
+            let socket = inherited.remove_entry(&key);
             wanted.retain(|wanted, _| *wanted == key || self.listeners.all().any(|(open, _)| open == wanted));
             self.listeners.reconcile(wanted, socket.into_iter().collect()).await;
             self.steering = self.listeners.find(&Purpose::HostSteering).map(|listener| steer_host(listener, subnet));
@@ -166,7 +169,8 @@ impl Controller {
 
     fn wanted_listeners(&self) -> Wanted {
         let Some(settings) = &self.settings else { return BTreeMap::new() };
-        let (table, mut wanted) = (self.shared.table.load(), BTreeMap::new());
+        let table = self.shared.table.load();
+        let mut wanted = BTreeMap::new();
         let mut add = |address: SocketAddr, purpose, any_port| {
             wanted.insert(ListenerKey { purpose, address }, any_port);
         };

@@ -47,7 +47,8 @@ fn choose_in<'a, C: Candidate>(group: &'a [C], selector: Selector, usable: &impl
                 let (before, after) = group.split_at((start % group.len() as u64) as usize);
                 after.iter().chain(before).find(|replica| usable(replica))
             };
-            let (first, second) = (next_from(turn)?, next_from(random)?);
+            let first = next_from(turn)?;
+            let second = next_from(random)?;
             Some(if second.in_flight() < first.in_flight() { second } else { first })
         }
     }
@@ -116,7 +117,8 @@ mod tests {
     fn sticky_clients_stay_on_the_canary_as_it_grows_and_keep_their_replica() {
         for key in (1..500).map(mix) {
             let id = |replicas: &[Fake]| choose(replicas, Selector::Sticky(key), |_| true).unwrap().0;
-            let (early, late) = (id(&[(0, 2, 2, 0), (1, 1, 9, 0), (2, 1, 9, 0)]), id(&[(0, 2, 2, 7), (1, 1, 1, 3), (2, 1, 1, 0)]));
+            let early = id(&[(0, 2, 2, 0), (1, 1, 9, 0), (2, 1, 9, 0)]);
+            let late = id(&[(0, 2, 2, 7), (1, 1, 1, 3), (2, 1, 1, 0)]);
             assert!(late == early || late == 0, "moved from {early} to {late}");
         }
     }

@@ -68,7 +68,8 @@ mod tests {
 
     #[test]
     fn opens_after_consecutive_failures_and_closes_after_one_good_trial() {
-        let (mut breaker, start) = (Breaker::default(), Instant::now());
+        let mut breaker = Breaker::default();
+        let start = Instant::now();
         let at = |seconds| start + Duration::from_secs(seconds);
         for outcome in [[Outcome::Failure; 4].as_slice(), &[Outcome::Success], &[Outcome::Failure; 4]].concat() {
             breaker.on_outcome(outcome, at(0));

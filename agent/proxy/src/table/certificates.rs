@@ -16,7 +16,8 @@ pub fn load(certificate: &Certificate) -> Result<Arc<CertifiedKey>, Error> {
 
 /// Creates the certificate that answers a TLS-ALPN-01 challenge (RFC 8737).
 pub fn for_challenge(challenge: &Challenge) -> Result<Arc<CertifiedKey>, Error> {
-    let (mut params, key) = (rcgen::CertificateParams::new([challenge.host.clone()])?, Key::generate()?);
+    let mut params = rcgen::CertificateParams::new([challenge.host.clone()])?;
+    let key = Key::generate()?;
     params.custom_extensions.push(rcgen::CustomExtension::new_acme_identifier(&tls::sha256(challenge.key_authorization.as_bytes())));
     certified(vec![params.self_signed(key.pair())?.der().clone()], key.private_der())
 }

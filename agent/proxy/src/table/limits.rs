@@ -68,8 +68,10 @@ mod tests {
 
     #[test]
     fn a_client_gets_a_burst_and_then_the_steady_rate() {
-        let (mut limiter, now) = (RateLimiter::default(), Instant::now());
-        let (limit, client) = (RateLimit { requests: 4, per: Span::secs(2) }, IpAddr::from([192, 0, 2, 1]));
+        let mut limiter = RateLimiter::default();
+        let now = Instant::now();
+        let limit = RateLimit { requests: 4, per: Span::secs(2) };
+        let client = IpAddr::from([192, 0, 2, 1]);
         assert!((0..4).all(|_| limiter.check(limit, client, now).is_ok()));
         assert_eq!(limiter.check(limit, client, now), Err(Duration::from_millis(500)));
         assert_eq!(limiter.check(limit, IpAddr::from([192, 0, 2, 2]), now), Ok(()));
@@ -80,7 +82,8 @@ mod tests {
 
     #[test]
     fn the_number_of_tracked_clients_is_bounded() {
-        let (mut limiter, now) = (RateLimiter::default(), Instant::now());
+        let mut limiter = RateLimiter::default();
+        let now = Instant::now();
         let limit = RateLimit { requests: 1, per: Span::secs(1) };
         let admitted = (1..CLIENTS_MAX as u32 + 100).filter(|n| limiter.check(limit, Ipv4Addr::from(*n).into(), now).is_ok()).count();
         assert_eq!((admitted, limiter.0.len()), (CLIENTS_MAX + 1, CLIENTS_MAX + 1));

@@ -49,7 +49,8 @@ impl Pool {
 
     /// Closes each connection as soon as it carries no request.
     pub fn clear(&mut self) {
-        (self.idle, self.http2) = (vec![], None);
+        self.idle = vec![];
+        self.http2 = None;
     }
 
     pub fn retire(&mut self) {

@@ -80,7 +80,8 @@ fn read_pids(path: &PathBuf) -> Vec<u32> {
 }
 
 fn descendants(root: u32) -> Vec<u32> {
-    let (mut pids, mut next) = (vec![root], 0);
+    let mut pids = vec![root];
+    let mut next = 0;
     while let Some(pid) = pids.get(next).filter(|_| next < DESCENDANTS_MAX) {
         let threads = fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
         pids.extend(threads.flat_map(|thread| read_pids(&thread.path().join("children"))));

@@ -52,7 +52,8 @@ pub async fn get(address: SocketAddr) -> Response<String> {
 
 /// Writes `bytes` and returns everything that arrives until the proxy closes or resets the connection.
 pub async fn raw(address: SocketAddr, bytes: &str) -> String {
-    let (mut stream, mut received) = (TcpStream::connect(address).await.unwrap(), vec![]);
+    let mut stream = TcpStream::connect(address).await.unwrap();
+    let mut received = vec![];
     stream.write_all(bytes.as_bytes()).await.unwrap();
     if let Err(error) = within(stream.read_to_end(&mut received)).await {
         assert_eq!(error.kind(), io::ErrorKind::ConnectionReset);
@@ -81,7 +82,8 @@ pub async fn websocket(address: SocketAddr) -> TokioIo<Upgraded> {
 
 /// Asserts that a masked WebSocket frame comes back unchanged.
 pub async fn expect_echo(socket: &mut (impl AsyncRead + AsyncWrite + Unpin)) {
-    let (frame, mut received) = (*b"\x81\x85\x37\xfa\x21\x3d\x7f\x9f\x4d\x51\x58", [0; 11]);
+    let frame = *b"\x81\x85\x37\xfa\x21\x3d\x7f\x9f\x4d\x51\x58";
+    let mut received = [0; 11];
     socket.write_all(&frame).await.unwrap();
     within(socket.read_exact(&mut received)).await.unwrap();
     assert_eq!(received, frame);
@@ -91,7 +93,8 @@ pub async fn tls(address: SocketAddr, host: &str, protocol: &str) -> io::Result<
     let builder = rustls::ClientConfig::builder_with_provider(optimus_host::tls::provider()).with_safe_default_protocol_versions().unwrap();
     let mut config = builder.dangerous().with_custom_certificate_verifier(Arc::new(AnyCertificate)).with_no_client_auth();
     config.alpn_protocols = vec![protocol.into()];
-    let (name, stream) = (ServerName::try_from(host.to_owned()).unwrap(), TcpStream::connect(address).await?);
+    let name = ServerName::try_from(host.to_owned()).unwrap();
+    let stream = TcpStream::connect(address).await?;
     within(tokio_rustls::TlsConnector::from(Arc::new(config)).connect(name, stream)).await
 }
 

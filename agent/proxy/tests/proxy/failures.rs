@@ -37,7 +37,8 @@ async fn post_goes_to_another_replica_if_the_connection_is_refused() {
     // A socket that is bound but does not listen keeps its port, and refuses connections.
     let refusing = TcpSocket::new_v4().unwrap();
     refusing.bind("127.0.0.1:0".parse().unwrap()).unwrap();
-    let (mut proxy, port) = (Proxy::start().await, echo("alive").await);
+    let mut proxy = Proxy::start().await;
+    let port = echo("alive").await;
     proxy.put([Entry::Service(web(vec![proxy.replica(refusing.local_addr().unwrap().port()), proxy.replica(port)]))]).await;
     for _ in 0..4 {
         let response = send(proxy.http(), request(HOST, "/").method("POST").body(full("order")).unwrap()).await;
@@ -47,7 +48,8 @@ async fn post_goes_to_another_replica_if_the_connection_is_refused() {
 
 #[tokio::test]
 async fn request_is_held_until_a_replica_appears() {
-    let (mut proxy, port) = (Proxy::start().await, echo("web").await);
+    let mut proxy = Proxy::start().await;
+    let port = echo("web").await;
     let policy = IngressPolicy { hold: Span::secs(600), ..IngressPolicy::default() };
     let empty = Service { policy, ..web(vec![]) };
     proxy.put([Entry::Service(Service { expected: false, ..empty.clone() })]).await;

@@ -34,7 +34,9 @@ pub struct Proxy {
 impl Proxy {
     /// Starts a proxy whose table has only its own node.
     pub async fn start() -> Proxy {
-        let (dir, key, node) = (tempfile::tempdir().unwrap(), Key::generate().unwrap(), NodeId(Uuid::now_v7()));
+        let dir = tempfile::tempdir().unwrap();
+        let key = Key::generate().unwrap();
+        let node = NodeId(Uuid::now_v7());
         let task = tokio::spawn(optimus_proxy::run(dir.path().to_owned()));
         let control = Client::new(dir.path().to_owned());
         eventually(async || control.status().await.is_ok()).await;

@@ -20,7 +20,8 @@ async fn is_in_use(proxy: &Proxy) -> bool {
 
 #[tokio::test]
 async fn held_request_is_reported_repeatedly_until_a_replica_serves_it() {
-    let (mut proxy, port) = (Proxy::start().await, echo("web").await);
+    let mut proxy = Proxy::start().await;
+    let port = echo("web").await;
     proxy.put(scaled_to(vec![])).await;
     assert!(!is_in_use(&proxy).await);
     let response = tokio::spawn(send(proxy.http(), request(HOST, "/").method("POST").body(full("order")).unwrap()));
@@ -34,7 +35,9 @@ async fn held_request_is_reported_repeatedly_until_a_replica_serves_it() {
 
 #[tokio::test]
 async fn removing_the_last_replica_fails_no_request() {
-    let (mut proxy, (port, mut calls), next_port) = (Proxy::start().await, scripted().await, echo("next").await);
+    let mut proxy = Proxy::start().await;
+    let (port, mut calls) = scripted().await;
+    let next_port = echo("next").await;
     proxy.put(scaled_to(vec![proxy.replica(port)])).await;
     let in_flight = tokio::spawn(get(proxy.http()));
     let call = within(calls.recv()).await.unwrap();
@@ -51,7 +54,8 @@ async fn removing_the_last_replica_fails_no_request() {
 
 #[tokio::test]
 async fn open_websocket_keeps_the_service_in_use() {
-    let (mut proxy, port) = (Proxy::start().await, echo("web").await);
+    let mut proxy = Proxy::start().await;
+    let port = echo("web").await;
     proxy.put(scaled_to(vec![proxy.replica(port)])).await;
     let mut socket = websocket(proxy.http()).await;
     expect_echo(&mut socket).await;

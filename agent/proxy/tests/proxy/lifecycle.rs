@@ -17,9 +17,11 @@ use crate::harness::{HOST, Proxy, eventually, is_pending, name, web, within};
 
 #[tokio::test]
 async fn drain_refuses_new_requests_and_waits_for_running_ones() {
-    let ((old_port, mut calls), new_port) = (scripted().await, echo("new").await);
+    let (old_port, mut calls) = scripted().await;
+    let new_port = echo("new").await;
     let mut proxy = Proxy::start().await;
-    let (old, new) = (proxy.replica(old_port), proxy.replica(new_port));
+    let old = proxy.replica(old_port);
+    let new = proxy.replica(new_port);
     let run = Run {
         alloc: old.alloc,
         workload: web(vec![]).key,
@@ -71,7 +73,9 @@ async fn send_requests(address: SocketAddr, keep_alive: bool, load: Arc<Load>) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn handover_under_load_fails_no_request_and_keeps_a_websocket_open() {
     let mut proxy = Proxy::serving(echo("web").await, IngressPolicy::default()).await;
-    let (address, load, dir) = (proxy.http(), Arc::new(Load::default()), proxy.dir.path().to_owned());
+    let address = proxy.http();
+    let load = Arc::new(Load::default());
+    let dir = proxy.dir.path().to_owned();
     let mut socket = websocket(address).await;
     let clients: Vec<_> = (0..8).map(|number| tokio::spawn(send_requests(address, number > 1, Arc::clone(&load)))).collect();
     let serve_more = async || {

@@ -42,7 +42,8 @@ async fn requests_are_routed_by_host_wildcard_and_path() {
 
 #[tokio::test]
 async fn strip_prefix_removes_the_path_and_keeps_the_query() {
-    let (mut proxy, port) = (Proxy::start().await, echo("api").await);
+    let mut proxy = Proxy::start().await;
+    let port = echo("api").await;
     let policy = IngressPolicy { strip_prefix: true, ..IngressPolicy::default() };
     proxy.put([Entry::Service(Service { policy, ..service("api", HOST, "/api", vec![proxy.replica(port)]) })]).await;
     for (target, expected) in [("/api/users?q=1", "api /users?q=1"), ("/api", "api /"), ("/api?q=1", "api /?q=1")] {
@@ -54,7 +55,8 @@ async fn strip_prefix_removes_the_path_and_keeps_the_query() {
 
 #[tokio::test]
 async fn published_port_relays_tcp_for_allowed_clients() {
-    let (mut proxy, port) = (Proxy::start().await, echo("db").await);
+    let mut proxy = Proxy::start().await;
+    let port = echo("db").await;
     let address = TcpListener::bind((HTTP_IP, 0)).unwrap().local_addr().unwrap();
     let published = vec![ServicePort { number: address.port(), name: name("http") }];
     let mut db = Service { routes: vec![], published, ..web(vec![proxy.replica(port)]) };
@@ -71,7 +73,9 @@ async fn published_port_relays_tcp_for_allowed_clients() {
 
 #[tokio::test]
 async fn weights_divide_requests_between_releases_and_are_counted() {
-    let (stable, canary, idle) = (echo("stable").await, echo("canary").await, echo("idle").await);
+    let stable = echo("stable").await;
+    let canary = echo("canary").await;
+    let idle = echo("idle").await;
     let mut proxy = Proxy::start().await;
     let replicas =
         [(stable, 1, 3), (canary, 2, 1), (idle, 3, 0)].map(|(port, release, weight)| Replica { release, weight, ..proxy.replica(port) });
@@ -94,7 +98,8 @@ async fn weights_divide_requests_between_releases_and_are_counted() {
 
 #[tokio::test]
 async fn sticky_cookie_keeps_a_client_on_one_replica() {
-    let (first, second) = (echo("first").await, echo("second").await);
+    let first = echo("first").await;
+    let second = echo("second").await;
     let mut proxy = Proxy::start().await;
     let policy = IngressPolicy { sticky: true, ..IngressPolicy::default() };
     proxy.put([Entry::Service(Service { policy, ..web(vec![proxy.replica(first), proxy.replica(second)]) })]).await;

@@ -58,7 +58,8 @@ async fn grpc_streams_over_http2_and_keeps_its_trailers() {
     let (port, mut calls) = scripted().await;
     let mut proxy = Proxy::serving(port, IngressPolicy::default()).await;
     proxy.put([Entry::Certificate(certificate(HOST))]).await;
-    let ((requests, request_body), (replies, reply_body)) = (channel(), channel());
+    let (requests, request_body) = channel();
+    let (replies, reply_body) = channel();
     let call = Request::post(format!("https://{HOST}/shop.Cart/Watch")).header(header::CONTENT_TYPE, "application/grpc");
     let mut sender = connect_http2(proxy.https()).await;
     let response = sender.send_request(call.header(header::TE, "trailers").body(request_body).unwrap());

@@ -22,7 +22,8 @@ async fn run_on(owner: &mut Proxy, other: &mut Proxy, workload: &'static str, ho
 
 #[tokio::test]
 async fn two_proxies_reach_each_others_replicas() {
-    let (mut left, mut right) = (Proxy::start().await, Proxy::start().await);
+    let mut left = Proxy::start().await;
+    let mut right = Proxy::start().await;
     run_on(&mut left, &mut right, "left", "left.test").await;
     run_on(&mut right, &mut left, "right", HOST).await;
     assert_eq!(fetch(right.http(), request("left.test", "/")).await.body(), "left /");
@@ -32,7 +33,8 @@ async fn two_proxies_reach_each_others_replicas() {
 
 #[tokio::test]
 async fn proxy_with_an_unregistered_key_is_refused() {
-    let (mut owner, mut caller) = (Proxy::start().await, Proxy::start().await);
+    let mut owner = Proxy::start().await;
+    let mut caller = Proxy::start().await;
     run_on(&mut owner, &mut caller, "web", HOST).await;
     assert_eq!(get(caller.http()).await.status(), 502);
 
@@ -46,7 +48,8 @@ async fn proxy_with_an_unregistered_key_is_refused() {
 
 #[tokio::test]
 async fn no_request_is_sent_to_a_proxy_with_the_wrong_key() {
-    let (mut owner, mut caller) = (Proxy::start().await, Proxy::start().await);
+    let mut owner = Proxy::start().await;
+    let mut caller = Proxy::start().await;
     run_on(&mut owner, &mut caller, "web", HOST).await;
     owner.put([Entry::Node(caller.peer.clone())]).await;
     let key_fingerprint = Key::generate().unwrap().fingerprint().to_vec();

@@ -107,9 +107,19 @@ impl ExitRecord {
     }
 
     pub fn decode(bytes: &[u8]) -> io::Result<Self> {
-        let (mut attempt, mut ended_at_ms, mut dropped_lines, mut lease_over) = (0, 0, 0, false);
-        let (mut code, mut signal, mut oom_kills, mut peak, mut limit, mut ran_for_ms) = (None, None, 0, None, None, 0);
-        let (mut failed, mut errno, mut detail) = (None, 0, String::new());
+        let mut attempt = 0;
+        let mut ended_at_ms = 0;
+        let mut dropped_lines = 0;
+        let mut lease_over = false;
+        let mut code = None;
+        let mut signal = None;
+        let mut oom_kills = 0;
+        let mut peak = None;
+        let mut limit = None;
+        let mut ran_for_ms = 0;
+        let mut failed = None;
+        let mut errno = 0;
+        let mut detail = String::new();
         let mut reader = Reader::new(bytes, "exit 1")?;
         while let Some((key, value)) = reader.next()? {
             match key {

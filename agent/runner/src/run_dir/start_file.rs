@@ -167,7 +167,9 @@ impl StartFile {
 
     pub fn decode(bytes: &[u8]) -> io::Result<Self> {
         let mut start = StartFile { log_segment: 1 << 20, log_segments: 4, umask: 0o22, ..StartFile::default() };
-        let (mut uid, mut gid, mut groups) = (None, None, Vec::new());
+        let mut uid = None;
+        let mut gid = None;
+        let mut groups = Vec::new();
         let mut reader = Reader::new(bytes, "start 1")?;
         while let Some((key, value)) = reader.next()? {
             match key {

@@ -187,7 +187,8 @@ fn exit_code_and_signal_are_recorded_without_a_client() {
 #[test]
 fn oom_kills_are_counted_for_this_run_only() {
     let dir = tempfile::tempdir().unwrap();
-    let (events, peak) = (dir.path().join("memory.events"), dir.path().join("memory.peak"));
+    let events = dir.path().join("memory.events");
+    let peak = dir.path().join("memory.peak");
     fs::write(&events, "low 0\noom_kill_group 9\noom_kill 3\n").unwrap();
     fs::write(&peak, "12345\n").unwrap();
     let counted = format!("echo 'oom_kill 5' > {}; kill -9 $$", events.display());
@@ -404,7 +405,8 @@ fn a_runner_is_small_and_idle() {
     run.wait_for_output("hello");
     run.request(Request::Status);
     let runner = run.runner.id();
-    let (dirty, clean) = (proc_number(runner, "smaps_rollup", "Private_Dirty"), proc_number(runner, "smaps_rollup", "Private_Clean"));
+    let dirty = proc_number(runner, "smaps_rollup", "Private_Dirty");
+    let clean = proc_number(runner, "smaps_rollup", "Private_Clean");
     println!("private memory of a runner: {} KiB ({dirty} dirty, {clean} clean)", dirty + clean);
     assert!(dirty + clean < 1024);
     assert_eq!(fs::read_dir(format!("/proc/{runner}/task")).unwrap().count(), 1);
@@ -413,7 +415,8 @@ fn a_runner_is_small_and_idle() {
     let before = (wakes(runner), ran());
     // This sleep is the measurement period.
     std::thread::sleep(Duration::from_secs(1));
-    let (woken, busy) = (wakes(runner) - before.0, Duration::from_nanos(ran() - before.1));
+    let woken = wakes(runner) - before.0;
+    let busy = Duration::from_nanos(ran() - before.1);
     println!("an idle runner was woken {woken} times in a second and ran for {busy:?}");
     // It may wake once for the client that has just disconnected.
     assert!(woken <= 1 && busy < Duration::from_millis(5));

@@ -119,7 +119,8 @@ impl SmallDisk {
         let temporary = tempfile::tempdir().unwrap();
         let dir = temporary.path().join("disk");
         fs::create_dir(&dir).unwrap();
-        let (at, options) = (c_string(&dir), CString::new(format!("size={bytes}")).unwrap());
+        let at = c_string(&dir);
+        let options = CString::new(format!("size={bytes}")).unwrap();
         // SAFETY: all strings end with a NUL and outlive the call.
         let mounted = unsafe { libc::mount(c"tmpfs".as_ptr(), at.as_ptr(), c"tmpfs".as_ptr(), 0, options.as_ptr().cast()) };
         assert_eq!(mounted, 0, "mount: {}", std::io::Error::last_os_error());

@@ -80,7 +80,8 @@ fn crash_loop_restarts_at_most_twelve_times_a_minute() {
     for uptime_ms in [0, 10, 4_999, 5_000] {
         let mut m = Machine::new(Policy { restart: no_delay, ..policy() }, 0);
         m.handle(Event::Launch { attempt: 1 }, at(0)).unwrap();
-        let (mut now, mut attempt) = (0, 1);
+        let mut now = 0;
+        let mut attempt = 1;
         while now < 3_600_000 {
             m.handle(Event::Started { attempt }, at(now)).unwrap();
             now += uptime_ms;
@@ -249,7 +250,8 @@ impl Host {
 proptest! {
     #[test]
     fn no_event_panics_and_refused_ones_change_nothing(events in prop::collection::vec((any_event(), 0u64..100_000), 0..40)) {
-        let (mut m, mut now) = (Machine::new(policy(), 0), 0);
+        let mut m = Machine::new(policy(), 0);
+        let mut now = 0;
         for (event, pause) in events {
             now += pause;
             let before = m.clone();
@@ -270,7 +272,9 @@ proptest! {
         steps in prop::collection::vec((any::<u8>(), 0.0f64..1.0, 0u64..20_000), 0..60),
         ending in prop::collection::vec((any::<u8>(), 0.0f64..1.0), 1..20),
     ) {
-        let (mut m, mut host, mut now) = (Machine::new(policy(), 0), Host::default(), 0);
+        let mut m = Machine::new(policy(), 0);
+        let mut host = Host::default();
+        let mut now = 0;
         host.perform(&m.handle(Event::Launch { attempt: 1 }, at(now)).unwrap());
         for (dice, jitter, pause) in steps {
             if m.is_final() { break }

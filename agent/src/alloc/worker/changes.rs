@@ -16,7 +16,8 @@ impl Worker {
                 tracing::error!(alloc = %self.alloc.id, workload = %self.alloc.key, "the spec changed for the same allocation ID; the replica keeps running with its original spec");
             }
             Ok(spec) => {
-                (self.alloc, self.spec) = (next, Arc::new(spec));
+                self.alloc = next;
+                self.spec = Arc::new(spec);
                 self.update_scraper();
                 self.apply_limits().await;
                 self.refresh_files().await;
@@ -29,14 +30,16 @@ impl Worker {
     pub(super) async fn apply_limits(&mut self) {
         let wanted = self.spec.resources;
         if self.status.limits.is_none_or(|limits| limits == wanted) {
-            (self.status.limits, self.resize_error) = (Some(wanted), None);
+            self.status.limits = Some(wanted);
+            self.resize_error = None;
             return;
         }
         let Some(run) = self.run.clone() else { return }; // the next start applies them
         match self.driver.resize(self.alloc.id, run.attempt(), wanted).await {
             Ok(()) => {
                 tracing::info!(alloc = %self.alloc.id, workload = %self.alloc.key, limits = ?wanted, "updated resource limits in place");
-                (self.status.limits, self.resize_error) = (Some(wanted), None);
+                self.status.limits = Some(wanted);
+                self.resize_error = None;
             }
             Err(reason) => {
                 tracing::warn!(alloc = %self.alloc.id, workload = %self.alloc.key, %reason, "failed to update resource limits; keeping the current ones");

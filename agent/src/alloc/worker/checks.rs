@@ -48,7 +48,8 @@ impl Worker {
     /// Starts the probes of a run. `ready` is its last known readiness.
     pub(super) fn start_probes(&self, run: &Arc<dyn Run>, ready: bool) -> Probes {
         let health = &self.spec.health;
-        let (cancel_probes, started) = (CancellationToken::new(), self.ctx.runtime.env.clock.monotonic().saturating_sub(run.uptime()));
+        let cancel_probes = CancellationToken::new();
+        let started = self.ctx.runtime.env.clock.monotonic().saturating_sub(run.uptime());
         let readiness = health.readiness.as_ref().and_then(|p| self.spawn_probe(run, p, started, true, ready, &cancel_probes));
         let liveness = health.liveness.as_ref().and_then(|p| self.spawn_probe(run, p, started, false, false, &cancel_probes));
         Probes { readiness, liveness, scraper: None, cancel: cancel_probes }
@@ -63,7 +64,8 @@ impl Worker {
         resumed_good: bool,
         cancel_probes: &CancellationToken,
     ) -> Option<mpsc::Receiver<ProbeOutcome>> {
-        let (target, is_private) = (self.probed_port(probe), self.ctx.networks.is_private(self.alloc.id));
+        let target = self.probed_port(probe);
+        let is_private = self.ctx.networks.is_private(self.alloc.id);
         let port = match &probe.check {
             Check::Command { .. } => Some(0),
             _ => target.as_ref().map(|port| port.host.filter(|_| !is_private).unwrap_or(port.inner)),
@@ -91,8 +93,9 @@ impl Worker {
             resumed_good,
             sink,
         };
-        let (cancel_probes, detach, clock) =
-            (cancel_probes.clone(), self.ctx.runtime.detach.clone(), Arc::clone(&self.ctx.runtime.env.clock));
+        let cancel_probes = cancel_probes.clone();
+        let detach = self.ctx.runtime.detach.clone();
+        let clock = Arc::clone(&self.ctx.runtime.env.clock);
         self.ctx.runtime.spawn("probe", async move {
             tokio::select! {
                 () = prober::run(config, clock, out) => {}

@@ -262,7 +262,8 @@ impl Worker {
         let may_stop = self.stop.is_cancelled() && self.final_state.is_none();
         match found {
             Some(RecoveredRun::Alive(run)) => {
-                let (attempt, up) = (run.attempt(), run.uptime());
+                let attempt = run.attempt();
+                let up = run.uptime();
                 let ready = was_ready && attempt == self.attempt;
                 tracing::info!(alloc = %self.alloc.id, workload = %self.alloc.key, attempt, pid = run.pid(), "recovered a running replica");
                 self.ctx.networks.adopt(&self.alloc, &self.spec, &run).await;

@@ -78,7 +78,8 @@ impl Worker {
         self.polling.count = self.polling.count.wrapping_add(1);
         let checks_limits = self.polling.count.is_multiple_of(POLLS_PER_LIMIT_CHECK);
         let checks_log_loss = self.polling.count.is_multiple_of(POLLS_PER_LOG_LOSS_CHECK);
-        let (polled, oom_file) = (Arc::clone(&run), self.polling.oom_file.clone());
+        let polled = Arc::clone(&run);
+        let oom_file = self.polling.oom_file.clone();
         // These checks share a blocking task, to wake only one thread.
         let inspect = move || {
             let kills = oom_file.and_then(|file| child_oom_kills(&*polled, &file));
@@ -149,7 +150,9 @@ impl Worker {
 
     /// Compresses closed log segments.
     async fn compact_logs(&mut self, attempt: u32) {
-        let (alloc, run_dir, logs) = (self.alloc.id, self.alloc_dir().join(attempt.to_string()), self.spec.logs);
+        let alloc = self.alloc.id;
+        let run_dir = self.alloc_dir().join(attempt.to_string());
+        let logs = self.spec.logs;
         // Use half of the attempt's log budget. The runner's own segments take the other half.
         let budget = Bytes(logs::retention::attempt_budget(logs.size).0 / 2);
         let age = logs.age.map(Span::as_duration);
@@ -161,7 +164,8 @@ impl Worker {
     /// Enforces the disk limit. Usage near the limit is reported; usage above it restarts the allocation, which frees
     /// the space.
     async fn check_disk_usage(&mut self, run: Arc<dyn Run>) {
-        let (limit, attempt) = (self.spec.placement.disk, run.attempt());
+        let limit = self.spec.placement.disk;
+        let attempt = run.attempt();
         let Some(used) = run_blocking(move || run.disk_used()).await.flatten() else { return };
         let reason = Reason::OverDisk { used, limit };
         let reported = matches!(self.health.running_reason, Some(Reason::OverDisk { .. }));
@@ -179,7 +183,9 @@ impl Worker {
 
     /// Measures volume usage. A full volume is only reported, because a restart would not help.
     async fn check_volume_usage(&mut self) {
-        let (dir, alloc, spec) = (self.ctx.allocs_dir.clone(), Arc::clone(&self.alloc), Arc::clone(&self.spec));
+        let dir = self.ctx.allocs_dir.clone();
+        let alloc = Arc::clone(&self.alloc);
+        let spec = Arc::clone(&self.spec);
         let started_at = self.ctx.runtime.env.clock.monotonic();
         let Some((usage, full)) = run_blocking(move || volumes::measure(&dir, &alloc, &spec)).await else { return };
         let now = self.ctx.runtime.env.clock.monotonic();

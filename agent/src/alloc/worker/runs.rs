@@ -23,8 +23,10 @@ impl Worker {
             Action::Start { attempt } => {
                 self.attempt = attempt;
                 self.health.running_reason = None;
-                (self.status.limits, self.resize_error) = (Some(self.spec.resources), None);
-                (self.files.pending_restart, self.files.render_error) = (None, None);
+                self.status.limits = Some(self.spec.resources);
+                self.resize_error = None;
+                self.files.pending_restart = None;
+                self.files.render_error = None;
                 self.cancel_start = CancellationToken::new();
                 if self.final_state.is_some() {
                     self.persist_after_stop().await;
@@ -61,7 +63,9 @@ impl Worker {
 
     /// Drains the run's connections, runs its `before_stop` command, and sends the stop signal.
     async fn stop_run(&mut self, run: Arc<dyn Run>) {
-        let (alloc, signal, grace) = (self.alloc.id, signal_number(&self.spec.stop.signal), self.spec.stop.grace);
+        let alloc = self.alloc.id;
+        let signal = signal_number(&self.spec.stop.signal);
+        let grace = self.spec.stop.grace;
         let is_final_stop = matches!(self.machine.state(), State::Ending { goal: Goal::Stop, .. }) && !self.is_leaving();
         let drain_limit = Span(grace.0 / 2);
         let drain = self.ctx.networks.drain(alloc, drain_limit).filter(|_| is_final_stop);
@@ -72,7 +76,8 @@ impl Worker {
             return stop_or_kill(alloc, &*run, signal, grace).await;
         }
         // Use a separate task: the run may exit, or its deadline pass, first.
-        let (clock, detach) = (Arc::clone(&self.ctx.runtime.env.clock), self.ctx.runtime.detach.clone());
+        let clock = Arc::clone(&self.ctx.runtime.env.clock);
+        let detach = self.ctx.runtime.detach.clone();
         self.ctx.runtime.spawn("before-stop", async move {
             let prepare = async {
                 if let Some(drain) = drain {
@@ -97,14 +102,17 @@ impl Worker {
     /// Resolves the variables, renders the config files and waits for the lease, if the run needs them. Then starts the
     /// run through the driver.
     fn start(&self, attempt: u32) -> StartFuture {
-        let (alloc, spec) = (Arc::clone(&self.alloc), Arc::clone(&self.spec));
+        let alloc = Arc::clone(&self.alloc);
+        let spec = Arc::clone(&self.spec);
         let request =
             StartRequest { alloc, spec, attempt, files: None, lease: None, cancel: self.cancel_start.clone(), network: Default::default() };
-        let (driver, networks) = (Arc::clone(&self.driver), self.ctx.networks.clone());
+        let driver = Arc::clone(&self.driver);
+        let networks = self.ctx.networks.clone();
         if self.lease.is_none() && !config_files::has_any(&self.spec) && !self.spec.has_env_references() {
             return Box::pin(async move { networks.start(&*driver, request).await });
         }
-        let (files, clock) = (Arc::clone(&self.ctx.files), Arc::clone(&self.ctx.runtime.env.clock));
+        let files = Arc::clone(&self.ctx.files);
+        let clock = Arc::clone(&self.ctx.runtime.env.clock);
         let stop = if self.final_state.is_none() { self.stop.clone() } else { CancellationToken::new() };
         let renewals = self.lease.as_ref().map(|lease| lease.renewals.clone());
         Box::pin(async move {
@@ -143,7 +151,8 @@ impl Worker {
             }
             Err(StartError { reason, elsewhere }) => {
                 tracing::warn!(alloc = %self.alloc.id, workload = %self.alloc.key, %reason, elsewhere, "failed to start");
-                let (attempt, jitter) = (self.attempt, self.ctx.runtime.env.random_fraction());
+                let attempt = self.attempt;
+                let jitter = self.ctx.runtime.env.random_fraction();
                 self.remove_files(attempt);
                 if self.final_state.is_none() {
                     self.health.failed_since_ready = true;
@@ -163,7 +172,8 @@ impl Worker {
         if self.status.started_at != Some(run.started_at()) {
             self.status.child_oom_kills = None; // each run has its own cgroup
         }
-        (self.status.pid, self.status.started_at) = (replica_run.map(|run| run.pid()), replica_run.map(|run| run.started_at()));
+        self.status.pid = replica_run.map(|run| run.pid());
+        self.status.started_at = replica_run.map(|run| run.started_at());
         self.status.unenforced = run.unenforced();
         self.status.unenforced.extend(self.ctx.networks.unenforced(self.alloc.id, &self.spec));
         self.polling.dropped_lines = 0;
@@ -226,7 +236,8 @@ impl Worker {
 
     fn remove_files(&mut self, attempt: u32) {
         if config_files::has_any(&self.spec) {
-            let (files, alloc) = (Arc::clone(&self.ctx.files), self.alloc.id);
+            let files = Arc::clone(&self.ctx.files);
+            let alloc = self.alloc.id;
             self.cleaning
                 .push(Box::pin(async move { run_blocking(move || files.root().remove(alloc, attempt)).await.unwrap_or_default() }));
         }
@@ -235,7 +246,8 @@ impl Worker {
     /// Reads the last log lines of an attempt. The future does not borrow `self`, because the worker is `Send` but not
     /// `Sync`.
     pub(super) fn last_lines(&self, attempt: u32) -> impl Future<Output = Vec<String>> + Send + use<> {
-        let (dir, alloc) = (self.alloc_dir(), self.alloc.id);
+        let dir = self.alloc_dir();
+        let alloc = self.alloc.id;
         async move {
             match run_blocking(move || logs::last_lines(&dir, attempt)).await {
                 Some(Ok(lines)) => lines,

@@ -32,9 +32,11 @@ pub fn directives(lines: &[String]) -> Vec<(String, String)> {
 
 pub fn instructions(lines: &[String]) -> Vec<Instruction> {
     let escape = if directives(lines).iter().any(|(name, value)| name == "escape" && value == "`") { '`' } else { '\\' };
-    let (mut found, mut next) = (Vec::new(), 0);
+    let mut found = Vec::new();
+    let mut next = 0;
     while next < lines.len() {
-        let (mut text, mut first) = (String::new(), None);
+        let mut text = String::new();
+        let mut first = None;
         while let Some(line) = lines.get(next).map(|line| line.trim_end()) {
             next += 1;
             // Blank lines and comments do not end a continued instruction.
@@ -50,7 +52,9 @@ pub fn instructions(lines: &[String]) -> Vec<Instruction> {
         let mut words = split_words(&text, escape).into_iter().peekable();
         let (Some(first), Some(name)) = (first, words.next()) else { continue };
         let flags = std::iter::from_fn(|| words.next_if(|word| word.starts_with("--"))).collect();
-        let (name, words, end) = (name.to_ascii_uppercase(), words.collect::<Vec<_>>(), next);
+        let name = name.to_ascii_uppercase();
+        let words = words.collect::<Vec<_>>();
+        let end = next;
         if matches!(name.as_str(), "RUN" | "COPY" | "ADD" | "ONBUILD") {
             next += heredoc_length(&words, &lines[end..]);
         }
@@ -78,7 +82,8 @@ fn heredoc_length(words: &[String], following: &[String]) -> usize {
 
 /// Splits at whitespace that is neither quoted nor escaped.
 fn split_words(text: &str, escape: char) -> Vec<String> {
-    let (mut quote, mut escaped) = (None, false);
+    let mut quote = None;
+    let mut escaped = false;
     let is_separator = |c: char| {
         let is_literal = std::mem::take(&mut escaped);
         match quote {

@@ -222,7 +222,8 @@ fn built_stages(stages: &[Stage<'_>], target: Option<&str>, builder: Builder) ->
     if builder == Builder::Classic {
         return (0..=last).collect();
     }
-    let (mut built, mut pending) = (BTreeSet::new(), vec![last]);
+    let mut built = BTreeSet::new();
+    let mut pending = vec![last];
     while let Some(index) = pending.pop() {
         if index < stages.len() && built.insert(index) {
             pending.extend(&stages[index].dependencies);

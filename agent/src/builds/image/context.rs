@@ -43,7 +43,8 @@ pub fn write(
     let FoundFile { path, content } = find(file)?.ok_or_else(|| {
         ExecuteError::failed(format!("{file} is not in the uploaded source; check `build.dockerfile`, .gitignore and .optimusignore"))
     })?;
-    let (builder, text) = (Builder::for_version(version), String::from_utf8_lossy(&content));
+    let builder = Builder::for_version(version);
+    let text = String::from_utf8_lossy(&content);
     let prepared = dockerfile::prepare(&text, builder, build_args(job, node_env, builder), job.plan.target.as_deref(), platform());
     let prepared = prepared.map_err(|error| match error {
         // Another node may have a newer engine.

@@ -63,7 +63,8 @@ fn to_regex(pattern: &str) -> Option<Regex> {
     let literal = |c: char| regex::escape(c.encode_utf8(&mut [0; 4]));
     // Docker treats `**` followed only by plain text as a suffix, so `**.log` matches `a/b.log`.
     let is_suffix = pattern.strip_prefix("**").is_some_and(|rest| !rest.starts_with('/') && !rest.contains(['*', '?', '[', '\\']));
-    let (mut regex, mut chars) = (String::new(), pattern.chars().peekable());
+    let mut regex = String::new();
+    let mut chars = pattern.chars().peekable();
     while let Some(c) = chars.next() {
         match c {
             '*' if chars.next_if_eq(&'*').is_some() => {

@@ -54,7 +54,8 @@ pub(super) async fn build(
     updates: &watch::Sender<BuildUpdate>,
     log: &BuildLogWriter,
 ) -> Result<BuildProduct, ExecuteError> {
-    let (dir, plan) = (builds.dir_of(job.id), &job.plan);
+    let dir = builds.dir_of(job.id);
+    let plan = &job.plan;
     make_dir(&dir)?;
     sandbox::clear(&dir);
     let source = builds.config.artifacts.file(job.source).await.map_err(|error| ExecuteError::NodeFault(error.to_string()))?;
@@ -71,7 +72,11 @@ pub(super) async fn build(
     let version = engine.connection().map_err(BuildError::from)?.facts.version.clone();
     let context_tar = dir.join(sandbox::CONTEXT);
     let write_context = {
-        let (this, job, to, file, version) = (builds.clone(), job.clone(), context_tar.clone(), file.to_owned(), version.clone());
+        let this = builds.clone();
+        let job = job.clone();
+        let to = context_tar.clone();
+        let file = file.to_owned();
+        let version = version.clone();
         move || context::write(source.path(), &to, &file, &job, &this.config.settings.env, &version)
     };
     let BuildContext { builder, dockerfile, bases, args, has_ignored_dockerfile } = blocking(write_context).await?;
@@ -85,7 +90,8 @@ pub(super) async fn build(
     }
     let servers = job.servers.clone();
     let servers = blocking(move || Ok(sandbox::addresses(&servers))).await?;
-    let (remark_dir, env) = (dir.clone(), log.env.clone());
+    let remark_dir = dir.clone();
+    let env = log.env.clone();
     let remark = move |text: String| BuildLogWriter { dir: remark_dir.clone(), env: env.clone() }.log_message(u32::MAX - 1, &text);
     let run_proxy = async move {
         match egress {
@@ -106,7 +112,8 @@ pub(super) async fn build(
     };
     let hosts = hosts();
     let building = async {
-        let (node, all_images) = (&builds.config.container, bases.iter().map(|base| base.image.as_str()).collect::<Vec<_>>());
+        let node = &builds.config.container;
+        let all_images = bases.iter().map(|base| base.image.as_str()).collect::<Vec<_>>();
         for base in &bases {
             let action = if job.base_images.always { "pulling" } else { "using the node's image, or pulling it if missing" };
             write_log(&format!("{}: {action}", base.image));
@@ -133,9 +140,12 @@ pub(super) async fn build(
     }
 
     updates.send_replace(BuildUpdate::Step(2));
-    let (tar, file) = (dir.join(sandbox::IMAGE), dir.join(sandbox::ARTIFACT));
+    let tar = dir.join(sandbox::IMAGE);
+    let file = dir.join(sandbox::ARTIFACT);
     save_image(&engine, &image, &tar, IMAGE_MAX).await?;
-    let (this, id, to) = (builds.clone(), job.id, file.clone());
+    let this = builds.clone();
+    let id = job.id;
+    let to = file.clone();
     let packed = blocking(move || {
         this.kill_build(id); // the next image build need not wait for this upload
         let content = Bytes(fs::metadata(&tar)?.len());

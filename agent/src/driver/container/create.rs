@@ -340,7 +340,8 @@ mod tests {
     }
 
     fn create_body_in(network: &NetworkSetup, change: impl FnOnce(&mut WorkloadSpec, &mut Container)) -> ContainerCreateBody {
-        let (mut spec, mut container) = (spec(&["serve", "--fast"]), Container::from_image("app:1"));
+        let mut spec = spec(&["serve", "--fast"]);
+        let mut container = Container::from_image("app:1");
         change(&mut spec, &mut container);
         spec.driver = optimus_common::spec::Driver::Container(Box::new(container.clone()));
         let mut alloc = desired(7, &spec);

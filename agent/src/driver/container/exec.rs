@@ -60,7 +60,8 @@ impl Exec {
     /// Kills the command. Polls for a while, because the caller may have cancelled while the engine was still starting
     /// it.
     async fn kill(&self) {
-        let (mut delay, mut waited) = (POLL_INTERVAL_MIN, Duration::ZERO);
+        let mut delay = POLL_INTERVAL_MIN;
+        let mut waited = Duration::ZERO;
         while waited < CALL_TIMEOUT {
             let id = self.id.clone();
             let found = self.run.engine.call(CALL_TIMEOUT, |docker| async move { docker.inspect_exec(&id).await }).await;
@@ -127,7 +128,8 @@ pub(super) async fn run_command(run: &Arc<ContainerRun>, command: Command) -> Re
 
 impl Exec {
     async fn resize(&self, size: TerminalSize) {
-        let (id, options) = (self.id.clone(), ResizeExecOptions { height: size.rows, width: size.columns });
+        let id = self.id.clone();
+        let options = ResizeExecOptions { height: size.rows, width: size.columns };
         let resized = self.run.engine.call(CALL_TIMEOUT, |docker| async move { docker.resize_exec(&id, options).await }).await;
         if let Err(error) = resized {
             tracing::debug!(%error, "failed to resize a terminal in a container");

@@ -30,7 +30,8 @@ pub struct ImageFiles<'a> {
 
 impl<'a> ImageFiles<'a> {
     pub async fn open(shared: &'a Shared, request: &StartRequest, image: &str) -> Result<Self, StartError> {
-        let (alloc, attempt) = (request.alloc.id, request.attempt);
+        let alloc = request.alloc.id;
+        let attempt = request.attempt;
         let labels = [(OWNER_LABEL, shared.owner.clone()), (ALLOC_LABEL, alloc.to_string()), (ATTEMPT_LABEL, attempt.to_string())];
         let body = ContainerCreateBody {
             image: Some(image.to_owned()),
@@ -55,7 +56,8 @@ impl<'a> ImageFiles<'a> {
         let copy = async {
             let options = DownloadFromContainerOptionsBuilder::default().path(path).build();
             let mut chunks = Box::pin(docker.download_from_container(&self.container, Some(options)));
-            let (mut file, mut size) = (File::create(to)?, 0);
+            let mut file = File::create(to)?;
+            let mut size = 0;
             while let Some(chunk) = chunks.next().await {
                 let chunk = match chunk.map_err(|error| engine.classify_error(error)) {
                     Ok(chunk) => chunk,
@@ -76,9 +78,11 @@ impl<'a> ImageFiles<'a> {
 
     /// Reads a text file by way of the file `scratch`. A file that the image lacks counts as empty.
     pub async fn read_text(&self, path: &str, scratch: &Path) -> io::Result<String> {
-        let (exists, scratch) = (self.download(path, scratch, TEXT_MAX).await?, scratch.to_owned());
+        let exists = self.download(path, scratch, TEXT_MAX).await?;
+        let scratch = scratch.to_owned();
         run_blocking(move || {
-            let (mut archive, mut bytes) = (tar::Archive::new(File::open(&scratch)?), Vec::new());
+            let mut archive = tar::Archive::new(File::open(&scratch)?);
+            let mut bytes = Vec::new();
             fs::remove_file(&scratch)?;
             if let Some(entry) = archive.entries()?.next().filter(|_| exists) {
                 entry?.take(TEXT_MAX.0).read_to_end(&mut bytes)?;

@@ -87,10 +87,13 @@ impl Shared {
         if !rustix::process::geteuid().is_root() {
             return Err(StartError::step(STEP, "the agent must run as root to kill a container without the container engine"));
         }
-        let (alloc, attempt) = (request.alloc.id, request.attempt);
+        let alloc = request.alloc.id;
+        let attempt = request.attempt;
         let start = StartFile { alloc: alloc.to_string(), attempt, container: Some(id.to_owned()), ..StartFile::default() };
         let dir = self.run_dir(alloc, attempt).join(WATCHDOG_DIR);
-        let (watchdog_dir, runner, clock) = (dir.clone(), self.config.runner.clone(), Arc::clone(&self.env.clock));
+        let watchdog_dir = dir.clone();
+        let runner = self.config.runner.clone();
+        let clock = Arc::clone(&self.env.clock);
         let launched = run_blocking(move || {
             let lease_until_ms = Some(supervisor::since_boot(*lease.borrow(), &*clock));
             Ok(supervisor::launch(&runner, &watchdog_dir, &StartFile { lease_until_ms, ..start }))

@@ -71,7 +71,8 @@ fn parse_secret(secret: &SecretValue) -> Result<DockerCredentials, String> {
 }
 
 async fn read_in_background(logins: &NodeLogins, name: &str) -> Result<DockerCredentials, String> {
-    let (dir, name) = (logins.dir.clone(), name.to_owned());
+    let dir = logins.dir.clone();
+    let name = name.to_owned();
     tokio::task::spawn_blocking(move || read(&dir, &name)).await.map_err(|e| e.to_string())?
 }
 

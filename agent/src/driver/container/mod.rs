@@ -238,7 +238,8 @@ impl Shared {
         name: &'static str,
         run: impl Fn(Arc<Self>) -> F + Send + 'static,
     ) {
-        let (shared, task_shared) = (Arc::clone(self), Arc::clone(self));
+        let shared = Arc::clone(self);
+        let task_shared = Arc::clone(self);
         let begin = move || run(Arc::clone(&task_shared));
         self.spawn(name, async move { restart_on_panic(name, &*shared.env.clock, &shared.close, begin).await });
     }
@@ -321,9 +322,15 @@ impl Shared {
             Ok(None) => return AttemptRecovery::Nothing,
             Err(error) => {
                 tracing::warn!(%alloc, attempt, %error, "a container record is corrupt");
-                let (pid, started_at) = (0, self.env.clock.now());
-                let (name, memory_limit, logs) = (container_name(alloc, attempt), Bytes(0), Bytes::mib(32));
-                let (unenforced, alone, stop_signal, bind) = (vec![], vec![], None, None);
+                let pid = 0;
+                let started_at = self.env.clock.now();
+                let name = container_name(alloc, attempt);
+                let memory_limit = Bytes(0);
+                let logs = Bytes::mib(32);
+                let unenforced = vec![];
+                let alone = vec![];
+                let stop_signal = None;
+                let bind = None;
                 ContainerRecord { name, started: true, pid, started_at, memory_limit, logs, unenforced, alone, stop_signal, bind }
             }
         };
@@ -369,7 +376,8 @@ impl Shared {
     /// Supervises the container as if it were alive. The supervising task detects an exit, and collects the remaining
     /// logs either way.
     async fn assume_alive(self: &Arc<Self>, alloc: AllocId, attempt: u32, record: ContainerRecord) -> AttemptRecovery {
-        let (run_dir, logs) = (self.run_dir(alloc, attempt), record.logs);
+        let run_dir = self.run_dir(alloc, attempt);
+        let logs = record.logs;
         let lock_paths = record.alone.clone();
         let opened = run_blocking(move || {
             // A killed agent may hold the volume locks a moment longer.
@@ -398,7 +406,8 @@ impl Shared {
                 });
             }
         };
-        let (group, memory_limit) = (self.group(alloc, attempt, record.pid), record.memory_limit);
+        let group = self.group(alloc, attempt, record.pid);
+        let memory_limit = record.memory_limit;
         let up = Duration::from_millis(self.env.clock.now().0.saturating_sub(record.started_at.0));
         let lease_watchdog = self.recover_watchdog(alloc, attempt).await;
         let run = self

@@ -75,7 +75,8 @@ impl Shared {
             run_blocking(move || volumes::create_owned(&dir, owner)).await.map_err(|error| volume_error(volume, error))?;
         }
         for (index, tree) in uploads {
-            let (dir, mount) = (run_dir.join(UPLOADS_DIR), &container.mounts[index]);
+            let dir = run_dir.join(UPLOADS_DIR);
+            let mount = &container.mounts[index];
             let owner = owner.filter(|_| !mount.read_only);
             let copied = run_blocking(move || copy_upload(&tree.path().join(Upload::ENTRY), &dir, index, owner)).await;
             copied.map_err(|error| StartError::step(&format!("copy the files for {}", mount.target), error))?;
@@ -116,7 +117,8 @@ async fn look_up_user(files: &ImageFiles<'_>, user: &str, scratch: &Path) -> io:
 /// Creates a volume from what the image has at its mount path.
 async fn seed(files: &ImageFiles<'_>, volume: &AllocVolume, request: &StartRequest, owner: Option<Owner>) -> io::Result<()> {
     let Some(target) = &volume.target else { return Ok(()) };
-    let (dir, alloc) = (volume.dir.clone(), request.alloc.id);
+    let dir = volume.dir.clone();
+    let alloc = request.alloc.id;
     let seed = run_blocking(move || Seed::begin(&dir, alloc)).await?;
     // The trailing slash makes the engine follow a symlink.
     let exists = files.download(&target.join("").to_string_lossy(), &seed.archive(), SEED_MAX).await?;
@@ -135,7 +137,8 @@ fn may_change_owner(volume: &AllocVolume, lock_paths: &[PathBuf], spec: &Workloa
 fn copy_upload(source: &Path, dir: &Path, index: usize, owner: Option<Owner>) -> io::Result<()> {
     // This directory keeps the host's users out.
     fs::DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
-    let (copy, meta) = (dir.join(index.to_string()), fs::symlink_metadata(source)?);
+    let copy = dir.join(index.to_string());
+    let meta = fs::symlink_metadata(source)?;
     // The agent's umask may have removed permissions.
     let readable = |mode: u32| if mode & 0o100 == 0 { 0o644 } else { 0o755 };
     if meta.is_dir() {
@@ -165,7 +168,8 @@ mod tests {
         service.placement.volumes = vec!["data".parse().unwrap()];
         let job = |user: Option<&str>| WorkloadSpec { kind: Kind::Job, user: user.map(str::to_owned), ..service.clone() };
         let chowns = |spec: WorkloadSpec| {
-            let (dir, alloc) = (Path::new("/volumes"), desired(1, &spec));
+            let dir = Path::new("/volumes");
+            let alloc = desired(1, &spec);
             may_change_owner(&volumes::for_alloc(dir, &alloc, &spec)[0], &volumes::locks(dir, &alloc, &spec), &spec)
         };
         assert_eq!([service.clone(), job(None), job(Some("app")), job(Some("7"))].map(chowns), [true, false, false, true]);
@@ -174,7 +178,8 @@ mod tests {
     #[test]
     fn uploads_are_readable_by_any_user_and_never_symlinks() {
         let root = tempfile::tempdir().unwrap();
-        let (source, dir) = (root.path().join("source"), root.path().join("mounts"));
+        let source = root.path().join("source");
+        let dir = root.path().join("mounts");
         fs::DirBuilder::new().recursive(true).mode(0o700).create(source.join("sub")).unwrap();
         fs::write(source.join("sub/file"), "x").unwrap();
         fs::set_permissions(source.join("sub/file"), fs::Permissions::from_mode(0o600)).unwrap();

@@ -117,7 +117,8 @@ impl ContainerRun {
             Some(watchdog) => lease::attribute_exit(ended, &watchdog.stop().await),
             None => ended,
         };
-        let (run_dir, end) = (self.run_dir.clone(), EndRecord { reason: ended.reason.clone() });
+        let run_dir = self.run_dir.clone();
+        let end = EndRecord { reason: ended.reason.clone() };
         let written = run_blocking(move || record::write(&run_dir, END_FILE, &end)).await;
         if let Err(error) = written {
             tracing::warn!(alloc = %self.alloc, %error, "failed to record a container's exit");
@@ -205,7 +206,8 @@ impl ContainerRun {
                 first = messages.next() => first,
             };
             let Some(first) = first else { return Some(store) };
-            let (mut batch, mut batch_timeout) = (vec![first], self.env.clock.sleep(BATCH_WINDOW));
+            let mut batch = vec![first];
+            let mut batch_timeout = self.env.clock.sleep(BATCH_WINDOW);
             while batch.len() < BATCH_MAX {
                 tokio::select! {
                     biased;
@@ -301,7 +303,8 @@ impl ContainerRun {
     }
 
     async fn is_empty(&self) -> bool {
-        let (group, pid) = (self.group.clone(), self.pid);
+        let group = self.group.clone();
+        let pid = self.pid;
         let checked = run_blocking(move || {
             Ok(match group {
                 Some(group) => group.pids().is_empty(),
@@ -396,7 +399,8 @@ impl Run for ContainerHandle {
             let signal = self.0.stop_signal.filter(|_| signal == libc::SIGTERM).unwrap_or(signal);
             let signalled = self.0.signal(signal).await;
             signalled.map_err(|e| RunError { step: "stop the container", source: io::Error::other(e) })?;
-            let (run, mut ended) = (Arc::clone(&self.0), self.0.ended.subscribe());
+            let run = Arc::clone(&self.0);
+            let mut ended = self.0.ended.subscribe();
             let env = self.0.env.clone();
             env.spawn.spawn(
                 "container-grace",

@@ -63,8 +63,8 @@ mod tests {
     #[test]
     fn before_commands_run_first_and_arguments_are_not_expanded() {
         let dir = tempfile::tempdir().unwrap();
-        let (flag, words) =
-            (dir.path().join("up").display().to_string(), |words: &[&str]| CommandLine::Argv(words.iter().map(|w| (*w).into()).collect()));
+        let flag = dir.path().join("up").display().to_string();
+        let words = |words: &[&str]| CommandLine::Argv(words.iter().map(|w| (*w).into()).collect());
         let (code, output) = run(|spec| {
             spec.inside.before = vec![words(&["echo", "a \"quoted\" `word`", "$(id)"]), CommandLine::Shell("echo $((1 + 1))".into())];
             let ready = Some(words(&["test", "-e", &flag]));

@@ -45,7 +45,8 @@ impl Shared {
         privileges::check(&container, &self.config.settings)?;
         let uploads = Box::pin(self.fetch(&request.spec, &container)).await?;
         let _permit = self.starts.acquire().await;
-        let (alloc, attempt) = (request.alloc.id, request.attempt);
+        let alloc = request.alloc.id;
+        let attempt = request.attempt;
         let fresh = !self.run_dir(alloc, attempt).exists();
         let started = tokio::select! {
             started = Box::pin(self.start_steps(&request, &container, uploads)) => started, // boxed because the engine request makes the future large
@@ -87,7 +88,8 @@ impl Shared {
         }
         let file = self.config.artifacts.file(artifact).await.map_err(|e| failed(&e))?;
         let tar = file.path().with_extension("tar");
-        let (from, to) = (file.path().to_owned(), tar.clone());
+        let from = file.path().to_owned();
+        let to = tar.clone();
         let unpacked = run_blocking(move || bundle::write_tar(fs::File::open(from)?, &mut fs::File::create(to)?)).await;
         let loaded = match unpacked {
             Ok(()) => match self.load_image(&tar).await {
@@ -106,7 +108,9 @@ impl Shared {
         container: &Container,
         uploads: Vec<(usize, ArtifactTree)>,
     ) -> Result<Arc<dyn Run>, StartError> {
-        let (alloc, attempt, spec) = (request.alloc.id, request.attempt, &request.spec);
+        let alloc = request.alloc.id;
+        let attempt = request.attempt;
+        let spec = &request.spec;
         let facts = self.engine.connection().map_err(engine_start_error)?.facts;
         let device_access = self.config.devices.access_for(&spec.placement.given);
         let device_access = device_access.map_err(|why| StartError::step("assign devices", why))?;
@@ -117,8 +121,12 @@ impl Shared {
         let volumes = volumes::for_alloc(&self.config.volumes_dir, &request.alloc, spec);
         let image = self.images.inspect(&container.image).await.map_err(engine_start_error)?.config.unwrap_or_default();
         let bind = self.bind_address(request, container).await?;
-        let (this, start_request, settings, node_volumes) = (Arc::clone(self), request.clone(), container.clone(), volumes.clone());
-        let (owner, in_our_group) = (mounts::numeric_user(spec), facts.cgroupfs);
+        let this = Arc::clone(self);
+        let start_request = request.clone();
+        let settings = container.clone();
+        let node_volumes = volumes.clone();
+        let owner = mounts::numeric_user(spec);
+        let in_our_group = facts.cgroupfs;
         let prepared = tokio::task::spawn_blocking(move || {
             publish::check(&start_request, &settings, bind)?;
             for volume in &node_volumes {
@@ -151,13 +159,16 @@ impl Shared {
         };
         Box::pin(self.prepare_mounts(request, container, &image, uploads)).await?;
         let stop_signal = image.stop_signal.as_deref().filter(|_| spec.uses_image_stop_signal()).and_then(stop_signal::parse);
-        let (image, uploads) = (Some(image), self.run_dir(alloc, attempt).join(mounts::UPLOADS_DIR));
+        let image = Some(image);
+        let uploads = self.run_dir(alloc, attempt).join(mounts::UPLOADS_DIR);
         let cgroup_parent = enforced.group.as_ref().map(|g| format!("/{}", g.path().trim_start_matches('/')));
         let files = request.files.as_deref();
         let payload = environment::payload(spec).map(|_| self.run_dir(alloc, attempt).join(environment::PAYLOAD));
-        let (owner, node) = (&self.owner, &self.config.node);
+        let owner = &self.owner;
+        let node = &self.config.node;
         let gate = request.lease.as_ref().map(|_| lease::gate(&self.run_dir(alloc, attempt)));
-        let (devices, network) = (device_access, &request.network);
+        let devices = device_access;
+        let network = &request.network;
         let context = CreateContext {
             owner,
             node,
@@ -222,7 +233,8 @@ impl Shared {
     }
 
     async fn save_record(&self, request: &StartRequest, record: &ContainerRecord) -> Result<(), StartError> {
-        let (run_dir, record) = (self.run_dir(request.alloc.id, request.attempt), record.clone());
+        let run_dir = self.run_dir(request.alloc.id, request.attempt);
+        let record = record.clone();
         run_blocking(move || record::write(&run_dir, CONTAINER_FILE, &record))
             .await
             .map_err(|e| StartError::step("record the container", e))
@@ -277,7 +289,8 @@ impl Shared {
     /// Creates the container and returns its engine id.
     pub(super) async fn create(&self, name: &str, body: bollard::models::ContainerCreateBody) -> Result<String, StartError> {
         for is_last_attempt in [false, true] {
-            let (options, body) = (CreateContainerOptionsBuilder::default().name(name).build(), body.clone());
+            let options = CreateContainerOptionsBuilder::default().name(name).build();
+            let body = body.clone();
             self.leftovers().create_sent(name);
             let created =
                 self.engine.call(2 * CALL_TIMEOUT, |docker| async move { docker.create_container(Some(options), body).await }).await;

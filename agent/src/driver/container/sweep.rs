@@ -248,7 +248,8 @@ mod tests {
 
     #[test]
     fn abandoned_create_is_queued_for_removal() {
-        let (mut leftovers, now) = (Leftovers::default(), Duration::from_secs(7));
+        let mut leftovers = Leftovers::default();
+        let now = Duration::from_secs(7);
         leftovers.create_sent("late");
         leftovers.create_sent("made");
         leftovers.create_answered("made");

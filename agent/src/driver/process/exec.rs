@@ -54,7 +54,9 @@ fn make_stdio(terminal: Option<&Terminal>) -> io::Result<(StdioEnds, [OwnedFd; 3
         return Ok((ends, [theirs.try_clone()?, theirs.try_clone()?, theirs]));
     }
     let pipe = || rustix::pipe::pipe_with(rustix::pipe::PipeFlags::CLOEXEC);
-    let ((their_input, input), (output, their_output), (errors, their_errors)) = (pipe()?, pipe()?, pipe()?);
+    let (their_input, input) = pipe()?;
+    let (output, their_output) = pipe()?;
+    let (errors, their_errors) = pipe()?;
     Ok((StdioEnds { input, output, errors: Some(errors) }, [their_input, their_output, their_errors]))
 }
 
@@ -114,8 +116,8 @@ async fn relay_io(
     output: tokio::sync::mpsc::Sender<Output>,
 ) -> io::Result<CommandExit> {
     let StdioEnds { input: to_command, output: from_command, errors } = ends;
-    let (from_command, errors) =
-        (register_async(from_command, Interest::READABLE)?, errors.map(|e| register_async(e, Interest::READABLE)).transpose()?);
+    let from_command = register_async(from_command, Interest::READABLE)?;
+    let errors = errors.map(|e| register_async(e, Interest::READABLE)).transpose()?;
     let terminal = errors.is_none();
     let to_command = register_async(to_command, Interest::WRITABLE)?;
     socket.set_nonblocking(true)?;

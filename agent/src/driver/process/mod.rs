@@ -97,7 +97,8 @@ impl ProcessDriver {
 
     /// Kills and removes all runs of this driver, and the parent cgroup.
     pub async fn remove_all(&self) {
-        let (enforcer, owner) = (Arc::clone(&self.enforcer), self.config.cgroup_owner.clone());
+        let enforcer = Arc::clone(&self.enforcer);
+        let owner = self.config.cgroup_owner.clone();
         self.blocking(move || {
             enforcer.remove_all(&owner);
             remove_cgroup_dirs(&owner); // image builds create cgroups under controllers that processes do not use
@@ -122,7 +123,9 @@ impl ProcessDriver {
     }
 
     async fn start_run(self, request: StartRequest) -> Result<Arc<dyn Run>, StartError> {
-        let (this, alloc, attempt) = (self.clone(), request.alloc.id, request.attempt);
+        let this = self.clone();
+        let alloc = request.alloc.id;
+        let attempt = request.attempt;
         let tree = match request.spec.artifact {
             Some(digest) => Some(self.config.artifacts.tree(digest).await.map_err(|e| StartError::step("fetch the artifact", e))?),
             None => None,
@@ -257,7 +260,8 @@ impl ProcessDriver {
     }
 
     async fn reap_run(&self, alloc: AllocId, attempt: u32) {
-        let (this, run_dir) = (self.clone(), self.run_dir(alloc, attempt));
+        let this = self.clone();
+        let run_dir = self.run_dir(alloc, attempt);
         self.blocking(move || {
             if let RunDirState::Alive(runner_handle) = supervisor::find(&run_dir) {
                 supervisor::kill_and_reap_runner(runner_handle.pidfd.as_fd());
@@ -347,7 +351,8 @@ impl Driver for ProcessDriver {
         Box::pin(self.clone().start_run(request))
     }
     fn fetch(&self, spec: Arc<WorkloadSpec>) -> BoxFuture<'static, Result<(), StartError>> {
-        let (artifacts, toolchains) = (self.config.artifacts.clone(), self.config.toolchains.clone());
+        let artifacts = self.config.artifacts.clone();
+        let toolchains = self.config.toolchains.clone();
         Box::pin(async move {
             let Some(digest) = spec.artifact else { return Ok(()) };
             artifacts.tree(digest).await.map_err(|e| StartError::step("fetch the artifact", e))?;
@@ -366,7 +371,8 @@ impl Driver for ProcessDriver {
     }
     fn sweep(&self, keep: BTreeSet<AllocId>) -> BoxFuture<'static, ()> {
         let this = self.clone();
-        let (enforcer, allocs_dir) = (Arc::clone(&self.enforcer), self.config.allocs_dir.clone());
+        let enforcer = Arc::clone(&self.enforcer);
+        let allocs_dir = self.config.allocs_dir.clone();
         Box::pin(async move { this.blocking(move || enforcer.sweep(&allocs_dir, &keep)).await })
     }
     fn resize(&self, alloc: AllocId, attempt: u32, resources: Resources) -> BoxFuture<'static, Result<(), Reason>> {
@@ -381,7 +387,8 @@ impl Driver for ProcessDriver {
         Box::pin(async move { run_blocking(move || Ok(!enforcer.limits_match(alloc, attempt, &resources))).await.unwrap_or(false) })
     }
     fn clean_up(&self, alloc: AllocId, attempt: u32) -> BoxFuture<'static, ()> {
-        let (this, run_dir) = (self.clone(), self.run_dir(alloc, attempt));
+        let this = self.clone();
+        let run_dir = self.run_dir(alloc, attempt);
         Box::pin(async move {
             let enforcer = Arc::clone(&this.enforcer);
             this.blocking(move || {
@@ -409,9 +416,12 @@ mod tests {
 
     #[test]
     fn slow_start_uses_latest_lease() {
-        let (env, spec) = (test_env(), spec(&["true"]));
+        let env = test_env();
+        let spec = spec(&["true"]);
         let (renew, lease) = watch::channel(Duration::from_secs(10));
-        let (alloc, spec, cancel_token) = (Arc::new(desired(1, &spec)), Arc::new(spec), CancellationToken::new());
+        let alloc = Arc::new(desired(1, &spec));
+        let spec = Arc::new(spec);
+        let cancel_token = CancellationToken::new();
         let request =
             StartRequest { alloc, spec, attempt: 1, files: None, lease: Some(lease), cancel: cancel_token, network: Default::default() };
         let prepared = PreparedStart {

@@ -287,7 +287,8 @@ struct ChosenUser {
 
 /// Selects the user to run as.
 fn choose_user(request: &StartRequest, config: &ProcessConfig) -> Result<ChosenUser, StartError> {
-    let (spec, current) = (&request.spec, users::current());
+    let spec = &request.spec;
+    let current = users::current();
     let name = match (&spec.user, &config.workload_user) {
         (Some(name), _) | (None, Some(WorkloadUser::Named(name))) => name,
         (None, Some(WorkloadUser::Own)) if current.uid == 0 => {

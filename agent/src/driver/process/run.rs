@@ -57,7 +57,8 @@ impl ProcessRun {
     /// Idempotent.
     async fn collect_exit(&self) -> RunEnd {
         supervisor::reap(self.pidfd.as_fd());
-        let (group, run_dir) = (self.group.clone(), self.run_dir.clone());
+        let group = self.group.clone();
+        let run_dir = self.run_dir.clone();
         let read = run_blocking(move || {
             let exit = ExitRecord::read(&run_dir);
             if !matches!(exit, Ok(Some(_)))

@@ -136,7 +136,8 @@ fn encode_program(program: &BpfProgram) -> Vec<u64> {
     let word = |code: u16, jt: u8, jf: u8, k: u32| {
         let mut bytes = [0; 8];
         bytes[..2].copy_from_slice(&code.to_ne_bytes());
-        (bytes[2], bytes[3]) = (jt, jf);
+        bytes[2] = jt;
+        bytes[3] = jf;
         bytes[4..].copy_from_slice(&k.to_ne_bytes());
         u64::from_ne_bytes(bytes)
     };

@@ -380,7 +380,8 @@ mod tests {
             let pidfd = rustix::process::pidfd_open(Pid::from_child(&child), PidfdFlags::empty()).unwrap();
             (child, pidfd)
         };
-        let ((abandoned, abandoned_fd), (killed, killed_fd)) = (spawn_sleeper(), spawn_sleeper());
+        let (abandoned, abandoned_fd) = spawn_sleeper();
+        let (killed, killed_fd) = spawn_sleeper();
         reap(abandoned_fd.as_fd());
         assert!(start_time(abandoned.id()).is_some());
         kill_runner(abandoned_fd.as_fd());

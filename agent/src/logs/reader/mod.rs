@@ -72,7 +72,8 @@ impl LogReader {
     pub fn search(alloc_dir: &Path, since: Option<Timestamp>, tail: Option<u32>, grep: Regex) -> io::Result<Self> {
         let begin = |skip| Ok::<_, io::Error>(LogReader { grep: Some(grep.clone()), skip, ..LogReader::new(alloc_dir, since, None)? });
         let Some(tail) = tail else { return begin(0) };
-        let (mut counting, mut total) = (begin(0)?.stop_at_current_segment()?, 0u64);
+        let mut counting = begin(0)?.stop_at_current_segment()?;
+        let mut total = 0u64;
         loop {
             match counting.next_chunk()?.len() as u64 {
                 0 => return begin(total.saturating_sub(u64::from(tail))),
@@ -208,7 +209,8 @@ fn seek_back(file: &File, wanted: u64) -> io::Result<(u64, u64)> {
         return Ok((length, 0));
     }
     let mut block = vec![0; BLOCK];
-    let (mut end, mut found) = (length, 0);
+    let mut end = length;
+    let mut found = 0;
     while end > 0 {
         let start = end.saturating_sub(BLOCK as u64);
         let part = &mut block[..(end - start) as usize];

@@ -52,10 +52,8 @@ fn tail_spans_segments_and_attempts() {
 fn fast_writer_does_not_keep_reader_going() {
     let dir = tempfile::tempdir().unwrap();
     write(dir.path(), 1, 1, 0..3);
-    let (mut reader, mut follower) = (
-        LogReader::new(dir.path(), None, Some(1)).unwrap().stop_at_current_segment().unwrap(),
-        LogReader::new(dir.path(), None, Some(1)).unwrap(),
-    );
+    let mut reader = LogReader::new(dir.path(), None, Some(1)).unwrap().stop_at_current_segment().unwrap();
+    let mut follower = LogReader::new(dir.path(), None, Some(1)).unwrap();
     write(dir.path(), 1, 2, 3..6);
     assert_eq!(read_all(&mut reader), ["line 2"]);
     assert_eq!(read_all(&mut follower).len(), 4);

@@ -17,7 +17,8 @@ pub fn copy_tree(from: &Path, to: &Path, owner: Option<Owner>) -> io::Result<()>
     fs::DirBuilder::new().mode(0o755).create(to)?;
     for entry in fs::read_dir(from)? {
         let entry = entry?;
-        let (kind, target) = (entry.file_type()?, to.join(entry.file_name()));
+        let kind = entry.file_type()?;
+        let target = to.join(entry.file_name());
         if kind.is_dir() {
             copy_tree(&entry.path(), &target, owner)?;
             continue;
@@ -52,7 +53,8 @@ mod tests {
     #[test]
     fn copy_is_complete_and_owned_by_the_user() {
         let dir = tempfile::tempdir().unwrap();
-        let (from, to) = (dir.path().join("from"), dir.path().join("to"));
+        let from = dir.path().join("from");
+        let to = dir.path().join("to");
         fs::create_dir_all(from.join("bin")).unwrap();
         fs::write(from.join("bin/run"), "#!/bin/sh").unwrap();
         fs::set_permissions(from.join("bin/run"), fs::Permissions::from_mode(0o755)).unwrap();

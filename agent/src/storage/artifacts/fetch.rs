@@ -67,7 +67,8 @@ impl Artifacts {
         let path = self.partial_path(digest);
         let offset = fs::metadata(&path).map_or(0, |meta| meta.len());
         let (send, receive) = server.connection.open_bi().await.map_err(|e| describe(&e))?;
-        let (mut writer, mut reader) = (FrameWriter::new(send), FrameReader::new(receive, HEAD_MAX));
+        let mut writer = FrameWriter::new(send);
+        let mut reader = FrameReader::new(receive, HEAD_MAX);
         let response = async {
             writer.send(ArtifactRequest { digest, offset }).await?;
             writer.finish()?;

@@ -175,7 +175,8 @@ impl Artifacts {
 
     /// Unpacks a fetched artifact into the cache. Blocking.
     fn unpack(&self, digest: Digest, built: bool) -> Result<(), ArtifactError> {
-        let (partial, path) = (self.partial_path(digest), self.tree_path(digest));
+        let partial = self.partial_path(digest);
+        let path = self.tree_path(digest);
         let staging_dir = path.with_extension("new");
         let failed =
             |error: &(dyn std::error::Error + 'static)| ArtifactError(format!("failed to unpack artifact {digest}: {}", ErrorChain(error)));
@@ -294,7 +295,8 @@ mod tests {
     fn abandoned_partial_files_are_deleted_also_after_a_restart() {
         let dir = tempfile::tempdir().unwrap();
         let artifacts = Artifacts::open(dir.path(), test_env()).unwrap();
-        let (wanted, abandoned) = (Digest([1; 32]), Digest([2; 32]));
+        let wanted = Digest([1; 32]);
+        let abandoned = Digest([2; 32]);
         let files = [wanted, abandoned].map(|digest| artifacts.partial_path(digest));
         let unpacked = files[1].with_extension("tar");
         for file in files.iter().chain([&unpacked]) {

@@ -50,7 +50,8 @@ impl Artifacts {
 async fn upload_to(server: &ServerLink, offer: &ArtifactOffer, file: &Path) -> Result<(), String> {
     let describe = |error: &(dyn std::error::Error + 'static)| ErrorChain(error).to_string();
     let (send, receive) = server.connection.open_bi().await.map_err(|e| describe(&e))?;
-    let (mut writer, mut reader) = (FrameWriter::new(send), FrameReader::new(receive, RESPONSE_MAX));
+    let mut writer = FrameWriter::new(send);
+    let mut reader = FrameReader::new(receive, RESPONSE_MAX);
     writer.send(offer.clone()).await.map_err(|e| describe(&e))?;
     let offset = match read_response(&mut reader).await? {
         Message::ArtifactAccept(ArtifactAccept { offset }) => offset,

@@ -253,7 +253,8 @@ mod tests {
     fn files_are_private_and_updated_according_to_on_change() {
         let root = tempfile::tempdir().unwrap();
         let tmpfs = TmpfsRoot(Ok(root.path().join("optimus.files")));
-        let (id, other) = (AllocId(Uuid::from_u128(1)), AllocId(Uuid::from_u128(2)));
+        let id = AllocId(Uuid::from_u128(1));
+        let other = AllocId(Uuid::from_u128(2));
         let rendered = |text: &str| RenderedFiles {
             dir: tmpfs.dir(id, 1).unwrap(),
             files: vec![
@@ -264,7 +265,8 @@ mod tests {
             ],
         };
         rendered("one").write(FileReader::Agent).unwrap();
-        let (dir, read) = (tmpfs.dir(id, 1).unwrap(), |name: &str| fs::read_to_string(tmpfs.dir(id, 1).unwrap().join(name)).unwrap());
+        let dir = tmpfs.dir(id, 1).unwrap();
+        let read = |name: &str| fs::read_to_string(tmpfs.dir(id, 1).unwrap().join(name)).unwrap();
         assert_eq!(fs::metadata(dir.join("key")).unwrap().mode() & 0o777, 0o400);
         assert!(rendered("one").refresh().unwrap().is_empty());
         let inode = fs::metadata(dir.join("seen")).unwrap().ino();

@@ -75,7 +75,8 @@ impl ConfigFileRenderer {
     pub fn new(owner: &str, cache_location: Option<(PathBuf, Sealer)>) -> Self {
         let cache_location = cache_location.map(|(dir, sealer)| (dir.join(SERVICES_CACHE_FILE), sealer));
         let cached = cache_location.as_ref().and_then(|(path, sealer)| read_cache(path, sealer)).unwrap_or_default();
-        let (services, node) = (watch::Sender::new(Arc::new(cached)), Mutex::default());
+        let services = watch::Sender::new(Arc::new(cached));
+        let node = Mutex::default();
         ConfigFileRenderer { root: TmpfsRoot::find(owner), cache: cache_location, writing: Mutex::default(), services, node }
     }
 
@@ -292,7 +293,8 @@ mod tests {
 
     #[test]
     fn identity_token_is_a_file_and_required_for_start() {
-        let (files, mut spec) = (ConfigFileRenderer::new("optimus-test", None), spec(&["true"]));
+        let files = ConfigFileRenderer::new("optimus-test", None);
+        let mut spec = spec(&["true"]);
         let vault: optimus_common::Name = "my-vault".parse().unwrap();
         spec.inside.identity.insert(vault.clone(), "https://vault".into());
         let (rendered, failed) = files.render(&desired(1, &spec), &spec, 1);

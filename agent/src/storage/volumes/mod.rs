@@ -137,7 +137,8 @@ pub fn create_owned(dir: &Path, owner: Option<(u32, u32)>) -> io::Result<()> {
 /// Measures an allocation's volumes and reapplies their quotas. Returns the usage of each, and the first that is nearly
 /// full. Blocking: walks the files unless the kernel tracks usage.
 pub fn measure(allocs_dir: &Path, alloc: &DesiredAlloc, spec: &WorkloadSpec) -> (Vec<VolumeUsage>, Option<VolumeUsage>) {
-    let (mut usages, mut nearly_full) = (Vec::new(), None);
+    let mut usages = Vec::new();
+    let mut nearly_full = None;
     for (name, used) in spec.placement.volumes.iter().zip(for_alloc(&allocs_dir.with_file_name(VOLUMES), alloc, spec)) {
         let size = spec.placement.sizes.get(name).copied();
         let quota_usage = quota::apply(&used.dir, size).unwrap_or_else(|error| {

@@ -85,11 +85,13 @@ pub fn apply(dir: &Path, size: Option<Bytes>) -> io::Result<Option<Bytes>> {
         return Ok(None);
     }
     if is_new {
-        (attributes.project, attributes.flags) = (project, attributes.flags | INHERIT);
+        attributes.project = project;
+        attributes.flags |= INHERIT;
         attributes.set(file.as_fd())?;
         ConfinedDir::open(dir)?.walk(|file, is_dir| {
             let mut attributes = Attributes::read(file)?;
-            (attributes.project, attributes.flags) = (project, if is_dir { attributes.flags | INHERIT } else { attributes.flags });
+            attributes.project = project;
+            attributes.flags = if is_dir { attributes.flags | INHERIT } else { attributes.flags };
             attributes.set(file)
         })?;
     }
@@ -97,7 +99,8 @@ pub fn apply(dir: &Path, size: Option<Bytes>) -> io::Result<Option<Bytes>> {
     if current.dqb_bhardlimit != blocks {
         // SAFETY: as above.
         let mut wanted: libc::dqblk = unsafe { std::mem::zeroed() };
-        (wanted.dqb_bhardlimit, wanted.dqb_valid) = (blocks, BLOCK_LIMITS);
+        wanted.dqb_bhardlimit = blocks;
+        wanted.dqb_valid = BLOCK_LIMITS;
         quotactl(&file, Q_SETQUOTA, project, &mut wanted)?;
     }
     quotactl(&file, Q_GETQUOTA, project, &mut current)?;

@@ -110,7 +110,8 @@ mod tests {
 
     #[test]
     fn volume_is_created_once_and_only_from_a_directory() {
-        let (image, volumes) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let image = tempfile::tempdir().unwrap();
+        let volumes = tempfile::tempdir().unwrap();
         let volume = volumes.path().join("data");
         fs::set_permissions(image.path(), fs::Permissions::from_mode(0o750)).unwrap();
         for content in ["first", "second"] {

@@ -61,7 +61,8 @@ impl Engine {
     pub fn new() -> Self {
         let net = Claim::new("bridges", 200);
         // The pid avoids a bridge that a killed test left behind. In hex, the name fits the limit of 15 bytes.
-        let (bridge, bridge_ip) = (format!("optbr{:x}-{}", std::process::id(), net.number), format!("10.219.{}.1", net.number + 20));
+        let bridge = format!("optbr{:x}-{}", std::process::id(), net.number);
+        let bridge_ip = format!("10.219.{}.1", net.number + 20);
         run("ip", &["link", "add", &bridge, "type", "bridge"]);
         run("ip", &["addr", "add", &format!("{bridge_ip}/24"), "dev", &bridge]);
         run("ip", &["link", "set", &bridge, "up"]);
@@ -76,7 +77,8 @@ impl Engine {
     pub fn podman() -> Self {
         let lock = lock_podman();
         let dir = tempfile::tempdir().unwrap();
-        let (bridge, bridge_ip) = (String::new(), "127.0.0.1".to_owned());
+        let bridge = String::new();
+        let bridge_ip = "127.0.0.1".to_owned();
         let mut engine = Engine { kind: Kind::Podman, dir, bridge_ip, bridge, _net: None, child: None, trust: None, _lock: Some(lock) };
         engine.start();
         engine.import(IMAGE);
@@ -250,7 +252,8 @@ fn remove_firewall_rules() {
         let podman_rules = |start: &str| {
             rules.lines().filter_map(|rule| rule.strip_prefix(start)).filter(|rule| rule.contains("NETAVARK")).collect::<Vec<_>>()
         };
-        let (chains, jumps) = (podman_rules("-N "), podman_rules("-A "));
+        let chains = podman_rules("-N ");
+        let jumps = podman_rules("-A ");
         for jump in jumps {
             run("sh", &["-c", &format!("iptables -t {table} -D {jump}")]);
         }

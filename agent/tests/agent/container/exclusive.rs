@@ -88,7 +88,8 @@ fn an_exclusive_container_ends_with_its_lease_whether_its_agent_is_stopped_or_ki
     let first = start();
     let pid = wait_for_pid(&engine, 1);
     drop(first);
-    let (killed, mut second) = (Instant::now(), start());
+    let killed = Instant::now();
+    let mut second = start();
     until("the first agent's lease has expired", || (killed.elapsed() > LEASE + Duration::from_secs(1)).then_some(()));
     assert!(is_alive(pid), "the next agent must find the watchdog and renew the lease");
 

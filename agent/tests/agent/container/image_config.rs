@@ -35,7 +35,8 @@ struct Image<'a> {
 impl Image<'_> {
     /// Builds the image, and returns a spec that runs its entrypoint.
     fn build(&self, engine: &Engine) -> WorkloadSpec {
-        let (name, script) = (self.name, format!("{BASE}\n{}", self.setup));
+        let name = self.name;
+        let script = format!("{BASE}\n{}", self.setup);
         engine.docker(&[
             "run",
             "--name",
@@ -86,7 +87,8 @@ fn official_database_images_keep_their_data_and_get_their_stop_signal() {
     ];
     for ((name, path, below, stop_signal, code), n) in layouts.into_iter().zip(1..) {
         let setup = format!("mkdir -p {path}; chown db:db {path}; chmod 1777 {path}");
-        let (volume, data) = (format!("VOLUME {path}"), format!("ENV DATA={path}{below}"));
+        let volume = format!("VOLUME {path}");
+        let data = format!("ENV DATA={path}{below}");
         let mut spec = Image { name, entrypoint: DATABASE, stop_signal, setup: &setup, changes: &[&volume, &data], path }.build(&engine);
         let first = replica(n, &spec, None);
         node.add_desired([first.clone()]);

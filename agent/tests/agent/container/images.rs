@@ -55,10 +55,12 @@ fn engine_and_registry() -> (Engine, Registry) {
 #[test]
 fn images_are_pulled_with_a_secret_or_a_credential_helper() {
     let (engine, registry) = engine_and_registry();
-    let (one, two) = (registry.push(&engine, "shop/one:1", "first"), registry.push(&engine, "shop/two:1", "second"));
+    let one = registry.push(&engine, "shop/one:1", "first");
+    let two = registry.push(&engine, "shop/two:1", "second");
     let mut node = node(&engine);
     let mut spec = container_spec_with("echo $(cat /mark) ${LOGIN-unset}; exec sleep 1000", |c| {
-        (c.image, c.auth_secret) = (one, Some("LOGIN".into()));
+        c.image = one;
+        c.auth_secret = Some("LOGIN".into());
     });
     spec.secret_values.insert("LOGIN".into(), SecretValue::new(format!("{}:{}", Registry::USER, Registry::PASSWORD)).unwrap());
     let with_secret = replica(1, &spec, None);
@@ -140,7 +142,8 @@ fn stalled_pull_times_out_without_blocking_other_starts() {
         c.pull_timeout = Span::secs(2);
     });
     slow.restart.delay = Span::secs(30);
-    let (slow, other) = (replica(1, &slow, None), replica(2, &super::container_spec("sleep 1000"), None));
+    let slow = replica(1, &slow, None);
+    let other = replica(2, &super::container_spec("sleep 1000"), None);
     let started = Instant::now();
     node.add_desired([slow.clone(), other.clone()]);
     node.until(other.id, "running", |s| s.phase == Phase::Running);

@@ -90,7 +90,8 @@ fn ten_replicas_start_together_serve_their_ports_and_leave_nothing() {
     engine.docker(&["run", "--detach", "--name", "stranger", "--label", "optimus.alloc=not-ours", IMAGE, "sleep", "1000"]);
     let mut node = node(&engine);
     until("the container driver is available", || node.handlers().facts.facts().drivers.contains(&"container".to_owned()).then_some(()));
-    let (plain, mut inner) = (web(), web());
+    let plain = web();
+    let mut inner = web();
     if let Driver::Container(container) = &mut inner.driver {
         container.ports.insert("http".into(), 8080);
     }
@@ -210,7 +211,8 @@ fn exit_reasons_are_exact_and_neighbour_is_unaffected() {
     assert!(exit.oom.is_some(), "the OOM kill of a child process must be reported: {exit:?}");
 
     let mut survivor = container_spec("dd if=/dev/zero of=/dev/null bs=300M count=1; exec sleep 1000");
-    (survivor.resources.memory_limit, survivor.resources.memory_request) = (Bytes::mib(64), Bytes::mib(64));
+    survivor.resources.memory_limit = Bytes::mib(64);
+    survivor.resources.memory_request = Bytes::mib(64);
     let survivor = replica(6, &survivor, None);
     node.add_desired([survivor.clone()]);
     assert_eq!(node.until(survivor.id, "a child was killed", |status| status.child_oom_kills.is_some()).restarts, 0);
@@ -235,7 +237,8 @@ fn cpu_and_process_limits_hold_and_are_read_without_the_engine() {
     assert_eq!(group.read_back().pids, Some(32));
     let disk = optimus_agent::isolation::Disk::from_path(engine.dir.path()).unwrap();
     assert_eq!(group.io_limits(&disk).write, Some(Bytes::mib(8)));
-    let (from, started) = (group.usage().unwrap().cpu_usec, Instant::now());
+    let from = group.usage().unwrap().cpu_usec;
+    let started = Instant::now();
     let used = || group.usage().unwrap().cpu_usec - from;
     until("it ran and was throttled for a while", || (started.elapsed() > Duration::from_secs(2) && used() > 40_000).then_some(()));
     let used = used() as f64 / started.elapsed().as_micros() as f64;
@@ -382,10 +385,12 @@ fn container_keeps_exclusive_volume_across_agent_restart() {
     let mut node = node(&engine);
     let on_volume = |mut spec: WorkloadSpec| {
         spec.placement.volumes = vec!["data".parse().unwrap()];
-        (spec.stop.grace, spec.restart.delay) = (Span::millis(100), Span::millis(100));
+        spec.stop.grace = Span::millis(100);
+        spec.restart.delay = Span::millis(100);
         spec
     };
-    let (first, next) = (replica(1, &on_volume(container_spec("sleep 1000")), None), replica(2, &on_volume(shell("sleep 1000")), None));
+    let first = replica(1, &on_volume(container_spec("sleep 1000")), None);
+    let next = replica(2, &on_volume(shell("sleep 1000")), None);
     node.add_desired([first.clone()]);
     node.until(first.id, "running", |s| s.phase == Phase::Running);
     node.crash();
@@ -409,7 +414,9 @@ fn failed_starts_report_reason_and_leave_nothing() {
     if let Driver::Container(container) = &mut never.driver {
         container.image = "no-such-image:1".into();
     }
-    let (taken, missing, never) = (replica(1, &web(), Some(node.ports.0)), replica(2, &missing, None), replica(3, &never, None));
+    let taken = replica(1, &web(), Some(node.ports.0));
+    let missing = replica(2, &missing, None);
+    let never = replica(3, &never, None);
     let network = replica(4, &container_spec_with("sleep 1", |c| c.network = ContainerNetwork::Named("no-such-network".into())), None);
     node.add_desired([taken.clone(), missing.clone(), never.clone(), network.clone()]);
     let status = node.until(taken.id, "moved on", |s| s.phase == Phase::Failed);

@@ -42,7 +42,8 @@ fn ports_are_published_on_the_chosen_address_and_protocols() {
     let mut node = node(&engine);
     node.config.address = engine.bridge_ip.clone();
     node.configure("[container]\nbind = \"node\"");
-    let (by_node, by_spec) = (node.ports.0, node.ports.0 + 1);
+    let by_node = node.ports.0;
+    let by_spec = node.ports.0 + 1;
     let spec = web_with(|container| {
         container.bind = Some("127.0.0.2".into());
         container.protocols.insert("http".into(), PortProtocol::TcpAndUdp);
@@ -77,7 +78,8 @@ fn capabilities_need_the_permission_of_the_node_and_ulimits_apply() {
     node.drop_all();
     node.configure("[container]\ncapabilities = [\"NET_ADMIN\"]");
     let plain = container_spec("busybox ip addr add 127.0.0.9/32 dev lo || echo denied; exec sleep 1000");
-    let (admin, plain) = (replica(2, &admin, None), replica(3, &plain, None));
+    let admin = replica(2, &admin, None);
+    let plain = replica(3, &plain, None);
     node.add_desired([admin.clone(), plain.clone()]);
     node.logged(admin.id, "500 600");
     node.logged(plain.id, "denied");
@@ -88,7 +90,8 @@ fn each_replica_mounts_its_own_copy_of_an_upload() {
     let engine = Engine::new();
     let mut node = node(&engine);
     // The node has no server, so put the bundles into its cache.
-    let (directory, file) = (Digest([1; 32]), Digest([2; 32]));
+    let directory = Digest([1; 32]);
+    let file = Digest([2; 32]);
     for (digest, path) in [(directory, format!("{}/app.conf", Upload::ENTRY)), (file, Upload::ENTRY.to_owned())] {
         let path = node.config.data_dir.join("artifacts/trees").join(digest.to_string()).join(path);
         fs::create_dir_all(path.parent().unwrap()).unwrap();
@@ -101,7 +104,8 @@ fn each_replica_mounts_its_own_copy_of_an_upload() {
     };
     let mounts = vec![mount(Some(directory), "/conf", false), mount(Some(file), "/one.conf", true)];
     let mut spec = container_spec_with("exec sleep 1000", |container| container.mounts = mounts);
-    (spec.user, spec.stop.grace) = (Some("1234".into()), Span::millis(100));
+    spec.user = Some("1234".into());
+    spec.stop.grace = Span::millis(100);
     let allocs = [replica(1, &spec, None), replica(2, &spec, None)];
     node.add_desired(allocs.clone());
     for alloc in &allocs {

@@ -21,7 +21,8 @@ fn container_stops_gracefully_while_the_engine_does_not_respond() {
     let mut node = node(&engine);
     until("the container driver is available", || node.handlers().facts.facts().drivers.contains(&"container".to_owned()).then_some(()));
     let mut spec = container_spec("trap 'exit 7' TERM; httpd -p $PORT -h /; while true; do usleep 100000; done");
-    (spec.ports, spec.health) = (web().ports, web().health);
+    spec.ports = web().ports;
+    spec.health = web().health;
     let replica = replica(1, &spec, Some(node.ports.0));
     node.add_desired([replica.clone()]);
     let pid = node.ready(replica.id).pid.unwrap();

@@ -132,7 +132,8 @@ fn repeated_agent_kills_duplicate_no_container_and_no_log_line() {
     let all = until("the last line has been logged", || Some(lines_of(dir.path())).filter(|l| l.iter().any(|l| l == "O end")));
     let stream_lines = |stream: &str| all.iter().filter_map(|l| l.strip_prefix(stream)).map(str::to_owned).collect::<Vec<_>>();
     let wanted: Vec<String> = (0..LINES).map(|n| format!("line {n}")).chain(["end".to_owned()]).collect();
-    let (got, errors) = (stream_lines("O "), stream_lines("E "));
+    let got = stream_lines("O ");
+    let errors = stream_lines("E ");
     let first_wrong = got.iter().zip(&wanted).find(|(a, b)| a != b);
     assert!(got == wanted, "{} lines, first wrong {first_wrong:?}; {status:?}", got.len());
     assert_eq!(errors, (0..LINES).step_by(100).map(|n| format!("err {n}")).collect::<Vec<_>>());
@@ -178,7 +179,8 @@ fn next_agent_learns_what_happened_while_none_was_running() {
 fn engine_outage_is_reported_and_containers_return_with_it() {
     let mut engine = Engine::new();
     let mut node = node(&engine);
-    let (web, plain) = (replica(1, &web(), Some(node.ports.0)), replica(2, &crate::support::shell("sleep 1000"), None));
+    let web = replica(1, &web(), Some(node.ports.0));
+    let plain = replica(2, &crate::support::shell("sleep 1000"), None);
     node.add_desired([web.clone(), plain.clone()]);
     node.ready(web.id);
     let process = node.until(plain.id, "running", |s| s.phase == Phase::Running);

@@ -308,7 +308,8 @@ fn disk_io_is_throttled_to_its_limit() {
 
 #[test]
 fn limits_can_be_lifted_and_restored() {
-    let (owner, dir) = (TestCgroupRoot::new(), on_disk());
+    let owner = TestCgroupRoot::new();
+    let dir = on_disk();
     let disk = Disk::from_path(dir.path()).unwrap();
     let limits = Limits { cpu_millicores: Some(500), ..Limits::default() };
     let group = owner.root.create("limited", &limits).unwrap();
@@ -329,7 +330,8 @@ fn a_volume_with_project_quotas_cannot_outgrow_its_size() {
     let mut spec = spec(&["true"]);
     spec.placement.volumes = vec!["data".parse().unwrap()];
     spec.placement.sizes.insert("data".parse().unwrap(), Bytes(4 * MIB));
-    let (allocs, data) = (dir.path().join("allocs"), dir.path().join("volumes/p/dev/data"));
+    let allocs = dir.path().join("allocs");
+    let data = dir.path().join("volumes/p/dev/data");
     fs::create_dir_all(data.join("deep")).unwrap();
     fs::write(data.join("deep/before"), vec![1; 2 * MIB as usize]).unwrap();
     let (all, full) = volumes::measure(&allocs, &desired(1, &spec), &spec);
@@ -400,7 +402,8 @@ fn five_hundred_oom_kills_are_all_reported() {
     // An emulated machine only has time for a few.
     let kills_per_thread = if std::env::var_os("OPTIMUS_EXPECT_CGROUP").is_some() { 5 } else { 500 / AT_ONCE };
     let kill = || {
-        let (owner, limit) = (TestCgroupRoot::new(), 16 * MIB);
+        let owner = TestCgroupRoot::new();
+        let limit = 16 * MIB;
         let group = owner.root.create("short", &Limits { memory_limit: Some(limit), ..Limits::default() }).unwrap();
         for n in 0..kills_per_thread {
             // Include the case where only a child is killed and the main process succeeds.
@@ -427,10 +430,12 @@ fn cpu_limit_of_half_a_core_is_enforced() {
     let run = TestRun::start(&group, "burn 2", None);
     run.pid();
     until("the workload is using CPU", || (group.usage().unwrap().cpu_usec > 200_000).then_some(()));
-    let (before, started) = (group.usage().unwrap(), Instant::now());
+    let before = group.usage().unwrap();
+    let started = Instant::now();
     // This sleep is the measurement period.
     std::thread::sleep(Duration::from_secs(10));
-    let (after, elapsed) = (group.usage().unwrap(), started.elapsed());
+    let after = group.usage().unwrap();
+    let elapsed = started.elapsed();
     let cores = (after.cpu_usec - before.cpu_usec) as f64 / elapsed.as_micros() as f64;
     let periods = after.throttled - before.throttled;
     println!(

@@ -56,7 +56,8 @@ fn write(bytes: usize, path: &str) -> ! {
     #[repr(align(4096))]
     struct Page([u8; CHUNK_SIZE]);
     let mut file = std::fs::OpenOptions::new().write(true).create(true).truncate(true).custom_flags(libc::O_DIRECT).open(path).unwrap();
-    let (page, started) = (Box::new(Page([7; CHUNK_SIZE])), std::time::Instant::now());
+    let page = Box::new(Page([7; CHUNK_SIZE]));
+    let started = std::time::Instant::now();
     for _ in 0..bytes / CHUNK_SIZE {
         file.write_all(&page.0).unwrap();
     }

@@ -168,7 +168,8 @@ async fn list_bindings(session: &Session) -> Result<(), Failure> {
 }
 
 async fn run_users(session: &Session, command: &UsersCommand) -> Result<(), Failure> {
-    let (terminal, client) = (session.terminal, &session.client);
+    let terminal = session.terminal;
+    let client = &session.client;
     let set = async |name: &UserName, request: UserRequest, message: &str| {
         client.put::<User>(&format!("/v1/users/{name}"), &request, &format!("cannot change the user {name}")).await?;
         terminal.note(message);
@@ -269,7 +270,8 @@ fn format_roles(user: &User) -> String {
 }
 
 async fn run_roles(session: &Session, command: &RolesCommand) -> Result<(), Failure> {
-    let (terminal, client) = (session.terminal, &session.client);
+    let terminal = session.terminal;
+    let client = &session.client;
     match command {
         RolesCommand::Ls => {
             let page: Page<Role> = client.list("/v1/roles", &[], "cannot list the roles").await?;
@@ -314,7 +316,8 @@ async fn run_roles(session: &Session, command: &RolesCommand) -> Result<(), Fail
 }
 
 async fn run_keys(session: &Session, command: &KeysCommand) -> Result<(), Failure> {
-    let (terminal, client) = (session.terminal, &session.client);
+    let terminal = session.terminal;
+    let client = &session.client;
     match command {
         KeysCommand::Ls => {
             let page: Page<ApiKey> = client.list("/v1/keys", &[], "cannot list the API keys").await?;
@@ -371,7 +374,8 @@ async fn run_keys(session: &Session, command: &KeysCommand) -> Result<(), Failur
 }
 
 async fn run_sessions(session: &Session, command: &SessionsCommand) -> Result<(), Failure> {
-    let (terminal, client) = (session.terminal, &session.client);
+    let terminal = session.terminal;
+    let client = &session.client;
     if let SessionsCommand::Rm { id, yes } = command {
         let id = SessionId(id.resolve(client, "sessions").await?);
         let warning = format!("This will revoke session {}. Its user will have to log in again.", id.short());

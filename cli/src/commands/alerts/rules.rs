@@ -133,7 +133,8 @@ async fn list(session: &Session, scope: &ScopeArgs) -> Result<(), Failure> {
 }
 
 async fn set(session: &Session, args: &SetArgs) -> Result<(), Failure> {
-    let (name, headline) = (&args.name, format!("cannot set alert rule {}", args.name));
+    let headline = format!("cannot set alert rule {}", args.name);
+    let name = &args.name;
     let scope = args.scope.resolve(session).await?.unwrap_or_default();
     let named: Page<AlertRule> = session.client.list("/v1/alert-rules", &[("filter", format!("name = \"{name}\""))], &headline).await?;
     // The list has each rule after those that it replaces. A disabled rule may have no settings to inherit.

@@ -57,7 +57,8 @@ pub async fn create(session: &Session, args: &SilenceArgs) -> Result<(), Failure
     if session.terminal.json {
         session.terminal.json_document(&silence)?;
     } else {
-        let (what, id) = (escape_control(&silence.describe()), escape_control(&silence.id));
+        let what = escape_control(&silence.describe());
+        let id = escape_control(&silence.id);
         session.terminal.note(&format!("silenced {what} until {}\n  hint: optimus alerts unsilence {id}", local_time(silence.ends_at)));
     }
     if let Some(rule) = &args.rule {

@@ -69,7 +69,8 @@ fn verify_file(path: &PathBuf, keys: Option<&PathBuf>) -> Result<VerifiedRange, 
     let keys =
         keys.map(|path| serde_json::from_reader::<_, Value>(open(path)?).map_err(|error| failed(format!("invalid keys file: {error}"))));
     let keys = keys.transpose()?;
-    let (mut chain, mut range) = (AuditChainVerifier::default(), VerifiedRange::default());
+    let mut chain = AuditChainVerifier::default();
+    let mut range = VerifiedRange::default();
     // A signed head whose record has not been reached yet.
     let mut signed: Option<jwt::AuditHead> = None;
     for line in BufReader::new(file).lines() {
@@ -129,7 +130,8 @@ mod tests {
         assert_eq!(jwt::verify_head(&signed, &serde_json::json!({"keys": []})), None);
 
         let dir = tempfile::tempdir().unwrap();
-        let (export, keys_file) = (dir.path().join("audit.jsonl"), dir.path().join("keys.json"));
+        let export = dir.path().join("audit.jsonl");
+        let keys_file = dir.path().join("keys.json");
         std::fs::write(&keys_file, keys.to_string()).unwrap();
         std::fs::write(&export, format!("{}\n", serde_json::to_string(&AuditHead { number: 2, signed }).unwrap())).unwrap();
         assert!(verify_file(&export, None).is_ok());

@@ -10,12 +10,14 @@ use crate::ui::output::pluralize;
 
 /// Formats a byte count, such as `12.3 MiB`.
 pub(super) fn format_size(bytes: u64) -> String {
-    let (mut size, mut unit) = (bytes as f64, "B");
+    let mut size = bytes as f64;
+    let mut unit = "B";
     for next in ["KiB", "MiB", "GiB", "TiB"] {
         if size < 1000.0 {
             break;
         }
-        (size, unit) = (size / 1024.0, next);
+        size /= 1024.0;
+        unit = next;
     }
     if unit == "B" { format!("{bytes} B") } else { format!("{size:.1} {unit}") }
 }

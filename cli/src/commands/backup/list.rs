@@ -21,7 +21,8 @@ pub(super) async fn list(session: &Session) -> Result<(), Failure> {
             .note("no workload has backups\n  hint: add backup = \"0 3 * * *\" to a project file, or run `optimus backup run WORKLOAD`");
         return Ok(());
     }
-    let (now, paint) = (now(), terminal.stdout_paint());
+    let now = now();
+    let paint = terminal.stdout_paint();
     let row = |backups: &WorkloadBackups| {
         let (status, message) = match (&backups.last_run, &backups.concern) {
             (None, _) => ("-".to_owned(), String::new()),
@@ -66,8 +67,10 @@ pub(super) async fn list(session: &Session) -> Result<(), Failure> {
 
 /// Prints the recovery point of each destination of the continuous backups.
 fn list_wal_destinations(session: &Session, workloads: &[WorkloadBackups]) -> Result<(), Failure> {
-    let (terminal, now) = (session.terminal, now());
-    let (paint, mut rows) = (terminal.stdout_paint(), Vec::new());
+    let terminal = session.terminal;
+    let now = now();
+    let paint = terminal.stdout_paint();
+    let mut rows = Vec::new();
     for backups in workloads {
         let node = backups.newest.as_ref().map_or("local", |point| point.node_name.as_str());
         for destination in &backups.wal_destinations {

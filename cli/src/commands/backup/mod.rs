@@ -81,7 +81,8 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
         }
         Some(BackupCommand::TestRestore { workload, copies_in, wait, .. }) => {
             let key = resolve_backup_workload(&session, workload, "backup test-restore").await?;
-            let (path, headline) = (format!("{}:drill-backup", target::path(&key)), format!("cannot start a restore test of {key}"));
+            let path = format!("{}:drill-backup", target::path(&key));
+            let headline = format!("cannot start a restore test of {key}");
             let request = DrillBackupRequest { copies_in: copies_in.clone() };
             let response = session.client.post::<BackupRunResponse>(&path, &request, &headline).await?.value;
             wait_for_run(&session, &key, response, wait).await

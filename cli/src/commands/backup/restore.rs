@@ -60,7 +60,8 @@ pub(super) async fn restore(session: &Session, args: &RestoreArgs) -> Result<(),
     confirm_required(&terminal, skip_prompt, &warning)?;
     if !backup.continuous || request.at.is_none() {
         // Restore the previewed backup, even if a newer one has appeared since.
-        (request.backup, request.at) = (Some(backup.id.clone()), None);
+        request.backup = Some(backup.id.clone());
+        request.at = None;
     }
     let response = session
         .client

@@ -10,7 +10,8 @@ use crate::ui::output::pluralize;
 
 /// Removes backups, after showing what would be lost.
 pub(super) async fn remove(session: &Session, key: &WorkloadKey, mut request: RemoveBackupsRequest, yes: bool) -> Result<(), Failure> {
-    let (terminal, headline) = (session.terminal, format!("cannot remove backups of {key}"));
+    let terminal = session.terminal;
+    let headline = format!("cannot remove backups of {key}");
     let path = format!("{}:remove-backups", target::path(key));
     let dry_run = [("dry_run", "true".to_owned())];
     let planned = session.client.post_query::<RemoveBackupsResponse>(&path, &dry_run, &request, &headline).await?.value;
@@ -27,7 +28,8 @@ pub(super) async fn remove(session: &Session, key: &WorkloadKey, mut request: Re
     }
     confirm_required(&terminal, yes, &format!("This will permanently remove {count_text} of {key} from all destinations."))?;
     // Remove exactly the previewed backups, even if more have appeared since.
-    (request.backups, request.all) = (planned.backups, false);
+    request.backups = planned.backups;
+    request.all = false;
     let response = session.client.post::<RemoveBackupsResponse>(&path, &request, &headline).await?.value;
     if terminal.json {
         terminal.json_document(&response)?;

@@ -80,7 +80,9 @@ async fn fetch_cluster(session: &Session) -> Result<ClusterView, Failure> {
 /// Prints each status change until the rotation ends. Fails if the rotation was aborted.
 async fn watch_rotation(session: &Session, before: &ClusterView) -> Result<(), Failure> {
     let terminal = session.terminal;
-    let (mut last_status, mut next_ca, mut failures) = (String::new(), before.rotation.as_ref().map(|r| r.to), 0);
+    let mut last_status = String::new();
+    let mut next_ca = before.rotation.as_ref().map(|r| r.to);
+    let mut failures = 0;
     let mut notice = WaitNotice::start();
     loop {
         let view = match fetch_cluster(session).await {

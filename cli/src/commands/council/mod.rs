@@ -211,7 +211,8 @@ async fn status(session: &Session) -> Result<(), Failure> {
 }
 
 async fn set_paused(session: &Session, verb: &str, message: &str) -> Result<(), Failure> {
-    let (path, headline) = (format!("/v1/council:{verb}"), format!("cannot {verb} automatic actions"));
+    let path = format!("/v1/council:{verb}");
+    let headline = format!("cannot {verb} automatic actions");
     let status = session.client.post::<CouncilStatus>(&path, &json!({}), &headline).await?.value;
     if session.terminal.json {
         session.terminal.json_document(&status)?;

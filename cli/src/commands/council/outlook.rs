@@ -12,20 +12,24 @@ use crate::ui::output::{format_age, now};
 
 async fn of_workload(session: &Session, workload: &str, command: &str) -> Result<(WorkloadKey, Outlook), Failure> {
     let key = resolve_workload(session, workload, command).await?;
-    let (path, headline) = (format!("{}/outlook", target::path(&key)), format!("cannot analyze the history of {key}"));
+    let path = format!("{}/outlook", target::path(&key));
+    let headline = format!("cannot analyze the history of {key}");
     Ok((key, session.client.get(&path, &[], &headline).await?.value))
 }
 
 pub async fn size(session: &Session, workload: &str) -> Result<(), Failure> {
-    let (terminal, (key, outlook)) = (session.terminal, of_workload(session, workload, "council size").await?);
+    let terminal = session.terminal;
+    let (key, outlook) = of_workload(session, workload, "council size").await?;
     if terminal.json {
         return Ok(terminal.json_document(&outlook)?);
     }
-    let (mut rows, mut flags) = (Vec::new(), String::new());
+    let mut rows = Vec::new();
+    let mut flags = String::new();
     for (resource, gauge, sizing) in [("cpu", Gauge::ReplicaCpu, outlook.cpu), ("memory", Gauge::ReplicaMemory, outlook.memory)] {
         let Some(sizing) = sizing else { continue };
         let Some(size) = sizing.recommended else {
-            let (have, need) = (format_age(sizing.history), format_age(sizing.history_needed.unwrap_or_default()));
+            let have = format_age(sizing.history);
+            let need = format_age(sizing.history_needed.unwrap_or_default());
             terminal.line(&format!("Too little data to size the {resource} of {key}: {have} of history, and {need} are needed."))?;
             continue;
         };
@@ -76,7 +80,8 @@ fn forecast_row(forecast: &Forecast) -> Vec<String> {
         ForecastKind::Disk => "data disk",
         ForecastKind::NodeLoss => "pool without its largest node",
     };
-    let (used, growth) = (forecast.used_percent.get(), forecast.percent_per_day.get());
+    let used = forecast.used_percent.get();
+    let growth = forecast.percent_per_day.get();
     let full = match forecast.full_at {
         _ if used >= 100.0 => "now".to_owned(),
         Some(at) => format!("in {} ({})", format_age(at.since(now())), local_time(at)),

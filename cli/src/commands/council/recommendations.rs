@@ -53,7 +53,8 @@ async fn get(session: &Session, id: u64) -> Result<Recommendation, Failure> {
 }
 
 pub async fn show(session: &Session, id: u64) -> Result<(), Failure> {
-    let (terminal, item) = (session.terminal, get(session, id).await?);
+    let terminal = session.terminal;
+    let item = get(session, id).await?;
     if terminal.json {
         return Ok(terminal.json_document(&item)?);
     }
@@ -100,7 +101,8 @@ fn print_votes(terminal: Terminal, deliberation: &Deliberation) -> std::io::Resu
 }
 
 pub async fn apply(session: &Session, id: u64, override_reason: Option<String>, yes: bool, wait: &WaitArgs) -> Result<(), Failure> {
-    let (terminal, seen) = (session.terminal, get(session, id).await?);
+    let terminal = session.terminal;
+    let seen = get(session, id).await?;
     if let Some(action) = seen.deliberation.action {
         confirm_if_interactive(&terminal, yes, &format!("This will change {}: {action}.", seen.subject))?;
     }
@@ -121,7 +123,8 @@ pub async fn apply(session: &Session, id: u64, override_reason: Option<String>, 
 
 /// Snoozes or dismisses a recommendation.
 pub async fn set_aside(session: &Session, id: u64, verb: &str, body: serde_json::Value) -> Result<(), Failure> {
-    let (path, headline) = (format!("/v1/recommendations/{id}:{verb}"), format!("cannot {verb} recommendation {id}"));
+    let path = format!("/v1/recommendations/{id}:{verb}");
+    let headline = format!("cannot {verb} recommendation {id}");
     let item = session.client.post::<Recommendation>(&path, &body, &headline).await?.value;
     if session.terminal.json {
         session.terminal.json_document(&item)?;
@@ -132,7 +135,8 @@ pub async fn set_aside(session: &Session, id: u64, verb: &str, body: serde_json:
 }
 
 pub async fn replay(session: &Session, id: u64) -> Result<(), Failure> {
-    let (terminal, path) = (session.terminal, format!("/v1/recommendations/{id}/replay"));
+    let terminal = session.terminal;
+    let path = format!("/v1/recommendations/{id}/replay");
     let replay = session.client.get::<CouncilReplay>(&path, &[], &format!("cannot replay recommendation {id}")).await?.value;
     if terminal.json {
         terminal.json_document(&replay)?;

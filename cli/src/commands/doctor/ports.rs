@@ -64,7 +64,8 @@ pub fn check(host: &Host) -> Vec<Check> {
 
 fn judge(port: &Port<'_>, holder: &Holder) -> Verdict {
     let Port { instance, protocol, address, key, consequence } = port;
-    let (role, is_server) = (instance.role, instance.role == "server");
+    let role = instance.role;
+    let is_server = instance.role == "server";
     let taken = |program: &str, stop: &str| {
         let fix = format!("{stop}, or set {key} in /etc/optimus/{role}.toml");
         Verdict::failed(format!("held by {program}, so {consequence}"), fix).fails_only_if(is_server)
@@ -183,7 +184,8 @@ mod tests {
 
     #[test]
     fn holders_of_real_sockets_are_found() {
-        let (tcp, udp) = (TcpListener::bind("127.0.0.1:0").unwrap(), UdpSocket::bind("127.0.0.1:0").unwrap());
+        let tcp = TcpListener::bind("127.0.0.1:0").unwrap();
+        let udp = UdpSocket::bind("127.0.0.1:0").unwrap();
         for (protocol, address) in [("tcp", tcp.local_addr().unwrap()), ("udp", udp.local_addr().unwrap())] {
             let holder = find_holder(protocol, address).unwrap();
             assert!(matches!(holder, Holder::Program { pid, .. } if pid == std::process::id()), "{protocol}: {holder:?}");

@@ -65,7 +65,8 @@ impl Host {
         joins_as: Option<join_token::Role>,
         has_context: bool,
     ) -> (Host, Vec<Check>) {
-        let (server_config, agent_config) = (config_file::effective_server(), config_file::effective_agent());
+        let server_config = config_file::effective_server();
+        let agent_config = config_file::effective_agent();
         let server =
             Instance::find("server", record::FILE, server_dir, server_config.as_ref().ok().map(|config| config.data_dir.as_path()));
         let agent = Instance::find("agent", AGENT_IDENTITY, agent_dir, agent_config.as_ref().ok().map(|config| config.data_dir.as_path()));
@@ -107,7 +108,8 @@ impl Instance {
         let default = configured.filter(|dir| is_root() || has_data(dir) || !has_data(&system)).unwrap_or(&system);
         let data_dir = given.unwrap_or(default);
         let data_dir = std::path::absolute(data_dir).unwrap_or_else(|_| data_dir.to_owned());
-        let (is_default, process) = (data_dir == default, Process::using(&data_dir));
+        let is_default = data_dir == default;
+        let process = Process::using(&data_dir);
         // A host that failed to join has no identity yet, only the configuration that `optimus setup` wrote.
         let is_configured = is_default && Path::new(SYSTEM_DIR).join(format!("{role}.d/10-setup.toml")).exists();
         let is_set_up = has_data(&data_dir) || is_configured || matches!(process, Ok(Some(_)));

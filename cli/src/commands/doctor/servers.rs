@@ -163,7 +163,8 @@ fn judge_server(probe: &Probe) -> Verdict {
 /// Judges the smallest skew that is consistent with the response, so that a slow request cannot cause a warning.
 fn judge_clock(server: &str, response: Response) -> Option<Verdict> {
     let earliest = response.date?.0;
-    let (ahead, behind) = (response.sent.0.saturating_sub(earliest + 999), earliest.saturating_sub(response.received.0));
+    let ahead = response.sent.0.saturating_sub(earliest + 999);
+    let behind = earliest.saturating_sub(response.received.0);
     let skew = ahead.max(behind);
     if skew <= SKEW_WARNING_MS {
         return Some(Verdict::ok(format!("in sync with {server}")));

@@ -42,7 +42,8 @@ async fn show(unit: &str) -> Result<String, String> {
 }
 
 fn judge_process(instance: &Instance) -> Verdict {
-    let (role, dir) = (instance.role, instance.data_dir.display());
+    let role = instance.role;
+    let dir = instance.data_dir.display();
     match &instance.process {
         _ if !instance.is_set_up => Verdict::skipped("not set up yet; checking whether this host can run it"),
         Ok(Some(process)) if process.is_outdated => Verdict::warning(

@@ -62,7 +62,8 @@ mod tests {
     #[test]
     fn both_time_formats_are_parsed_and_truncated_input_is_rejected() {
         let mut params = rcgen::CertificateParams::default();
-        (params.not_before, params.not_after) = (rcgen::date_time_ymd(2020, 1, 1), rcgen::date_time_ymd(2050, 1, 1));
+        params.not_before = rcgen::date_time_ymd(2020, 1, 1);
+        params.not_after = rcgen::date_time_ymd(2050, 1, 1);
         let der = params.self_signed(&rcgen::KeyPair::generate().unwrap()).unwrap().der().to_vec();
         assert_eq!(validity(&der), Some(Validity { not_before: Timestamp(1_577_836_800_000), not_after: Timestamp(2_524_608_000_000) }));
         assert!((0..der.len()).all(|length| validity(&der[..length]).is_none()));

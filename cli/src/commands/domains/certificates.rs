@@ -62,7 +62,8 @@ async fn list(session: &Session) -> Result<(), Failure> {
         terminal.note("no certificates\n  hint: optimus domains cert add NAME --cert FILE --key FILE");
         return Ok(());
     }
-    let (now, paint) = (now(), terminal.stdout_paint());
+    let now = now();
+    let paint = terminal.stdout_paint();
     let row = |certificate: &Certificate| {
         let hosts = match certificate.hosts.as_slice() {
             [first, second, rest @ ..] if !rest.is_empty() => format!("{first},{second} +{}", rest.len()),
@@ -82,14 +83,16 @@ async fn list(session: &Session) -> Result<(), Failure> {
 
 async fn add(session: &Session, name: &Name, cert: &Path, key: &Path) -> Result<(), Failure> {
     let mut request = SetCertificateRequest { certificate: read_pem(cert)?.as_str().to_owned(), key: read_pem(key)?.as_str().to_owned() };
-    let (path, headline) = (format!("/v1/certificates/{name}"), format!("cannot add certificate {name}"));
+    let path = format!("/v1/certificates/{name}");
+    let headline = format!("cannot add certificate {name}");
     let response = session.client.put::<Certificate>(&path, &request, &headline).await;
     request.key.zeroize();
     let certificate = response?.value;
     if session.terminal.json {
         return Ok(session.terminal.json_document(&certificate)?);
     }
-    let (hosts, expires) = (escape_control(&certificate.hosts.join(", ")), local_time(certificate.not_after));
+    let hosts = escape_control(&certificate.hosts.join(", "));
+    let expires = local_time(certificate.not_after);
     session
         .terminal
         .note_paragraph(&format!("added certificate {name} for {hosts}; it expires at {expires} and is not renewed automatically"));
@@ -101,7 +104,8 @@ async fn remove(session: &Session, name: &Name, yes: bool) -> Result<(), Failure
     let warning =
         format!("This will permanently remove certificate {name} and its key. Its hosts will have no HTTPS until they get another one.");
     confirm_if_interactive(&terminal, yes, &warning)?;
-    let (path, headline) = (format!("/v1/certificates/{name}"), format!("cannot remove certificate {name}"));
+    let path = format!("/v1/certificates/{name}");
+    let headline = format!("cannot remove certificate {name}");
     let response = session.client.delete::<RemoveResponse>(&path, &headline).await?.value;
     if terminal.json {
         return Ok(terminal.json_document(&response)?);

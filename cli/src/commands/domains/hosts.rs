@@ -22,7 +22,8 @@ pub async fn list(session: &Session) -> Result<(), Failure> {
         terminal.note("no domains\n  hint: set `domain` on a service, or run `optimus domains set --base-domain DOMAIN`");
         return Ok(());
     }
-    let (now, paint) = (now(), terminal.stdout_paint());
+    let now = now();
+    let paint = terminal.stdout_paint();
     let mut rows = Vec::new();
     for Domain { host, routes, certificate, .. } in &page.items {
         let route_target = |route: &DomainRoute| (format!("{host}{}", route.path.trim_end_matches('/')), route.key.to_string());
@@ -51,7 +52,8 @@ fn format_state(state: CertificateState, paint: Paint) -> String {
 }
 
 pub async fn show(session: &Session, host: &str) -> Result<(), Failure> {
-    let (terminal, now) = (session.terminal, now());
+    let terminal = session.terminal;
+    let now = now();
     let domain = session.client.get::<Domain>(&format!("/v1/domains/{host}"), &[], &format!("cannot read domain {host}")).await?.value;
     if terminal.json {
         return Ok(terminal.json_document(&domain)?);
@@ -110,7 +112,8 @@ fn next_step(domain: &Domain, host: &str) -> Option<String> {
 }
 
 pub async fn renew(session: &Session, host: &str) -> Result<(), Failure> {
-    let (path, headline) = (format!("/v1/domains/{host}:renew"), format!("cannot renew the certificate of {host}"));
+    let path = format!("/v1/domains/{host}:renew");
+    let headline = format!("cannot renew the certificate of {host}");
     let domain = session.client.post::<Domain>(&path, &serde_json::json!({}), &headline).await?.value;
     if session.terminal.json {
         return Ok(session.terminal.json_document(&domain)?);

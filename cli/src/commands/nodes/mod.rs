@@ -121,7 +121,8 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
 }
 
 async fn list(session: Session) -> Result<(), Failure> {
-    let (terminal, headline) = (session.terminal, "cannot list the nodes");
+    let terminal = session.terminal;
+    let headline = "cannot list the nodes";
     let (session, status) = session.with_stale_fallback(headline).await?;
     let nodes: Page<Node> = session.client.list("/v1/nodes", &[], headline).await?;
     if terminal.json {
@@ -132,7 +133,8 @@ async fn list(session: Session) -> Result<(), Failure> {
         terminal.note("no nodes yet\n  hint: `optimus nodes join-token` prints the command that adds one");
         return Ok(());
     }
-    let (now, paint) = (now(), terminal.stdout_paint());
+    let now = now();
+    let paint = terminal.stdout_paint();
     let rows = nodes
         .items
         .iter()
@@ -157,7 +159,8 @@ async fn list(session: Session) -> Result<(), Failure> {
         *name_counts.entry(&node.name).or_default() += 1;
     }
     for node in nodes.items.iter().filter(|node| name_counts[node.name.as_str()] > 1) {
-        let (warning, status) = (terminal.stderr_paint().busy("warning:"), node_actions::format_status(node, terminal.stderr_paint()));
+        let warning = terminal.stderr_paint().busy("warning:");
+        let status = node_actions::format_status(node, terminal.stderr_paint());
         terminal.note(&format!("{warning} several nodes are named {}; refer to this one as {} ({status})", node.name, node.id));
     }
     for (node, skew) in nodes.items.iter().filter_map(|node| Some((node, node.clock_skew_ms?))) {

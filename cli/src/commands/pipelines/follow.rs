@@ -28,12 +28,15 @@ pub(super) enum FollowMode {
 
 /// Reports the progress of a run. Ctrl-C and the time limit stop the wait, not the run.
 pub(super) async fn follow(session: &Session, mut run: PipelineRun, limit: Duration, mode: FollowMode) -> Result<(), Failure> {
-    let (terminal, id) = (session.terminal, RunId::of(&run));
+    let terminal = session.terminal;
+    let id = RunId::of(&run);
     let resume = format!("resume following with `optimus pipelines follow {id}`");
-    let (timeout, interrupt) = (tokio::time::sleep(limit), tokio::signal::ctrl_c());
+    let timeout = tokio::time::sleep(limit);
+    let interrupt = tokio::signal::ctrl_c();
     tokio::pin!(timeout, interrupt);
     let mut heartbeat = Heartbeat::new(terminal);
-    let (mut shown, mut index) = (None, run.revision);
+    let mut shown = None;
+    let mut index = run.revision;
     let waited = loop {
         if shown.as_ref() != Some(&run) {
             if terminal.json && mode == FollowMode::Watch {
@@ -74,7 +77,8 @@ pub(super) async fn follow(session: &Session, mut run: PipelineRun, limit: Durat
 
 /// Sends a long poll, and returns the run with the index for the next poll.
 async fn poll(session: &Session, id: &RunId, index: u64) -> Result<(PipelineRun, u64), Failure> {
-    let (started, headline) = (Instant::now(), format!("cannot follow pipeline run {id}"));
+    let started = Instant::now();
+    let headline = format!("cannot follow pipeline run {id}");
     loop {
         match session.client.long_poll::<PipelineRun>(&id.path(), index, &headline).await {
             Ok(response) => {
@@ -99,7 +103,8 @@ fn progress_lines(shown: Option<&PipelineRun>, run: &PipelineRun, paint: Paint) 
         lines.extend(run.commit.as_ref().map(|commit| format!("commit {}", commit_text(commit))));
     }
     for (position, stage) in run.stages.iter().enumerate() {
-        let (before, name) = (shown.and_then(|shown| shown.stages.get(position)), escaped_line(&stage.spec.name));
+        let before = shown.and_then(|shown| shown.stages.get(position));
+        let name = escaped_line(&stage.spec.name);
         // Stages that ended before following began get only their status line.
         if shown.is_some() || stage.status.is_active() {
             let notes = stage.notes.iter().filter(|note| before.is_none_or(|before| !before.notes.contains(note)));
@@ -118,7 +123,8 @@ fn progress_lines(shown: Option<&PipelineRun>, run: &PipelineRun, paint: Paint) 
 }
 
 fn report_outcome(run: &PipelineRun, terminal: Terminal) -> Result<(), Failure> {
-    let (id, status) = (RunId::of(run), run.status.as_str());
+    let id = RunId::of(run);
+    let status = run.status.as_str();
     let reason = run.reason.as_deref().map(message_text);
     let failure = |exit, summary: String| Failure { causes: Vec::from_iter(reason.clone()), ..Failure::new(exit, summary) };
     let summary = match run.status {

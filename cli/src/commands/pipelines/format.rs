@@ -71,7 +71,8 @@ pub(super) fn print_runs(runs: &[PipelineRun], terminal: Terminal) -> io::Result
 }
 
 pub(super) fn print_run(run: &PipelineRun, terminal: Terminal) -> io::Result<()> {
-    let (now, paint) = (now(), terminal.stdout_paint());
+    let now = now();
+    let paint = terminal.stdout_paint();
     let trigger = match run.trigger {
         PipelineTrigger::Webhook => "a webhook",
         PipelineTrigger::Poll => "a poll",

@@ -83,7 +83,8 @@ async fn submit(
     if let Some(limit) = limit {
         return Box::pin(follow(session, run, limit, FollowMode::AfterAction)).await;
     }
-    let (terminal, id) = (session.terminal, RunId::of(&run));
+    let terminal = session.terminal;
+    let id = RunId::of(&run);
     if terminal.json {
         terminal.json_document(&run)?;
     }
@@ -95,7 +96,9 @@ async fn submit(
 }
 
 async fn list(session: &Session, all: bool) -> Result<(), Failure> {
-    let (terminal, mut query, headline) = (session.terminal, session.scope.query(), "cannot list the pipeline runs");
+    let terminal = session.terminal;
+    let mut query = session.scope.query();
+    let headline = "cannot list the pipeline runs";
     let page: Page<PipelineRun> = if all {
         session.client.list("/v1/pipeline-runs", &query, headline).await?
     } else {

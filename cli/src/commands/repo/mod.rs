@@ -84,7 +84,8 @@ pub(super) async fn select_project(session: &Session) -> Result<Name, Failure> {
 }
 
 async fn list(session: &Session) -> Result<(), Failure> {
-    let (terminal, page) = (session.terminal, fetch_repositories(session).await?);
+    let terminal = session.terminal;
+    let page = fetch_repositories(session).await?;
     if terminal.json {
         return Ok(terminal.json_document(&page)?);
     }
@@ -122,7 +123,8 @@ async fn show(session: &Session) -> Result<(), Failure> {
 }
 
 fn print(repository: &Repository, terminal: Terminal) -> Result<(), Failure> {
-    let (settings, previews) = (&repository.settings, &repository.settings.previews);
+    let settings = &repository.settings;
+    let previews = &repository.settings.previews;
     let allowed = match settings.environments.as_slice() {
         [] => "all environments".to_owned(),
         names => names.iter().map(Name::as_str).collect::<Vec<_>>().join(", "),
@@ -152,7 +154,8 @@ fn print(repository: &Repository, terminal: Terminal) -> Result<(), Failure> {
 }
 
 async fn disconnect(session: &Session, force: bool, yes: bool) -> Result<(), Failure> {
-    let (terminal, project) = (session.terminal, select_project(session).await?);
+    let terminal = session.terminal;
+    let project = select_project(session).await?;
     let warning = format!(
         "This will disconnect the repository of project {project}, and remove its pipeline runs and preview environments. \
          Other workloads will keep running."

@@ -63,7 +63,8 @@ pub async fn apply(
 /// Writes the files of a service. Its unit stops before they change, so that an interrupted setup never leaves it
 /// running with old settings. Stopping the agent does not stop its workloads.
 fn configure(service: &Service, host: &Host, owner: u32, terminal: &Terminal) -> Result<(), Failure> {
-    let (unit, drop_in) = (Unit::new(service.role), paths::drop_in(service.role));
+    let unit = Unit::new(service.role);
+    let drop_in = paths::drop_in(service.role);
     let is_changed = host.state(service.role).drop_in.as_ref() != Some(&service.drop_in);
     let is_stored = |(path, secret): &(String, String)| fs::read_to_string(path).is_ok_and(|stored| stored.trim() == secret);
     if is_changed || service.join != Join::AlreadyMember || !service.secrets.iter().all(is_stored) || !unit.status()?.is_active() {
@@ -112,7 +113,8 @@ struct Setup<'a> {
 impl Setup<'_> {
     /// Starts the server, waits for a leader and returns a client for the local socket.
     async fn server(&self, service: &Service, request: &Request, summary: &mut Summary) -> Result<Client, Failure> {
-        let (config, unit) = (config_file::effective_server()?, Unit::new(Role::Server));
+        let config = config_file::effective_server()?;
+        let unit = Unit::new(Role::Server);
         self.start(service, &unit).await?;
         let socket = config.data_dir.join(SOCKET_FILE);
         let url = format!("https://localhost:{}", config.api_listen.port());
@@ -141,7 +143,8 @@ impl Setup<'_> {
 
     async fn agent(&self, service: &Service, local_server: Option<&Client>, summary: &mut Summary) -> Result<(), Failure> {
         if let Some(client) = local_server.filter(|_| service.join == Join::LocalToken) {
-            let (defaults, headline) = (serde_json::json!({}), "cannot create a join token for the agent");
+            let defaults = serde_json::json!({});
+            let headline = "cannot create a join token for the agent";
             let create = async || unless_unreachable(client.post::<JoinTokenResponse>("/v1/join-tokens", &defaults, headline).await);
             let response = self.wait("a join token for the agent", &Unit::new(Role::Server), create).await?;
             write_secret(Path::new(&paths::token(Role::Agent)), &response.value.token, host::service_uid(Role::Agent)?)?;
@@ -189,7 +192,9 @@ impl Setup<'_> {
 
     /// Polls until `check` returns a value. Notices show the unit's last log line, which explains a long wait.
     async fn wait<T>(&self, goal: &str, unit: &Unit, check: impl AsyncFn() -> Result<Option<T>, Failure>) -> Result<T, Failure> {
-        let (mut notice, mut message, mut refreshed) = (WaitNotice::start(), format!("waiting for {goal}"), Instant::now());
+        let mut notice = WaitNotice::start();
+        let mut message = format!("waiting for {goal}");
+        let mut refreshed = Instant::now();
         loop {
             if let Some(value) = Box::pin(check()).await? {
                 return Ok(value);

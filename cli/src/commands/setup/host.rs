@@ -34,7 +34,8 @@ pub fn check_and_lock() -> Result<File, Failure> {
             .hint("run `optimus server` and `optimus agent` with your own supervisor, or try Optimus with `optimus dev`"));
     }
     for role in [Role::Server, Role::Agent] {
-        let (unit, file) = (Unit::new(role), config_file::system_file(role));
+        let unit = Unit::new(role);
+        let file = config_file::system_file(role);
         if unit.status()?.get("LoadState") == "not-found" {
             return Err(Failure::new(Exit::Failed, format!("{} is not installed", unit.name)).hint(INSTALL_HINT));
         }
@@ -53,7 +54,8 @@ pub fn check_and_lock() -> Result<File, Failure> {
 
 /// Checks that a unit can start and reads the files that setup writes. A unit written by hand may not.
 pub fn check_unit(role: Role) -> Result<(), Failure> {
-    let (unit, file) = (Unit::new(role), config_file::system_file(role).display().to_string());
+    let unit = Unit::new(role);
+    let file = config_file::system_file(role).display().to_string();
     let status = unit.status()?;
     let failure = Failure::new(Exit::Conflict, format!("cannot use {}", unit.name));
     match status.get("LoadState") {
@@ -96,7 +98,8 @@ pub async fn inspect(request: &Request) -> Result<Host, Failure> {
     if let Some(identity) = agent_identity(&agent.data_dir)? {
         agent.known_servers = identity.server_order();
         // For an agent that has joined, this only compares the token's CA with the known ones.
-        let (text, env) = (token.map(JoinToken::encode), HostEnv::new());
+        let text = token.map(JoinToken::encode);
+        let env = HostEnv::new();
         let matches_token = Box::pin(link::join_or_open(text.as_deref(), "", &agent.data_dir, &env)).await.is_ok();
         agent.membership = Some(Membership { cluster: Some(identity.cluster.to_string()), matches_token });
     }

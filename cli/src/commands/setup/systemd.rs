@@ -59,7 +59,8 @@ impl Unit {
 
     /// Returns the last lines that were logged since this value was created. Without a journal there are none.
     pub fn journal(&self, lines: usize) -> Vec<String> {
-        let (lines, since) = (format!("--lines={lines}"), format!("--since=@{}", self.since));
+        let lines = format!("--lines={lines}");
+        let since = format!("--since=@{}", self.since);
         // With --since, some versions apply --lines from the start unless the order is reversed.
         let args = ["--unit", &self.name, &lines, &since, "--reverse", "--output=cat", "--no-pager", "--quiet"];
         run("journalctl", &args).unwrap_or_default().lines().rev().map(escape_control).collect()

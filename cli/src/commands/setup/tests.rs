@@ -16,7 +16,9 @@ fn new_host() -> Host {
 }
 
 fn token(role: Role) -> Request {
-    let (servers, id, expires_at) = (vec!["10.0.0.1:7601".into()], TokenId(uuid::Uuid::nil()), Timestamp(2_000_000));
+    let servers = vec!["10.0.0.1:7601".into()];
+    let id = TokenId(uuid::Uuid::nil());
+    let expires_at = Timestamp(2_000_000);
     Request { token: Some(JoinToken { servers, ca_sha256: [0; 32], role, id, secret: "s".into(), expires_at }), ..Request::default() }
 }
 
@@ -94,7 +96,8 @@ fn shared_secrets_select_the_role_and_are_copied() {
 #[test]
 fn repeating_setup_with_or_without_its_flags_changes_nothing() {
     for request in requests().into_iter().chain([Request { no_agent: true, ..Request::default() }]) {
-        let (first, mut host) = (planned(&request, &new_host()), host_after(&request, true));
+        let first = planned(&request, &new_host());
+        let mut host = host_after(&request, true);
         host.address = Some("10.9.9.9".parse().unwrap());
         for repeat in [&request, &Request::default()] {
             // By now the token has expired.
@@ -120,7 +123,8 @@ fn interrupted_setup_continues_with_or_without_its_flags() {
 fn failed_join_is_not_turned_into_a_new_cluster() {
     for role in [Role::Server, Role::Agent] {
         let mut host = host_after(&token(role), false);
-        (host.server.has_token_file, host.agent.has_token_file) = (false, false);
+        host.server.has_token_file = false;
+        host.agent.has_token_file = false;
         assert!(refusal(&Request::default(), &host).summary.ends_with("has no join token"));
     }
 }

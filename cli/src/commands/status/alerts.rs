@@ -17,7 +17,8 @@ pub async fn firing(session: &Session, limit: usize) -> Vec<Alert> {
 
 /// Prints at most `limit` firing alerts.
 pub async fn print(session: &Session, limit: usize) -> Result<(), Failure> {
-    let (terminal, paint) = (session.terminal, session.terminal.stdout_paint());
+    let terminal = session.terminal;
+    let paint = session.terminal.stdout_paint();
     let alerts = firing(session, limit + 1).await;
     for alert in alerts.iter().take(limit) {
         let subject = paint.bold(&escape_control(&alert.subject));

@@ -10,7 +10,8 @@ const TROUBLED_DOMAINS: &str = r#"certificate.failures > 0 OR certificate.state 
 /// Prints at most `limit` problems of each kind. A list that cannot be read is skipped: the server may be older, or the
 /// user may lack the permission.
 pub async fn print_problems(session: &Session, workloads: &[Workload], limit: usize) -> Result<(), Failure> {
-    let (terminal, paint) = (session.terminal, session.terminal.stdout_paint());
+    let terminal = session.terminal;
+    let paint = session.terminal.stdout_paint();
     // Each problem has a subject, a status and its details.
     let mut problems: Vec<(String, &str, Vec<String>)> = Vec::new();
 

@@ -29,7 +29,8 @@ pub async fn show(session: &Session, path: &str, since: Span) -> Result<(), Fail
 
 /// Returns `None` if the series has no value.
 fn format_row(series: &GaugeSeries) -> Option<Vec<String>> {
-    let (gauge, peak) = (series.metric, series.max.iter().flatten().copied().reduce(f64::max)?);
+    let gauge = series.metric;
+    let peak = series.max.iter().flatten().copied().reduce(f64::max)?;
     Some(vec![gauge.to_string(), gauge.format(mean(&series.mean)?), gauge.format(peak), sparkline(&series.mean)])
 }
 

@@ -46,7 +46,8 @@ fn build_without_caches_runs_every_step() {
         let response = read(&files, &format!("name = \"web\"\nrun = \"python app.py\"\nbuild = {{ {caches} }}\n")).unwrap();
         response.request.spec.workloads[&Name::new("web").unwrap()].build.clone().unwrap()
     };
-    let (cached, uncached) = (plan("timeout = \"5m\""), plan("caches = false"));
+    let cached = plan("timeout = \"5m\"");
+    let uncached = plan("caches = false");
     assert!(cached.caches.len() == 2 && cached.steps.iter().all(|step| step.fills.is_some()), "{cached:?}");
     assert!(uncached.caches.is_empty() && uncached.steps.iter().all(|step| step.fills.is_none()), "{uncached:?}");
     assert_eq!(uncached.steps.len(), cached.steps.len());

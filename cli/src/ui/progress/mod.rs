@@ -242,7 +242,8 @@ impl TtyRenderer {
             let bar =
                 self.bars.entry(*id).or_insert_with(|| self.multi_progress.add(ProgressBar::new_spinner().with_style(self.style.clone())));
             // Only the prefix is coloured, because the message is cut to the width of the terminal.
-            let (prefix, message) = (elapsed(&progress.deployment, now, self.paint), progress.status_line());
+            let prefix = elapsed(&progress.deployment, now, self.paint);
+            let message = progress.status_line();
             if bar.message() != message {
                 bar.set_message(message);
             }

@@ -16,7 +16,8 @@ pub fn read_contents(bundle: impl Read, bytes_max: Bytes, files_max: usize) -> R
     let malformed = |error: std::io::Error| UnpackError::Malformed(error.to_string());
     let mut decoder = zstd::Decoder::new(bundle).map_err(malformed)?;
     decoder.window_log_max(super::unpack::WINDOW_LOG_MAX).map_err(malformed)?;
-    let (mut found, mut remaining) = (BTreeMap::new(), bytes_max.0);
+    let mut found = BTreeMap::new();
+    let mut remaining = bytes_max.0;
     while let Some(Entry { path, target: _, kind }) = tar::read_header(&mut decoder).map_err(malformed)? {
         if found.len() >= files_max {
             return Err(UnpackError::TooLarge(format!("{files_max} files")));

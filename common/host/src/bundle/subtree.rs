@@ -72,7 +72,8 @@ mod tests {
     use crate::bundle::{PackOptions, pack};
 
     fn packed(path: &Path, options: &PackOptions) -> Vec<u8> {
-        let (mut file, mut bytes) = (tempfile::tempfile().unwrap(), Vec::new());
+        let mut file = tempfile::tempfile().unwrap();
+        let mut bytes = Vec::new();
         pack(path, &mut file, options).unwrap();
         file.rewind().unwrap();
         file.read_to_end(&mut bytes).unwrap();

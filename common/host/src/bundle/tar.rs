@@ -102,7 +102,8 @@ fn malformed(message: impl Into<String>) -> io::Error {
 /// with [`io::ErrorKind::InvalidData`]. Before the next call, the caller must read a file's content and call
 /// [`skip_padding`].
 pub fn read_header(reader: &mut impl Read) -> io::Result<Option<Entry>> {
-    let (mut path, mut target) = (None, None);
+    let mut path = None;
+    let mut target = None;
     loop {
         let mut block = [0u8; BLOCK];
         reader.read_exact(&mut block).map_err(|e| eof_as_malformed(e, "the end-of-archive marker is missing"))?;
@@ -114,7 +115,8 @@ pub fn read_header(reader: &mut impl Read) -> io::Result<Option<Entry>> {
         if parse_octal(&block[148..154])? != u64::from(checksum(&block)) || &block[257..262] != b"ustar" {
             return Err(malformed("corrupt entry header"));
         }
-        let (size, mode) = (parse_octal(&block[124..135])?, parse_octal(&block[100..107])?);
+        let size = parse_octal(&block[124..135])?;
+        let mode = parse_octal(&block[100..107])?;
         let kind = match block[156] {
             b'x' if path.is_none() && target.is_none() => {
                 if size > 3 * PATH_MAX as u64 {
@@ -148,7 +150,8 @@ fn eof_as_malformed(error: io::Error, message: &str) -> io::Error {
 }
 
 fn parse_pax_records(bytes: &[u8]) -> io::Result<(Option<String>, Option<String>)> {
-    let (mut path, mut target) = (None, None);
+    let mut path = None;
+    let mut target = None;
     let mut rest = std::str::from_utf8(bytes).map_err(|_| malformed("a path is not valid UTF-8"))?;
     while !rest.is_empty() {
         let bad = || malformed("malformed pax record for a long path");

@@ -72,7 +72,8 @@ fn mounted_file_or_directory_is_one_entry_and_keeps_git_ignored_files() {
 #[test]
 fn source_round_trips_without_ignored_files() {
     let dir = tempfile::tempdir().unwrap();
-    let (from, to) = (dir.path().join("from"), dir.path().join("to"));
+    let from = dir.path().join("from");
+    let to = dir.path().join("to");
     for (path, text) in [
         ("app.py", "print(1)"),
         ("optimus.toml", "no"),
@@ -179,7 +180,8 @@ fn pack_errors_name_the_offending_files() {
 #[test]
 fn build_output_may_link_outside_the_bundle() {
     let dir = tempfile::tempdir().unwrap();
-    let (from, to) = (dir.path().join("from"), dir.path().join("to"));
+    let from = dir.path().join("from");
+    let to = dir.path().join("to");
     write(&from, "keep", "1");
     write(&from, "cache/x", "1");
     symlink("/usr/bin/python3", from.join("python")).unwrap();
@@ -223,7 +225,8 @@ fn bundle(entries: &[Entry]) -> File {
 #[test]
 fn malicious_bundle_writes_nothing_outside_and_is_cleaned_up() {
     let dir = tempfile::tempdir().unwrap();
-    let (outside, to) = (dir.path().join("outside"), dir.path().join("to"));
+    let outside = dir.path().join("outside");
+    let to = dir.path().join("to");
     fs::create_dir(&outside).unwrap();
     let out = outside.to_str().unwrap();
     let bomb: Vec<Entry> = (0..3).map(|n| file(&format!("{n}"), 40 << 20)).collect();
@@ -290,7 +293,8 @@ proptest! {
     #[test]
     fn packed_tree_round_trips(files in arbitrary_tree()) {
         let dir = tempfile::tempdir().unwrap();
-        let (from, to) = (dir.path().join("from"), dir.path().join("to"));
+        let from = dir.path().join("from");
+        let to = dir.path().join("to");
         fs::create_dir(&from).unwrap();
         for (path, text) in &files {
             // A path under an existing file cannot be created and is skipped.

@@ -69,7 +69,8 @@ fn unpack_entries(bundle: &File, packed: u64, root: OwnedFd, limits: UnpackLimit
     let mut from = zstd::Decoder::new(bundle).map_err(io("read the bundle"))?;
     from.window_log_max(WINDOW_LOG_MAX).map_err(io("read the bundle"))?;
     let ratio_max = content_max(packed);
-    let (mut total, mut files) = (0u64, 0usize);
+    let mut total = 0u64;
+    let mut files = 0usize;
     let mut parents = ParentDirCache { root, last: None };
     // Disk errors carry an OS error code. Any other error comes from zstd or the tar reader and means a malformed
     // bundle.

@@ -25,7 +25,8 @@ const DATAGRAM_MAX: usize = 4096;
 
 /// Answers the queries that arrive on `socket` until the future is dropped.
 pub async fn forward(socket: UdpSocket) -> Infallible {
-    let (socket, mut queries) = (Arc::new(socket), JoinSet::new());
+    let socket = Arc::new(socket);
+    let mut queries = JoinSet::new();
     let mut buffer = vec![0; DATAGRAM_MAX];
     loop {
         let Ok((length, from)) = socket.recv_from(&mut buffer).await else { continue };
@@ -33,7 +34,8 @@ pub async fn forward(socket: UdpSocket) -> Infallible {
         if queries.len() >= DNS_QUERIES_MAX {
             continue;
         }
-        let (query, socket) = (buffer[..length].to_vec(), Arc::clone(&socket));
+        let query = buffer[..length].to_vec();
+        let socket = Arc::clone(&socket);
         queries.spawn(async move {
             if let Ok(Ok(response)) = tokio::time::timeout(DNS_TIMEOUT, first_success(&resolvers(), |to| query_resolver(to, &query))).await
             {
@@ -117,7 +119,8 @@ mod tests {
 
     #[tokio::test]
     async fn next_resolver_is_queried_when_the_first_is_silent() {
-        let (silent, other) = (UdpSocket::bind("127.0.0.1:0").await.unwrap(), UdpSocket::bind("127.0.0.1:0").await.unwrap());
+        let silent = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+        let other = UdpSocket::bind("127.0.0.1:0").await.unwrap();
         let all = [silent.local_addr().unwrap(), other.local_addr().unwrap()];
         let response = async {
             let mut query = [0; 8];

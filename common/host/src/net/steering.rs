@@ -59,7 +59,8 @@ const LOCAL_ADDRESS: i16 = 40;
 /// Attaches the program to a network namespace. Closing the returned link detaches it.
 pub(super) fn attach(namespace: BorrowedFd<'_>, listener: BorrowedFd<'_>, destinations: Destinations) -> io::Result<OwnedFd> {
     let map = bpf::bpf_fd(MAP_CREATE, &MapCreate { kind: SOCKET_MAP, key_size: 4, value_size: 8, entries: 1, flags: 0 })?;
-    let (key, value) = (0u32, listener.as_raw_fd() as u64);
+    let key = 0u32;
+    let value = listener.as_raw_fd() as u64;
     let update = MapUpdate { map: map.as_raw_fd() as u32, key: (&raw const key) as u64, value: (&raw const value) as u64, flags: 0 };
     bpf::bpf(MAP_UPDATE, &update)?;
     let program = bpf::load(TYPE_SOCKET_LOOKUP, ATTACH_SOCKET_LOOKUP, &program(map.as_raw_fd(), destinations))?;

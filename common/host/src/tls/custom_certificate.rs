@@ -132,7 +132,8 @@ mod tests {
     #[test]
     fn valid_certificate_is_reloaded_and_broken_one_is_ignored() {
         let dir = tempfile::tempdir().unwrap();
-        let (certificate, key) = (dir.path().join("cert.pem"), dir.path().join("key.pem"));
+        let certificate = dir.path().join("cert.pem");
+        let key = dir.path().join("key.pem");
         write(dir.path(), "a.example");
         let custom = CustomCertificate::open(&certificate, &key, Arc::new(NoCertificate)).unwrap();
         let is = |name: &str| is_valid_for_name(&custom.current.read(), name);

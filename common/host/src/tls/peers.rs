@@ -164,7 +164,8 @@ impl ServerCertVerifier for ServerVerifier {
         let identity = PeerIdentity::from_certificate(end_entity).map_err(|e| Error::General(e.to_string()))?;
         let ExpectedServer { cluster, server } = self.expected;
         if identity.cluster != cluster || identity.role != Role::Server(server) {
-            let (found, of) = (identity.role, identity.cluster);
+            let found = identity.role;
+            let of = identity.cluster;
             return Err(Error::General(format!(
                 "the certificate belongs to {found} in cluster {of}, expected server/{server} in {cluster}"
             )));

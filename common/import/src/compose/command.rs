@@ -46,7 +46,9 @@ fn arguments(project: &mut Project<'_>, node: &Node<'_>) -> Result<Option<Vec<St
 
 /// Splits a command line as Compose does, without a shell. Also returns the shell operator that ended it, if any.
 fn split(line: &str) -> Option<(Vec<String>, Option<char>)> {
-    let (mut words, mut word, mut quote) = (Vec::new(), None::<String>, None);
+    let mut words = Vec::new();
+    let mut word = None::<String>;
+    let mut quote = None;
     let mut chars = line.chars();
     while let Some(c) = chars.next() {
         match (c, quote) {

@@ -36,7 +36,8 @@ pub(super) fn read_files(project: &mut Project<'_>, list: &Node<'_>, scope: &Sco
     let mut variables = Scope::new();
     for file in list.items() {
         let Some(path) = file.get("path").text() else { continue };
-        let (is_required, is_raw) = (flag(&file.get("required")).unwrap_or(true), file.get("format").accept(&["raw"]));
+        let is_required = flag(&file.get("required")).unwrap_or(true);
+        let is_raw = file.get("format").accept(&["raw"]);
         let origin = paths::display(&path);
         if !project.dir.exists(&path) && (!is_required || project.allow_missing_files) {
             project.warn(list, format!("{origin} was not found, so its variables are missing"));

@@ -37,7 +37,8 @@ pub(super) fn convert(project: &mut Project<'_>, service: &mut Service<'_>) {
     };
     service.commands.insert("health.command", command);
     let period = |key: &str| duration(&check.get(key)).filter(|span| span.0 > 0).unwrap_or(DEFAULT_PERIOD).max(Span(100));
-    let (interval, grace) = (period("interval"), duration(&check.get("start_period")));
+    let interval = period("interval");
+    let grace = duration(&check.get("start_period"));
     let retries = check.get("retries").parse::<u64>().map(|retries| retries.clamp(1, 100));
     service.set("health.interval", interval.to_string());
     service.set("health.timeout", period("timeout").to_string());

@@ -104,11 +104,13 @@ fn collect_hosts(project: &mut Project<'_>, services: &[Service<'_>]) -> Hosts {
 fn find(key: &str, text: &str, hosts: &Hosts) -> Vec<Reference> {
     let is_host_char = |c: char| c.is_ascii_alphanumeric() || "_.-\0".contains(c);
     let is_host_key = |key: &str| key == "-h" || HOST_WORDS.iter().any(|word| key.to_uppercase().contains(word));
-    let (mut found, mut end) = (Vec::new(), 0);
+    let mut found = Vec::new();
+    let mut end = 0;
     while let Some(start) = text[end..].find(is_host_char).map(|at| end + at) {
         end = text[start..].find(|c| !is_host_char(c)).map_or(text.len(), |at| start + at);
         let Some(&service) = hosts.get(&text[start..end].to_lowercase()) else { continue };
-        let (before, after) = (&text[..start], &text[end..]);
+        let before = &text[..start];
+        let after = &text[end..];
         let word_before = before.rsplit(char::is_whitespace).next().unwrap_or("");
         let is_user = after.split(|c: char| c.is_whitespace() || "/,;".contains(c)).next().is_some_and(|rest| rest.contains('@'));
         let is_path = before.ends_with('/') && !before.ends_with("//");

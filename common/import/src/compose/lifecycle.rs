@@ -37,7 +37,8 @@ pub(super) fn convert(service: &mut Service<'_>) {
         service.set_some("replicas", count(deploy.get("replicas")).or_else(|| count(node.get("scale"))));
         service.set_some("distinct_hosts", deploy.get("placement").get("max_replicas_per_node").accept(&["1"]).then_some(true));
     }
-    let (restart, policy) = (node.get("restart"), deploy.get("restart_policy"));
+    let restart = node.get("restart");
+    let policy = deploy.get("restart_policy");
     if service.is_job() {
         restart.accept(&FALSE);
         policy.get("condition").accept(&["none"]);

@@ -95,7 +95,8 @@ impl<'d> Loader<'d> {
         let mut merged = match extends["file"].as_str().map(|file| paths::join(base, file)) {
             None => self.extended(document, parent, base, scope, depth + 1)?,
             Some(file) => {
-                let (base, mut other) = (paths::parent(&file), json!({}));
+                let base = paths::parent(&file);
+                let mut other = json!({});
                 self.documents(&file, &base, scope)?.into_iter().for_each(|document| merge(&mut other, document, ""));
                 self.extended(&other, parent, &base, scope, depth + 1)?
             }

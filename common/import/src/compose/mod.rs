@@ -80,12 +80,14 @@ pub fn find_file(dir: &Path) -> Option<&'static str> {
 /// Returns the cause if a file cannot be read or is not a valid Compose file.
 pub fn read(dir: &Path, options: &Options) -> Result<Imported, String> {
     let dir = ProjectDir { path: dir.to_owned(), confine_to: options.confine_to.clone() };
-    let (mut loader, mut imported) = (Loader::new(&dir), Imported::default());
+    let mut loader = Loader::new(&dir);
+    let mut imported = Imported::default();
     let shell = options.environment.clone().into_iter().chain([("PWD".to_owned(), dir.path.display().to_string())]);
     let shell: Scope = shell.map(|(name, value)| (name, Variable { value, origin: "the shell".into() })).collect();
     let mut scope = loader.scope(".", &options.env_files, &shell)?;
     let setting = |name: &str| scope.get(name).map(|variable| variable.value.clone()).filter(|value| !value.is_empty());
-    let (project_name, profiles) = (setting("COMPOSE_PROJECT_NAME"), setting("COMPOSE_PROFILES").unwrap_or_default());
+    let project_name = setting("COMPOSE_PROJECT_NAME");
+    let profiles = setting("COMPOSE_PROFILES").unwrap_or_default();
     let files = select_files(&dir, &options.files, setting("COMPOSE_FILE"), &mut imported)?;
     let dir_name = dir.path.file_name().unwrap_or_default().to_string_lossy().to_lowercase();
     scope.entry("COMPOSE_PROJECT_NAME".into()).or_insert(Variable { value: dir_name.clone(), origin: "the directory name".into() });
@@ -112,7 +114,8 @@ pub fn read(dir: &Path, options: &Options) -> Result<Imported, String> {
 }
 
 fn select_files(dir: &ProjectDir, given: &[String], variable: Option<String>, imported: &mut Imported) -> Result<Vec<String>, String> {
-    let (default, overrides) = (find_file(&dir.path), OVERRIDE_NAMES.into_iter().find(|name| dir.exists(name)));
+    let default = find_file(&dir.path);
+    let overrides = OVERRIDE_NAMES.into_iter().find(|name| dir.exists(name));
     if let ([only], Some(overrides)) = (given, overrides)
         && Some(only.as_str()) == default
     {

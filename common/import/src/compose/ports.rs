@@ -127,7 +127,8 @@ fn read_published(project: &mut Project<'_>, list: &Node<'_>) -> Vec<Published> 
             let shares_host_port = |other: &Published| port.host.is_some() && other.host == port.host;
             match ports.iter_mut().find(|other| shares_host_port(other) || (other.target == port.target && other.tcp == port.tcp)) {
                 Some(same) if (same.target, same.host, same.address) == (port.target, port.host, port.address) => {
-                    (same.tcp, same.udp) = (same.tcp || port.tcp, same.udp || port.udp);
+                    same.tcp = same.tcp || port.tcp;
+                    same.udp = same.udp || port.udp;
                 }
                 Some(_) => project.report(&item, "skipped, because its host port or container port is already published"),
                 None => ports.push(port),

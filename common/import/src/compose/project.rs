@@ -120,7 +120,8 @@ pub(super) fn duration(node: &Node<'_>) -> Option<Span> {
     const UNITS: [(&str, f64); 6] = [("ns", 1e-6), ("us", 1e-3), ("ms", 1.0), ("s", 1e3), ("m", 6e4), ("h", 3.6e6)];
     node.read(|text| {
         let is_number = |c: char| c.is_ascii_digit() || c == '.';
-        let (mut rest, mut milliseconds) = (if text == "0" { "0s" } else { text }, 0.0);
+        let mut rest = if text == "0" { "0s" } else { text };
+        let mut milliseconds = 0.0;
         loop {
             let (number, after) = rest.split_at(rest.find(|c| !is_number(c))?);
             let (unit, after) = after.split_at(after.find(is_number).unwrap_or(after.len()));

@@ -21,7 +21,8 @@ fn defaults(size: Size) -> (f64, u64, u64) {
 pub(super) fn convert(project: &mut Project<'_>, service: &mut Service<'_>) {
     let node = service.node.clone();
     let resources = node.get("deploy").get("resources");
-    let (limits, reservations) = (resources.get("limits"), resources.get("reservations"));
+    let limits = resources.get("limits");
+    let reservations = resources.get("reservations");
     let (default_cpu, default_request, default_limit) = defaults(known_images::lookup(service).1);
 
     let cores = |node: Node<'_>| node.parse::<f64>().filter(|cores| cores.is_finite() && *cores > 0.0);

@@ -68,7 +68,8 @@ impl Interpolator {
     /// Reads an env file. Its values can refer to `outer` and, with lower precedence, to its earlier lines.
     pub fn env_file(&mut self, bytes: &[u8], origin: &str, outer: &Scope) -> Result<Scope, String> {
         self.service = None;
-        let (mut visible, mut own) = (outer.clone(), Scope::new());
+        let mut visible = outer.clone();
+        let mut own = Scope::new();
         for envfile::Entry { line, name, value } in envfile::parse_templates(bytes).map_err(|cause| format!("{origin}: {cause}"))? {
             let value = match value {
                 Some(value) => self.expand(&value, &visible, true, 0).map_err(|cause| format!("{origin}: line {line}: {cause}"))?,
@@ -102,7 +103,8 @@ impl Interpolator {
         if depth > NESTING_MAX {
             return Err(format!("variables are nested more than {NESTING_MAX} levels deep"));
         }
-        let (mut out, mut rest) = (String::new(), text);
+        let mut out = String::new();
+        let mut rest = text;
         while let Some((before, after)) = rest.split_once('$') {
             out.push_str(before);
             let (expression, after) = match after.strip_prefix('{') {

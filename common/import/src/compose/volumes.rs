@@ -37,7 +37,8 @@ pub(super) fn convert<'s>(project: &mut Project<'s>, services: &mut [Service<'s>
                 project.report(&node, "only bind mounts and volumes are supported");
                 continue;
             };
-            let (source, target) = (node.get("source").text(), paths::join("/", &node.get("target").text().unwrap_or_default()));
+            let source = node.get("source").text();
+            let target = paths::join("/", &node.get("target").text().unwrap_or_default());
             if source.as_deref() == Some("") || target == "/" {
                 return Err(format!("service `{}`: a volume has an empty source or target; set its variables in .env", service.node.key()));
             }
@@ -135,7 +136,8 @@ fn add_volumes(project: &mut Project<'_>, services: &mut [Service<'_>], uses: &[
         names.insert(source, unused_name(&volume_name(source), |name| names.values().any(|other| other == name)));
     }
     for VolumeUse { node, service, source, target, read_only } in uses {
-        let (name, service) = (&names[source.as_str()], &mut services[*service]);
+        let name = &names[source.as_str()];
+        let service = &mut services[*service];
         if is_path(source) {
             project.warn(node, format!("{source} became volume `{name}`, which starts empty"));
         } else {

@@ -91,7 +91,9 @@ impl Reader<'_> {
     }
 
     fn mapping(&mut self, depth: usize) -> Result<Value, String> {
-        let (mut table, mut bases, mut replaced) = (Map::new(), Vec::new(), Vec::new());
+        let mut table = Map::new();
+        let mut bases = Vec::new();
+        let mut replaced = Vec::new();
         while let Some((key, _)) = self.value(depth)? {
             let Value::String(key) = key else { return Err("a key must be text; quote a value that starts with `{`".into()) };
             if table.contains_key(&key) {

@@ -36,7 +36,8 @@ fn container(workload: &mut Workload<'_, '_>, config: &Node<'_>) -> Result<(), S
         .literal(&config.get("image"))
         .ok_or("`config.image` is missing or has a variable without a known value; give the variable a default")?;
     workload.set("image", image.trim_start_matches("docker://").trim_start_matches("https://"));
-    let (entrypoint, command) = (list(workload, &config.get("entrypoint")), arguments(workload, config));
+    let entrypoint = list(workload, &config.get("entrypoint"));
+    let command = arguments(workload, config);
     match (as_list(&entrypoint), as_list(&command)) {
         (Some(entrypoint), Some(command)) => {
             workload.set_some("container.entrypoint", Some(entrypoint).filter(|list| !list.is_empty()));
@@ -145,7 +146,8 @@ fn argument(workload: &mut Workload<'_, '_>, node: &Node<'_>, text: &str) -> Arg
 /// Replaces a path wherever it is not part of a longer one.
 fn replace_path(text: &str, path: &str, replacement: &str) -> String {
     let continues = |c: char| c.is_alphanumeric() || "/._-".contains(c);
-    let (mut replaced, mut copied) = (String::new(), 0);
+    let mut replaced = String::new();
+    let mut copied = 0;
     for (at, _) in
         text.match_indices(path).filter(|(at, _)| !text[..*at].ends_with(continues) && !text[at + path.len()..].starts_with(continues))
     {

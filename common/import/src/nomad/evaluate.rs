@@ -59,7 +59,8 @@ impl Evaluator<'_> {
     }
 
     fn declare_locals(&mut self, body: &Body) {
-        let (mut pending, mut values) = (attributes(body, "locals").collect::<Vec<_>>(), BTreeMap::new());
+        let mut pending = attributes(body, "locals").collect::<Vec<_>>();
+        let mut values = BTreeMap::new();
         let is_within_limits = |value: &Value| depth_of(value) <= DEPTH_MAX && value.to_string().len() <= LOCAL_MAX;
         for _ in 0..PASSES_MAX {
             pending.retain(|(name, expression)| {
@@ -165,7 +166,8 @@ fn functions() -> Context<'static> {
         let items: Vec<String> = args[1].as_array().into_iter().flatten().filter_map(|item| scalar(&json!(item))).collect();
         Ok(items.join(text(&args, 0)).into())
     }
-    let (string, list) = (|| ParamType::String, || ParamType::array_of(ParamType::Any));
+    let string = || ParamType::String;
+    let list = || ParamType::array_of(ParamType::Any);
     let concat = |args: FuncArgs| Ok(args.iter().filter_map(hcl::Value::as_array).flatten().cloned().collect());
     let mut context = Context::new();
     for (name, function) in [

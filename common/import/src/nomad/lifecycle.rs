@@ -20,7 +20,8 @@ pub(super) fn kind(job: &Node<'_>, task: &Node<'_>) -> &'static str {
     let kind = job.get("type");
     kind.accept(&["service"]);
     // `sysbatch` stays unused, so that it is reported: the job will not run on every node.
-    let (is_batch, is_system) = (kind.accept(&["batch"]) || kind.peek() == "sysbatch", kind.accept(&["system"]));
+    let is_batch = kind.accept(&["batch"]) || kind.peek() == "sysbatch";
+    let is_system = kind.accept(&["system"]);
     let runs_once = if task.get("lifecycle").exists() { !is_sidecar(task) } else { is_batch };
     match (runs_once, is_system) {
         (true, _) => "job",

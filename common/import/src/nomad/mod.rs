@@ -39,7 +39,9 @@ pub(super) fn read(text: &str, dir: &Path) -> Result<Imported, String> {
     let source = Source::new(evaluate::document(&syntax::parse(text)?, dir, &mut imported));
     let tasks = find_tasks(&source.root(), &mut imported)?;
     for task in &tasks {
-        let (fields, env, files) = (Map::new(), BTreeMap::new(), Vec::new());
+        let fields = Map::new();
+        let env = BTreeMap::new();
+        let files = Vec::new();
         let mut workload = Workload { task, all_tasks: &tasks, dir, imported: &mut imported, fields, env, files };
         convert(&mut workload).map_err(|cause| format!("task `{}`: {cause}", task.node.key()))?;
         let fields = workload.fields;
@@ -73,7 +75,8 @@ fn find_tasks<'s>(root: &Node<'s>, imported: &mut Imported) -> Result<Vec<Task<'
     if jobs.is_empty() {
         return Err("the file has no `job`".into());
     }
-    let (mut tasks, mut has_other_drivers) = (Vec::<Task<'s>>::new(), false);
+    let mut tasks = Vec::<Task<'s>>::new();
+    let mut has_other_drivers = false;
     for job in &jobs {
         let groups = job.get("group").entries().into_iter().map(|group| (group.get("task").entries(), group));
         let ungrouped = job.get("task").entries().into_iter().map(|task| (vec![task], root.get("")));
@@ -103,7 +106,8 @@ fn find_tasks<'s>(root: &Node<'s>, imported: &mut Imported) -> Result<Vec<Task<'
 fn add_group<'s>(job: &Node<'s>, group: &Node<'s>, mut nodes: Vec<Node<'s>>, tasks: &mut Vec<Task<'s>>, imported: &mut Imported) {
     let is_container = |node: &Node<'_>| node.get("driver").accept(&CONTAINER_DRIVERS);
     let mut helpers = lifecycle::take_helpers(&mut nodes, is_container);
-    let (first, is_alone) = (tasks.len(), nodes.len() == 1);
+    let first = tasks.len();
+    let is_alone = nodes.len() == 1;
     if nodes.len() > 1 {
         let why = "each task becomes a separate workload and may run on a different node; use service names instead of localhost, \
                    and a shared volume instead of alloc/";
@@ -112,7 +116,9 @@ fn add_group<'s>(job: &Node<'s>, group: &Node<'s>, mut nodes: Vec<Node<'s>>, tas
     for node in nodes {
         let named_after = if is_alone && group.exists() && group.key() != job.key() { group } else { &node };
         let name = named_after.key().to_owned();
-        let (job, group, kind) = (job.clone(), group.clone(), lifecycle::kind(job, &node));
+        let group = group.clone();
+        let kind = lifecycle::kind(job, &node);
+        let job = job.clone();
         let helpers = if node.get("lifecycle").exists() { Vec::new() } else { std::mem::take(&mut helpers) };
         tasks.push(Task {
             job,

@@ -23,7 +23,8 @@ const ATTRIBUTES: [(&str, &str); 9] = [
 ];
 
 pub(super) fn convert(workload: &mut Workload<'_, '_>) {
-    let (task, job) = (workload.task, &workload.task.job);
+    let task = workload.task;
+    let job = &workload.task.job;
     resources(workload, &task.node.get("resources"));
     workload.set_some("priority", job.get("priority").parse::<u32>());
     workload.set_some("pool", workload.literal(&job.get("node_pool")).filter(|pool| pool != "all"));

@@ -13,7 +13,8 @@ const CRON_ALIASES: [(&str, &str); 6] = [
 ];
 
 pub(super) fn convert(workload: &mut Workload<'_, '_>) {
-    let (task, count) = (workload.task, workload.task.group.get("count"));
+    let task = workload.task;
+    let count = workload.task.group.get("count");
     if task.kind == "daemon" {
         count.accept(&["1"]);
     } else if task.is_main() || task.kind == "service" {

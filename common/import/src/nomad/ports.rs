@@ -26,7 +26,8 @@ pub(super) fn assign(tasks: &mut [Task<'_>]) {
     let Some(group) = tasks.first().map(|task| task.group.clone()) else { return };
     let is_leader = |task: &Task<'_>| task.node.get("leader").peek() == true;
     let main = tasks.iter().position(is_leader).or_else(|| tasks.iter().position(Task::is_main)).unwrap_or(0);
-    let (services, mut owned) = (group.get("service").items(), Vec::new());
+    let services = group.get("service").items();
+    let mut owned = Vec::new();
     for definition in definitions(&group.get("network")) {
         let leads_here = |node: &Node<'_>| label(node).as_deref() == Some(definition.key());
         let publishes = |task: &Task<'_>| task.config("ports").items().iter().any(leads_here);

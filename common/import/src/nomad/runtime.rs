@@ -163,7 +163,8 @@ impl Workload<'_, '_> {
     }
 
     fn constant(&self, name: &str) -> Option<String> {
-        let (task, job) = (self.task, self.task.job.peek());
+        let task = self.task;
+        let job = self.task.job.peek();
         if let Some(key) = name.strip_prefix("NOMAD_META_").filter(|key| !self.is_parameter(key)) {
             let mut entries = task.scoped("meta").into_iter().flat_map(|meta| meta.entries());
             let entry = entries.find(|entry| entry.key().replace(['-', '.'], "_").eq_ignore_ascii_case(&key.replace(['-', '.'], "_")))?;
@@ -183,7 +184,8 @@ impl Workload<'_, '_> {
     }
 
     fn network_variable(&mut self, name: &str) -> Option<Vec<Piece>> {
-        let (task, tasks) = (self.task, self.all_tasks);
+        let task = self.task;
+        let tasks = self.all_tasks;
         let name = name.strip_prefix("NOMAD_")?;
         let (scope, name) =
             ["HOST_", "ALLOC_", "UPSTREAM_"].iter().find_map(|scope| Some((*scope, name.strip_prefix(scope)?))).unwrap_or(("", name));

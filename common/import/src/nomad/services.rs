@@ -42,7 +42,8 @@ fn convert_check(workload: &mut Workload<'_, '_>, service: &Node<'_>, check: &No
     if workload.fields.contains_key("health") {
         return workload.report(check, "skipped, because a workload has one `health` check");
     }
-    let (task, kind) = (workload.task, check.get("type"));
+    let task = workload.task;
+    let kind = check.get("type");
     let port = if check.get("port").exists() { check.get("port").read(|label| task.port(label)) } else { service_port };
     let mut probe = match (kind.text().unwrap_or_default().as_str(), port) {
         ("script", _) if check.peek()["task"].as_str().is_none_or(|name| name == task.node.key()) => {
@@ -83,7 +84,10 @@ fn set_present(table: &mut Value, key: &str, value: Option<impl Into<Value>>) {
 }
 
 fn route(workload: &mut Workload<'_, '_>, service: &Node<'_>, port: Option<&Port>) {
-    let (tags, mut labels, mut routes, mut others) = (service.get("tags"), Vec::new(), Vec::new(), Vec::new());
+    let tags = service.get("tags");
+    let mut labels = Vec::new();
+    let mut routes = Vec::new();
+    let mut others = Vec::new();
     for tag in tags.items().iter().filter_map(|tag| workload.literal(tag)).collect::<Vec<_>>() {
         match (tag.strip_prefix(FABIO_PREFIX), tag.split_once('=')) {
             (Some(route), _) => match fabio_route(route) {

@@ -66,7 +66,8 @@ impl Rewriter {
             let last_line = rewriter.line + token.matches('\n').count();
             rewriter.origins.extend((1..=output.matches('\n').count()).map(|n| last_line.min(rewriter.line + n)));
             rewriter.text.push_str(&output);
-            (rewriter.line, rest) = (last_line, after);
+            rewriter.line = last_line;
+            rest = after;
         }
         rewriter
     }
@@ -75,7 +76,8 @@ impl Rewriter {
         if token.trim().is_empty() {
             return token.into();
         }
-        let (is_value, inside) = (std::mem::replace(&mut self.expects_value, token == "="), self.open_brackets.last().copied());
+        let is_value = std::mem::replace(&mut self.expects_value, token == "=");
+        let inside = self.open_brackets.last().copied();
         let is_name = |text: &str| text.starts_with(|c| c == '"' || is_word(c));
         let starts_line = || self.text.trim_end_matches([' ', '\t']).ends_with('\n');
         let is_key = is_name(token) && next.starts_with('=') && !next.starts_with("==");
@@ -118,7 +120,8 @@ fn token_length(text: &str) -> usize {
     } else if text.starts_with("/*") {
         text.find("*/").map_or(text.len(), |at| at + 2)
     } else if text.starts_with("<<") {
-        let (marker, mut end) = (text[2..line_end()].trim_start_matches('-').trim(), 0);
+        let marker = text[2..line_end()].trim_start_matches('-').trim();
+        let mut end = 0;
         let is_closed = text.split('\n').any(|line| {
             end += line.len() + 1;
             line.trim() == marker

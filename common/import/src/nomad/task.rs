@@ -136,7 +136,8 @@ impl Workload<'_, '_> {
 
 /// Formats a path as `JOB.GROUP.TASK.KEY`.
 pub(super) fn location(path: &[String]) -> String {
-    let (mut names, mut rest) = (Vec::new(), path);
+    let mut names = Vec::new();
+    let mut rest = path;
     while let [kind, name, after @ ..] = rest
         && ["job", "group", "task"].contains(&kind.as_str())
     {

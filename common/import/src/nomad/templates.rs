@@ -32,7 +32,8 @@ impl TaskDirMount<'_> {
 
 pub(super) fn convert<'s>(workload: &mut Workload<'_, 's>, mounts: &[TaskDirMount<'s>]) {
     for template in workload.task.node.get("template").items() {
-        let (secrets, warnings) = (workload.imported.secrets.clone(), workload.imported.lost.len());
+        let secrets = workload.imported.secrets.clone();
+        let warnings = workload.imported.lost.len();
         if let Err(cause) = add_template(workload, &template, mounts) {
             workload.imported.secrets = secrets;
             workload.imported.lost.truncate(warnings);

@@ -36,7 +36,8 @@ fn template(data: &str) -> (Value, String) {
 
 #[test]
 fn unknown_key_in_any_block_is_reported() {
-    let (lines, mut checked): (Vec<&str>, _) = (SHOP.lines().collect(), 0);
+    let lines: Vec<&str> = SHOP.lines().collect();
+    let mut checked = 0;
     let start = lines.iter().position(|line| line.starts_with("job ")).unwrap();
     for (index, line) in lines.iter().enumerate().skip(start).filter(|(_, line)| line.ends_with(" {")) {
         let text = [&lines[..=index], &["surprise = 1"], &lines[index + 1..]].concat().join("\n");
@@ -48,7 +49,8 @@ fn unknown_key_in_any_block_is_reported() {
 
 #[test]
 fn every_value_affects_the_result_or_the_warnings() {
-    let (lines, original): (Vec<&str>, _) = (SHOP.lines().collect(), outcome(SHOP));
+    let lines: Vec<&str> = SHOP.lines().collect();
+    let original = outcome(SHOP);
     let without = |index: usize| [&lines[..index], &lines[index + 1..]].concat().join("\n");
     let ignored = (0..lines.len()).filter(|index| lines[*index].contains(" = ") && outcome(&without(*index)) == original);
     let ignored: Vec<&str> = ignored.map(|index| lines[index].trim()).collect();

@@ -7,7 +7,8 @@ use crate::source::Node;
 
 /// Converts volumes and paths on the node, and returns the mounts of the task directory, which templates fill.
 pub(super) fn convert<'s>(workload: &mut Workload<'_, 's>) -> Vec<TaskDirMount<'s>> {
-    let (task, mut task_dir_mounts) = (workload.task, Vec::new());
+    let task = workload.task;
+    let mut task_dir_mounts = Vec::new();
     let flag = |node: Node<'_>| node.parse().unwrap_or(false);
     for mount in task.node.get("volume_mount").items() {
         let volume = task.group.get("volume").get(&mount.get("volume").text().unwrap_or_default());

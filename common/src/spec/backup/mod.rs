@@ -97,7 +97,9 @@ impl BackupPolicy {
     /// Returns the part of the policy that needs a restart to change, which is the WAL archiving setup. Returns `None`
     /// without WAL archiving.
     pub(super) fn restart_fields(&self) -> Option<BackupPolicy> {
-        let (continuous, to, volumes) = (self.continuous, self.to.clone(), self.volumes.clone());
+        let continuous = self.continuous;
+        let to = self.to.clone();
+        let volumes = self.volumes.clone();
         continuous.is_some().then(|| BackupPolicy { continuous, to, volumes, ..BackupPolicy::default() })
     }
 }

@@ -96,7 +96,8 @@ impl Requirement {
     /// Returns how a node with these attributes can provide the tool.
     pub fn availability(&self, attributes: &BTreeMap<String, String>) -> Availability {
         let list = |name: &str| attributes.get(name).map(|value| value.split(',')).into_iter().flatten();
-        let (default, all) = (format!("toolchain.{}", self.tool), versions_attribute(&self.tool));
+        let default = format!("toolchain.{}", self.tool);
+        let all = versions_attribute(&self.tool);
         if list(&default).chain(list(&all)).any(|version| self.accepts(version)) {
             Availability::Installed
         } else if list(FETCHES_ATTRIBUTE).any(|tool| tool == self.tool) {

@@ -86,7 +86,8 @@ fn one_off_commands_keep_references_but_no_network_settings() {
 #[test]
 fn limits_are_enforced() {
     let domains: Vec<String> = (0..101).map(|n| format!("d{n}.example")).collect();
-    let (domains, references) = (format!("domain = {domains:?}"), format!("env.A = '{}'", "{{ secret.A }}".repeat(33)));
+    let domains = format!("domain = {domains:?}");
+    let references = format!("env.A = '{}'", "{{ secret.A }}".repeat(33));
     for (lines, why) in [
         (domains.as_str(), "at most 100"),
         (references.as_str(), "more than 32 references"),
@@ -112,7 +113,8 @@ fn server_check_reports_pointers_into_the_spec() {
     spec.network.publish.insert(name("main"), 80);
     spec.network.ingress.timeout = Span(0);
     spec.inside.env_references.insert("A".into(), vec![]);
-    let (json, errors) = (serde_json::to_value(&project).unwrap(), spec::check(&project));
+    let json = serde_json::to_value(&project).unwrap();
+    let errors = spec::check(&project);
     assert_eq!(errors.len(), 6, "{errors:?}");
     assert!(errors.iter().all(|error| json.pointer(&error.pointer).is_some()), "{errors:?}");
 }

@@ -305,7 +305,8 @@ fn quantity(text: &str) -> Option<Vec<u64>> {
 
 /// Compares two versions. Returns `None` if either does not start with a number.
 fn compare(left: &str, right: &str) -> Option<Ordering> {
-    let (left, right) = (quantity(left)?, quantity(right)?);
+    let left = quantity(left)?;
+    let right = quantity(right)?;
     let parts = left.len().max(right.len());
     let at = |list: &[u64], n: usize| list.get(n).copied().unwrap_or(0);
     Some((0..parts).map(|n| at(&left, n).cmp(&at(&right, n))).find(|o| o.is_ne()).unwrap_or(Ordering::Equal))

@@ -5,7 +5,10 @@ use optimus_analysis::{DAY, HOUR, Sample, anomaly};
 use crate::files::Labelled;
 
 pub fn report(all: &[&Labelled]) {
-    let (mut hits, mut windows, mut false_alarms, mut days) = (0, 0, 0, 0.0);
+    let mut hits = 0;
+    let mut windows = 0;
+    let mut false_alarms = 0;
+    let mut days = 0.0;
     for Labelled { samples, windows: labels } in all {
         let hourly = |hour: &[Sample]| Sample {
             mean: hour.iter().map(|sample| sample.mean).sum::<f64>() / hour.len() as f64,

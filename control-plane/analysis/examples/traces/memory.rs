@@ -30,7 +30,9 @@ fn vpa(past: &[Hour]) -> f64 {
 
 /// Returns the mean unused share of the limit, and the number of hours in which usage crossed it.
 fn replay(jobs: &[&Job], policy: fn(&[Hour]) -> f64) -> (f64, u32, u32) {
-    let (mut slack, mut crossings, mut hours) = (0.0, 0, 0);
+    let mut slack = 0.0;
+    let mut crossings = 0;
+    let mut hours = 0;
     for job in jobs {
         let mut past: Vec<Hour> = Vec::new();
         for (values, at) in job.memory.chunks((HOUR / JOB_STEP) as usize).zip((0..).map(|n| n * HOUR)) {
@@ -39,7 +41,8 @@ fn replay(jobs: &[&Job], policy: fn(&[Hour]) -> f64) -> (f64, u32, u32) {
             let limit = (at >= DAY).then(|| policy(&past));
             let crossed = limit.filter(|limit| sample.peak > *limit);
             slack += limit.map_or(0.0, |limit| (1.0 - sample.mean / limit).max(0.0));
-            (crossings, hours) = (crossings + u32::from(crossed.is_some()), hours + u32::from(limit.is_some()));
+            crossings += u32::from(crossed.is_some());
+            hours += u32::from(limit.is_some());
             past.push((sample, crossed));
         }
     }
@@ -47,7 +50,8 @@ fn replay(jobs: &[&Job], policy: fn(&[Hour]) -> f64) -> (f64, u32, u32) {
 }
 
 pub fn report(jobs: &[&Job]) {
-    let ((slack, crossings, hours), (vpa_slack, vpa_crossings, _)) = (replay(jobs, optimus), replay(jobs, vpa));
+    let (slack, crossings, hours) = replay(jobs, optimus);
+    let (vpa_slack, vpa_crossings, _) = replay(jobs, vpa);
     println!("  memory slack          {slack:.3}, VPA {vpa_slack:.3}: {:.2} x", slack / vpa_slack);
     println!("  limit crossings       {crossings}, VPA {vpa_crossings}, in {hours} hours");
 }

@@ -57,7 +57,8 @@ fn replay<P: Policy>(jobs: &[&Job], size: f64) -> Totals {
         // The time at which each replica is ready, in the order of their starts.
         let mut replicas = vec![0; ((job.cpu[0] * scale / TARGET).ceil() as usize).max(RANGE.0 as usize)];
         for now in (0..job.cpu.len() as u64 * JOB_STEP).step_by(TICK as usize) {
-            let (load, ready) = (job.cpu[(now / JOB_STEP) as usize] * scale, replicas.partition_point(|at| *at <= now) as f64);
+            let load = job.cpu[(now / JOB_STEP) as usize] * scale;
+            let ready = replicas.partition_point(|at| *at <= now) as f64;
             let minutes = TICK as f64 / MINUTE as f64;
             totals.overloaded_minutes += if load > ready { minutes } else { 0.0 };
             totals.replica_hours += replicas.len() as f64 * minutes / 60.0;
@@ -74,7 +75,8 @@ fn replay<P: Policy>(jobs: &[&Job], size: f64) -> Totals {
 
 pub fn report(jobs: &[&Job]) {
     for size in [3.0, 10.0, 30.0] {
-        let (ours, hpa) = (replay::<Scaler>(jobs, size), replay::<Hpa>(jobs, size));
+        let ours = replay::<Scaler>(jobs, size);
+        let hpa = replay::<Hpa>(jobs, size);
         println!(
             "  load of {size:2} replicas   overloaded {:.0} min, HPA {:.0}; replica-hours {:.3} x HPA; changes {}, HPA {}",
             ours.overloaded_minutes,

@@ -180,7 +180,8 @@ impl Auth {
         ttl: Option<Span>,
     ) -> Result<NewSession, LoginError> {
         let env = &store.env;
-        let (id, now) = (env.new_id(), env.clock.now());
+        let id = env.new_id();
+        let now = env.clock.now();
         let credential = Credential::generate(id, &*env.entropy);
         let expires_at = now + if browser { BROWSER_TTL } else { SESSION_TTL };
         let session = Session {

@@ -526,7 +526,8 @@ impl Auth {
         let session = if self.sessions.is_cluster_code(code, attempt.at) {
             // The state remembers a request ID for much longer than a code is valid, and refuses a second request that
             // has the same ID but another digest. The command itself changes nothing.
-            let (id, digest) = (idempotent_request_id("login codes", code), store.env.new_id().as_bytes().to_vec());
+            let id = idempotent_request_id("login codes", code);
+            let digest = store.env.new_id().as_bytes().to_vec();
             let claimed = store.propose_idempotent(id, digest, Command::Audit(vec![])).await.map_err(LoginError::Propose)?;
             (!matches!(claimed, ApplyResult::Refused(_))).then(|| self.sessions.open(attempt.at, entropy))
         } else {

@@ -63,7 +63,8 @@ impl AdminSessions {
     pub fn issue_code(&self, now: Timestamp, entropy: &dyn Entropy) -> (String, Timestamp) {
         let mut bytes = [0u8; NONCE_BYTES];
         entropy.fill(&mut bytes);
-        let (code, expires_at) = (URL_SAFE_NO_PAD.encode(bytes), now + CODE_TTL.into());
+        let code = URL_SAFE_NO_PAD.encode(bytes);
+        let expires_at = now + CODE_TTL.into();
         let mut inner = self.inner.lock();
         if inner.codes.len() >= CODES_MAX {
             inner.codes.remove(0);
@@ -189,7 +190,8 @@ mod tests {
     fn cookie_is_valid_on_every_server_until_it_expires() {
         let entropy = CountingEntropy::default();
         let token = AdminToken::generate(&entropy);
-        let (issuer, other_server) = (AdminSessions::new(&token), AdminSessions::new(&token));
+        let issuer = AdminSessions::new(&token);
+        let other_server = AdminSessions::new(&token);
         let (cookie, until) = issuer.redeem_code(&issuer.issue_code(NOW, &entropy).0, NOW, &entropy).unwrap();
         assert!(issuer.is_valid(&cookie, NOW) && other_server.is_valid(&cookie, NOW) && !other_server.is_valid(&cookie, until));
         assert!(
@@ -213,7 +215,8 @@ mod tests {
     fn cluster_code_is_valid_on_every_server_but_not_as_a_cookie() {
         let entropy = CountingEntropy::default();
         let admin = AdminToken::generate(&entropy);
-        let (issuer, other_server) = (AdminSessions::new(&admin), AdminSessions::new(&admin));
+        let issuer = AdminSessions::new(&admin);
+        let other_server = AdminSessions::new(&admin);
         let (code, until) = issuer.issue_cluster_code(NOW, &entropy);
         assert!(other_server.is_cluster_code(&code, NOW) && !other_server.is_cluster_code(&code, until));
         assert!(!issuer.is_valid(&code, NOW) && !issuer.is_cluster_code(&issuer.open(NOW, &entropy).0, NOW));

@@ -57,7 +57,8 @@ fn name(text: &str) -> Name {
 fn only_the_correct_admin_token_is_accepted() {
     let token = AdminToken::generate(&FixedEntropy(7));
     let other = AdminToken::generate(&FixedEntropy(8));
-    let (auth, state) = (auth(&token), State::default());
+    let auth = auth(&token);
+    let state = State::default();
     let authenticate = |value: &str| auth.authenticate(request_from(&headers(value), LOOPBACK), &state);
     assert_eq!(authenticate(&format!("Bearer {}", token.expose())), Ok(Principal::admin_token()));
     assert_eq!(authenticate(&format!("bearer {}", token.expose())), Ok(Principal::admin_token()));
@@ -106,7 +107,8 @@ fn two_credentials_are_refused() {
 #[test]
 fn failed_attempts_are_throttled_without_blocking_valid_credentials() {
     let token = AdminToken::generate(&FixedEntropy(7));
-    let (auth, state) = (auth(&token), State::default());
+    let auth = auth(&token);
+    let state = State::default();
     let wrong = headers("Bearer nope");
     for _ in 0..FAILURES_BURST as usize {
         assert_eq!(auth.authenticate(request_from(&wrong, LOOPBACK), &state), Err(AuthError::Invalid));

@@ -363,7 +363,8 @@ mod tests {
     fn sorted_pages_have_no_gaps_or_overlaps() {
         let (options, _) = extract_options("/v1/workloads", "order_by=copies_ready desc").unwrap();
         let items = || (0..25).map(|n| (format!("{n:02}"), json!({"copies_ready": n % 4, "n": n})));
-        let (mut seen, mut after) = (Vec::new(), None::<String>);
+        let mut seen = Vec::new();
+        let mut after = None::<String>;
         loop {
             let page = options.select_page(10, after.as_deref(), items(), project_fields, extract_sort_key, |item| item).unwrap();
             assert_eq!(page.matched, 25);

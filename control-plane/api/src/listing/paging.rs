@@ -223,7 +223,8 @@ mod tests {
     #[test]
     fn pages_follow_each_other_without_gap_or_overlap() {
         let items: Vec<u32> = (0..25).collect();
-        let (mut seen, mut token) = (Vec::new(), None::<String>);
+        let mut seen = Vec::new();
+        let mut token = None::<String>;
         loop {
             let request = PageRequest::new(Some(10), token.as_deref(), "list".into(), ListOptions::default()).unwrap();
             let after: Option<u32> = request.after().unwrap();

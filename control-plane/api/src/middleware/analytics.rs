@@ -132,11 +132,13 @@ impl Analytics {
         }
         let error_count = u64::from(kind.is_some());
         if let Some((requests, errors)) = window.clients.get_mut(client) {
-            (*requests, *errors) = (*requests + 1, *errors + error_count);
+            *requests += 1;
+            *errors += error_count;
         } else {
             let name = if window.clients.len() < CLIENTS_MAX { client } else { "others" };
             let (requests, errors) = window.clients.entry(name.to_owned()).or_default();
-            (*requests, *errors) = (*requests + 1, *errors + error_count);
+            *requests += 1;
+            *errors += error_count;
         }
         if waited {
             return;
@@ -146,7 +148,10 @@ impl Analytics {
         let ms = round(took.as_secs_f64() * 1000.0);
         if window.slowest.len() < SLOWEST_SHOWN || window.slowest.last().is_some_and(|last| last.ms < ms) {
             let at = window.slowest.partition_point(|slow| slow.ms >= ms);
-            let (method, route, client, request_id) = (method.into(), route.into(), client.into(), request_id.into());
+            let method = method.into();
+            let route = route.into();
+            let client = client.into();
+            let request_id = request_id.into();
             window.slowest.insert(at, SlowRequest { at: now, method, route, status: status.as_u16(), ms, client, request_id });
             window.slowest.truncate(SLOWEST_SHOWN);
         }
@@ -242,9 +247,11 @@ mod tests {
 
     #[test]
     fn long_polls_do_not_affect_percentiles() {
-        let (analytics, route) = (Analytics::default(), "/v1/workloads");
+        let analytics = Analytics::default();
+        let route = "/v1/workloads";
         record_request(&analytics, route, 200, 10, "admin", 1000);
-        let (status, duration) = (StatusCode::OK, Duration::from_secs(5));
+        let status = StatusCode::OK;
+        let duration = Duration::from_secs(5);
         let poll = CompletedRequest { method: &Method::GET, route, status, duration, is_long_poll: true, client: "admin", request_id: "r" };
         analytics.observe(poll, Timestamp(1000));
         assert_eq!(analytics.summary(Timestamp(2000)).routes[0].p99_ms, 10.0);

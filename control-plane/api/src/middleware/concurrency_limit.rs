@@ -117,7 +117,8 @@ mod tests {
     #[test]
     fn per_user_limit_applies_and_permits_are_released() {
         let limiter = ConcurrencyLimiter::with_half_per_user("requests", 4);
-        let (ana, ben): (Arc<str>, Arc<str>) = ("ana".into(), "ben".into());
+        let ana: Arc<str> = "ana".into();
+        let ben: Arc<str> = "ben".into();
         let status = |result: Result<Permit, ApiError>| result.map_or_else(|error| error.status.as_u16(), |_| 200);
         let ana_permits = [limiter.try_acquire_for(&ana).unwrap(), limiter.try_acquire_for(&ana).unwrap()];
         assert_eq!((status(limiter.try_acquire_for(&ana)), status(limiter.try_acquire_for(&ben))), (429, 200));

@@ -227,8 +227,10 @@ mod tests {
 
     #[test]
     fn usage_on_other_servers_counts_against_the_quota() {
-        let (first, second) = (RateLimiter::new(10, 0), RateLimiter::new(10, 0));
-        let (client_key, now) = (RateLimitKey::User("a".into()), Duration::from_secs(1000));
+        let first = RateLimiter::new(10, 0);
+        let second = RateLimiter::new(10, 0);
+        let client_key = RateLimitKey::User("a".into());
+        let now = Duration::from_secs(1000);
         for _ in 0..6 {
             first.try_acquire(client_key.clone(), now).unwrap();
         }

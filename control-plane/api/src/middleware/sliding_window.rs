@@ -119,7 +119,9 @@ mod tests {
     proptest! {
         #[test]
         fn property_no_interval_exceeds_the_quota(pauses in prop::collection::vec(0u64..3000, 1..200)) {
-            let (mut window, mut now, mut allowed) = (SlidingWindow::default(), at(0.0), Vec::new());
+            let mut window = SlidingWindow::default();
+            let mut now = at(0.0);
+            let mut allowed = Vec::new();
             for pause in pauses {
                 now += Duration::from_millis(pause);
                 match window.try_acquire(QUOTA, 0, now) {

@@ -56,7 +56,8 @@ fn scope_from_path(params: &[(String, String)]) -> Result<Scope, ApiError> {
         let found = params.iter().find(|(name, _)| name == wanted);
         found.map(|(_, value)| Name::new(value).map_err(|e| ApiError::bad_request(format!("{wanted}: {e}")))).transpose()
     };
-    let (project, environment) = (name("project")?, name("env")?);
+    let project = name("project")?;
+    let environment = name("env")?;
     Scope::new(project, environment).ok_or_else(|| ApiError::internal("the route has an environment parameter but no project parameter"))
 }
 
@@ -78,7 +79,8 @@ pub(crate) async fn authorize(
     parts: (&http::Method, &http::HeaderMap, &str),
 ) -> Result<Authorized, ApiError> {
     let permission = route.permission;
-    let (store, auth) = (&shared.deps.store, &shared.deps.auth);
+    let store = &shared.deps.store;
+    let auth = &shared.deps.auth;
     if permission == Permission::Public {
         return Ok(Authorized { principal: Principal::anonymous(), permission, scope: None });
     }
@@ -135,7 +137,8 @@ pub(crate) fn actor(trace: &RequestTrace, principal: Option<&Principal>, route: 
         Some((PrincipalKind::User(name, by), _)) => (format!("user {name}"), Some(by.to_string())),
     };
     let verb = route.operation.operation_id.clone().unwrap_or_default();
-    let (request, trace_id) = (trace.request_id.clone(), trace.trace_id.clone());
+    let request = trace.request_id.clone();
+    let trace_id = trace.trace_id.clone();
     Actor { who, by, address: trace.client.to_string(), verb, object: path.to_owned(), request, trace: trace_id }
 }
 
@@ -179,7 +182,8 @@ pub(crate) fn audit_if_unlogged(shared: &ApiState, audit: &AuditContext, result:
 pub(crate) async fn wait_until_revoked(shared: Arc<ApiState>, authorized: Authorized) {
     /// Leaves most of [`crate::auth::state_freshness::REVOKED_WITHIN`] for the state to replicate.
     const POLL_INTERVAL: Duration = Duration::from_secs(1);
-    let (store, auth) = (&shared.deps.store, &shared.deps.auth);
+    let store = &shared.deps.store;
+    let auth = &shared.deps.auth;
     if !matches!(authorized.principal.kind(), PrincipalKind::User(..)) {
         return std::future::pending().await;
     }
@@ -246,7 +250,8 @@ impl AuditBuffer {
             None => drop(pending.entries.insert(key, AuditEntry { at, actor, named: None, result, change: None, times: 1 })),
         }
         if !std::mem::replace(&mut pending.flushing, true) {
-            let (buffer, store) = (self.0.clone(), store.clone());
+            let buffer = self.0.clone();
+            let store = store.clone();
             store.env.spawn.clone().spawn("audit", Box::pin(flush_audit_buffer(buffer, store)));
         }
     }

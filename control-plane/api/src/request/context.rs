@@ -94,7 +94,8 @@ impl Ctx {
         request: Request<Body>,
     ) -> Self {
         let (parts, body) = request.into_parts();
-        let (version, received_at) = (version_of(parts.uri.path()), shared.deps.store.env.clock.now());
+        let version = version_of(parts.uri.path());
+        let received_at = shared.deps.store.env.clock.now();
         Ctx {
             shared,
             trace,
@@ -300,7 +301,8 @@ impl Ctx {
     /// Like [`Ctx::object`], for an object that the request has changed. Never responds with 304, because the request's
     /// preconditions referred to the previous version.
     pub fn changed_object<T: Serialize>(&self, index: u64, state: &State, value: &T) -> Result<Response, ApiError> {
-        let (row, body) = (preconditions::target_row(self, state)?, to_json(value)?);
+        let row = preconditions::target_row(self, state)?;
+        let body = to_json(value)?;
         let tag = preconditions::object_etag(row.and_then(|row| state.etag(&row)), &etag(&body));
         Ok(with_tag(self.json_bytes(index, body), tag))
     }

@@ -72,7 +72,8 @@ pub(crate) fn etag_for_stamp(stamp: u64) -> String {
 /// applied.
 pub(crate) fn check(ctx: &Ctx, state: &State) -> Result<Option<(ObjectRef, Option<u64>)>, ApiError> {
     let header_value = |name: HeaderName| ctx.parts.headers.get(name).map(|value| value.to_str().unwrap_or_default());
-    let (if_match, if_none_match) = (header_value(IF_MATCH), header_value(IF_NONE_MATCH));
+    let if_match = header_value(IF_MATCH);
+    let if_none_match = header_value(IF_NONE_MATCH);
     let has_precondition = if_match.is_some() || if_none_match.is_some();
     let Some(row) = target_row(ctx, state)? else {
         // API keys and sessions are immutable, so `If-Match: *` always refers to the version that the client saw.

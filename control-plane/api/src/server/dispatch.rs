@@ -39,11 +39,13 @@ pub(crate) fn router(shared: Arc<ApiState>) -> Router {
     }
     let mut router = Router::new();
     for (path, routes) in paths {
-        let (shared, routes) = (shared.clone(), Arc::new(PathRoutes::new(path, routes)));
+        let shared = shared.clone();
+        let routes = Arc::new(PathRoutes::new(path, routes));
         router = router.route(
             path,
             axum::routing::any(move |request: Request<Body>| {
-                let (shared, routes) = (shared.clone(), routes.clone());
+                let shared = shared.clone();
+                let routes = routes.clone();
                 async move {
                     let trace = request_trace(&request);
                     match dispatch(shared, &routes, request).await {

@@ -118,7 +118,8 @@ pub(crate) async fn handle_request(shared: Arc<ApiState>, router: Router, peer: 
         }
         user => user,
     };
-    let (waited, request_id) = (trace.waited.get().is_some(), &trace.request_id);
+    let waited = trace.waited.get().is_some();
+    let request_id = &trace.request_id;
     let completed = CompletedRequest { method: &method, route, status, duration: took, is_long_poll: waited, client, request_id };
     shared.analytics.observe(completed, shared.deps.store.env.clock.now());
     let millis = took.as_secs_f64() * 1000.0;
@@ -149,7 +150,9 @@ fn admit(shared: &ApiState, trace: &RequestTrace, request: &Request<Body>) -> Re
 /// Extracts the trace id from `traceparent: 00-TRACE-SPAN-FLAGS`.
 fn trace_id(headers: &HeaderMap) -> Option<String> {
     let mut parts = headers.get(TRACEPARENT)?.to_str().ok()?.split('-');
-    let (version, id, span) = (parts.next()?, parts.next()?, parts.next()?);
+    let version = parts.next()?;
+    let id = parts.next()?;
+    let span = parts.next()?;
     let hex = |text: &str, length: usize| {
         text.len() == length && text.bytes().all(|b| b.is_ascii_digit() || (b'a'..=b'f').contains(&b)) && text.bytes().any(|b| b != b'0')
     };

@@ -335,7 +335,9 @@ async fn serve_http(
     let header_timeout = shared.limits.header;
     let service_peer = peer.clone();
     let service = hyper::service::service_fn(move |request: hyper::Request<Incoming>| {
-        let (shared, router, peer) = (shared.clone(), router.clone(), service_peer.clone());
+        let shared = shared.clone();
+        let router = router.clone();
+        let peer = service_peer.clone();
         async move { Ok::<_, std::convert::Infallible>(middleware_chain::handle_request(shared, router, peer, request.map(Body::new)).await) }
     });
     let builder = builder(h2, header_timeout);

@@ -83,7 +83,9 @@ impl Feed {
     pub fn invalidate(&self, seq: u64) {
         let mut inner = self.inner();
         inner.steps.clear();
-        (inner.bytes, inner.base, inner.snapshot) = (0, seq, None);
+        inner.bytes = 0;
+        inner.base = seq;
+        inner.snapshot = None;
         self.newest.store(seq, Ordering::Release);
         for wake in inner.readers.values() {
             wake.notify_one();

@@ -243,7 +243,8 @@ impl Hub {
             (inner.state.clone(), inner.summaries.clone(), feed, changed)
         };
         let view = RenderContext { state: &state, summaries: &summary_cache, now, consensus: &consensus };
-        let (index, epoch) = (state.index, epoch_of(state.index));
+        let index = state.index;
+        let epoch = epoch_of(state.index);
         let start = |seq, mode, gap, encoded| SubscriptionStart { feed: feed.clone(), seq, mode, gap, frames: encoded };
         let from_snapshot = |gap| {
             // Existence is only checked when the snapshot is rendered; a cached one may have been made for another
@@ -306,7 +307,8 @@ impl Hub {
             (inner.state.clone(), inner.summaries.clone(), inner.changed_after(&feed.channel, seq))
         };
         let consensus = self.store.status();
-        let (index, view) = (state.index, RenderContext { state: &state, summaries: &summary_cache, now, consensus: &consensus });
+        let index = state.index;
+        let view = RenderContext { state: &state, summaries: &summary_cache, now, consensus: &consensus };
         match changed {
             Some(changed) => {
                 let items = view.changed_items(&feed.channel, seq, &changed);

@@ -29,7 +29,8 @@ impl Tickets {
     pub fn issue(&self, credential: HeaderMap, now: Timestamp, entropy: &dyn Entropy) -> StreamTicket {
         let mut bytes = [0u8; 24];
         entropy.fill(&mut bytes);
-        let (ticket, expires_at) = (URL_SAFE_NO_PAD.encode(bytes), now + TICKET_TTL);
+        let ticket = URL_SAFE_NO_PAD.encode(bytes);
+        let expires_at = now + TICKET_TTL;
         let mut tickets = self.0.lock();
         tickets.retain(|ticket| ticket.expires_at > now);
         if tickets.len() >= TICKETS_MAX {
@@ -63,7 +64,8 @@ mod tests {
 
     #[test]
     fn ticket_is_single_use_and_expires() {
-        let (tickets, entropy) = (Tickets::default(), CountingEntropy(Default::default()));
+        let tickets = Tickets::default();
+        let entropy = CountingEntropy(Default::default());
         let credential = HeaderMap::from_iter([(http::header::AUTHORIZATION, "Bearer x".parse().unwrap())]);
         let now = Timestamp(1_000_000);
         let ticket = tickets.issue(credential.clone(), now, &entropy);

@@ -79,7 +79,9 @@ pub(crate) async fn read_body<T: serde::de::DeserializeOwned + serde::Serialize>
 
 pub(crate) fn auth_attempt(ctx: &Ctx) -> AuthRequest<'_> {
     let clock = &ctx.store().env.clock;
-    let (address, now, at) = (ctx.trace.client, clock.monotonic(), clock.now());
+    let address = ctx.trace.client;
+    let now = clock.monotonic();
+    let at = clock.now();
     AuthRequest { method: &ctx.parts.method, headers: &ctx.parts.headers, address, now, at }
 }
 

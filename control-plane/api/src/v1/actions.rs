@@ -29,7 +29,8 @@ pub(crate) async fn scale_workload(mut ctx: Ctx) -> Result<Response, ApiError> {
     let deployment = DeploymentId(ctx.store().env.new_id());
     let limits = NewLimits { cpu, memory_request, memory_limit };
     if limits != NewLimits::default() {
-        let (follows, command) = (Some((key.clone(), None)), Command::Resize { key, limits, copies, deployment });
+        let follows = Some((key.clone(), None));
+        let command = Command::Resize { key, limits, copies, deployment };
         return commit_workload_change(ctx, &bytes, follows, |state| validate_resize(state, command)).await;
     }
     let Some(copies) = copies else {
@@ -44,7 +45,8 @@ fn validate_resize(state: &State, command: Command) -> Result<Command, ApiError>
     let Command::Resize { key, limits, .. } = &command else { return Ok(command) };
     let Some(release) = state.workload(key).and_then(|w| state.release(key, w.release)) else { return Ok(command) };
     let spec = WorkloadSpec { resources: limits.applied_to(release.spec.resources), ..(*release.spec).clone() };
-    let (project, environment) = (key.project.clone(), key.environment.clone());
+    let project = key.project.clone();
+    let environment = key.environment.clone();
     let errors = spec::check(&ProjectSpec { project, environment, workloads: [(key.workload.clone(), spec)].into() });
     match errors.first() {
         None => Ok(command),
@@ -125,7 +127,8 @@ async fn commit_workload_change(
     let fingerprint = RequestFingerprint::from_request(&ctx, body)?;
     let committed = commit(&ctx, fingerprint, &query, command).await?;
     let state = &committed.state;
-    let (index, changed) = (committed.index(), committed.has_changed());
+    let index = committed.index();
+    let changed = committed.has_changed();
     let row = follows.filter(|_| changed).and_then(|(key, started)| {
         let row = state.deployments.get(&state.workload(&key)?.deployment?)?;
         (!row.phase.is_final() || started.is_none_or(|id| id == row.id)).then_some(row)

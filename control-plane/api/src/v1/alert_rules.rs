@@ -82,7 +82,8 @@ pub(crate) async fn list_alert_rules(ctx: Ctx) -> Result<Response, ApiError> {
     request_body = AlertRuleSpec, responses((status = 200, body = AlertRule)))]
 pub(crate) async fn set_alert_rule(mut ctx: Ctx) -> Result<Response, ApiError> {
     let (bytes, spec) = read_body::<AlertRuleSpec>(&mut ctx).await?;
-    let (name, (scope, query)) = (ctx.name("rule")?, parse_query(&ctx)?);
+    let name = ctx.name("rule")?;
+    let (scope, query) = parse_query(&ctx)?;
     require_change(&ctx, &scope)?;
     if let Some(error) = alerts::rule_error(&scope, &spec) {
         return Err(ApiError::bad_request(format!("alert rule {name}: {error}")));
@@ -97,7 +98,8 @@ pub(crate) async fn set_alert_rule(mut ctx: Ctx) -> Result<Response, ApiError> {
     responses((status = 200, body = RemoveResponse)))]
 pub(crate) async fn remove_alert_rule(mut ctx: Ctx) -> Result<Response, ApiError> {
     let bytes = actions::read_empty_body(&mut ctx).await?;
-    let (name, (scope, query)) = (ctx.name("rule")?, parse_query(&ctx)?);
+    let name = ctx.name("rule")?;
+    let (scope, query) = parse_query(&ctx)?;
     let committed = commit(&ctx, RequestFingerprint::from_request(&ctx, &bytes)?, &query, |state| {
         if !is_visible(&ctx, &scope) || !state.alerts.rules.get(&scope).is_some_and(|rules| rules.contains_key(&name)) {
             return Err(ApiError::not_found(format!("alert rule {name} is not set for {scope}"))

@@ -178,7 +178,8 @@ pub(crate) async fn create_silence(mut ctx: Ctx) -> Result<Response, ApiError> {
     responses((status = 200, body = RemoveResponse)))]
 pub(crate) async fn remove_silence(mut ctx: Ctx) -> Result<Response, ApiError> {
     let bytes = actions::read_empty_body(&mut ctx).await?;
-    let (id, query): (&str, ChangeQuery) = (ctx.param("silence")?, ctx.query()?);
+    let id: &str = ctx.param("silence")?;
+    let query: ChangeQuery = ctx.query()?;
     let committed = commit(&ctx, RequestFingerprint::from_request(&ctx, &bytes)?, &query, |state| {
         let missing = || ApiError::not_found(format!("silence {id:.64} not found")).hint("`optimus alerts silences` lists the silences");
         let silence = state.alerts.silences.get(id).filter(|silence| may_view_silence(&ctx, silence)).ok_or_else(missing)?;

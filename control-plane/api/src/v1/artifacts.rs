@@ -77,7 +77,8 @@ pub(crate) async fn get_artifact(ctx: Ctx) -> Result<Response, ApiError> {
     request_body(content = Vec<u8>, content_type = "application/octet-stream"), responses((status = 200, body = Artifact)))]
 pub(crate) async fn put_artifact(mut ctx: Ctx) -> Result<Response, ApiError> {
     let PartQuery { offset, size } = ctx.query()?;
-    let (digest, size) = (digest_param(&ctx)?, Bytes(size));
+    let digest = digest_param(&ctx)?;
+    let size = Bytes(size);
     let mut body = ctx.take_body();
     let artifacts = ctx.shared.deps.artifacts.clone();
     let is_complete = if artifacts.files.complete_size(digest) == Some(size) {

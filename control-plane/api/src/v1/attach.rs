@@ -216,7 +216,8 @@ pub(crate) async fn signal(mut ctx: Ctx) -> Result<Response, ApiError> {
     let SignalRequest { signal } = json::parse(&bytes)?;
     let state = ctx.store().read().await?;
     let (alloc, _) = find_running(&ctx, &state)?;
-    let (by, description) = (ctx.principal().name().to_string(), format!("sent SIG{}", signal.name()));
+    let by = ctx.principal().name().to_string();
+    let description = format!("sent SIG{}", signal.name());
     let command = Command::EnterCopy { alloc: alloc.id, by, what: description };
     let committed = commit(&ctx, RequestFingerprint::from_request(&ctx, &bytes)?, &query, |_| Ok(command)).await?;
     // A retry with the same key must not send the signal again.
@@ -294,7 +295,8 @@ async fn open_session(
         )
     })?;
     let permit = ctx.begin_wait()?;
-    let (by, now) = (ctx.principal().name().to_string(), ctx.store().env.clock.now());
+    let by = ctx.principal().name().to_string();
+    let now = ctx.store().env.clock.now();
     if !(matches!(request, AttachRequest::Forward { .. }) && has_recent_event(&state, &alloc, &by, &description, now)) {
         ctx.store().propose(Command::EnterCopy { alloc: alloc.id, by, what: description }).await?;
     }

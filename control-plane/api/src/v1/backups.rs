@@ -86,7 +86,8 @@ reads! {
     operation_id = "list_recovery_points", params(PointsQuery), responses((status = 200, body = Page<RecoveryPoint>)))]
 pub(crate) async fn list_recovery_points(ctx: Ctx) -> Result<Response, ApiError> {
     let query: PointsQuery = ctx.query()?;
-    let (key, copies) = (ctx.workload_key()?, query.copies);
+    let key = ctx.workload_key()?;
+    let copies = query.copies;
     let request = query.page_of(&ctx, format!("backups of {key} {copies}"))?;
     let after: Option<String> = request.after()?;
     let state = ctx.read(query.fresh()).await?;
@@ -323,7 +324,8 @@ pub(crate) async fn remove_backups(mut ctx: Ctx) -> Result<Response, ApiError> {
     }
     let query: ChangeQuery = ctx.query()?;
     let fingerprint = RequestFingerprint::from_request(&ctx, &bytes)?;
-    let (mut selected, mut warnings) = (BTreeSet::new(), vec![]);
+    let mut selected = BTreeSet::new();
+    let mut warnings = vec![];
     let committed = commit(&ctx, fingerprint, &query, |state| {
         let row = backup_row(state, &key)?;
         selected =
@@ -336,7 +338,8 @@ pub(crate) async fn remove_backups(mut ctx: Ctx) -> Result<Response, ApiError> {
         Ok(Command::Backup { key: key.clone(), step: BackupStep::LetGo { snapshots } })
     })
     .await?;
-    let (index, changed) = (committed.index(), committed.has_changed() && !query.dry_run);
+    let index = committed.index();
+    let changed = committed.has_changed() && !query.dry_run;
     let (backups, warnings) = if query.dry_run { (selected.into_iter().collect(), warnings) } else { (vec![], vec![]) };
     committed.respond(&ctx, &RemoveBackupsResponse { index, changed, backups, loses: warnings })
 }
@@ -433,7 +436,8 @@ pub(crate) struct FilesQuery {
     operation_id = "list_backup_files", params(FilesQuery), responses((status = 200, body = BackupFiles)))]
 pub(crate) async fn list_backup_files(ctx: Ctx) -> Result<Response, ApiError> {
     let FilesQuery { path } = ctx.query()?;
-    let (key, id) = (ctx.workload_key()?, ctx.param("backup")?.to_owned());
+    let key = ctx.workload_key()?;
+    let id = ctx.param("backup")?.to_owned();
     let state = ctx.read(Freshness::default()).await?;
     let point = find_point(backup_row(&state, &key)?, &key, &id)?.clone();
     let operation = BackupOperation::List { snapshot: point.snapshot.clone(), path: path.unwrap_or_else(|| "/".into()) };
@@ -455,7 +459,8 @@ pub(crate) async fn download_backup(mut ctx: Ctx) -> Result<Response, ApiError> 
     let state = ctx.read(Freshness::default()).await?;
     let point = find_point(backup_row(&state, &key)?, &key, &backup)?;
     let node = optimus_core::backups::node_for_repository(&state, point).map_err(ApiError::conflict)?;
-    let (id, location) = (RunId(ctx.store().env.new_id()), RepositoryLocation { node, to: point.to.as_ref() });
+    let id = RunId(ctx.store().env.new_id());
+    let location = RepositoryLocation { node, to: point.to.as_ref() };
     let operation = BackupOperation::Fetch { snapshot: point.snapshot.clone(), path };
     let request =
         BackupKeys(ctx.shared.deps.secrets.clone()).build_request(&state, &key, id, 0, location, operation).map_err(ApiError::conflict)?;

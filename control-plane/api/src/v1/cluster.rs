@@ -42,7 +42,8 @@ pub(crate) async fn get_cluster(ctx: Ctx) -> Result<Response, ApiError> {
 #[utoipa::path(get, path = "/v1/cluster/digest", tag = "cluster", operation_id = "get_state_digest",
     responses((status = 200, body = StateDigest)))]
 pub(crate) async fn get_state_digest(ctx: Ctx) -> Result<Response, ApiError> {
-    let (server, state) = (ctx.store().status().server, ctx.store().state());
+    let server = ctx.store().status().server;
+    let state = ctx.store().state();
     let index = state.index;
     // Use a blocking thread, because hashing a large state is slow.
     let digest = tokio::task::spawn_blocking(move || state.without_messages().digest()).await;

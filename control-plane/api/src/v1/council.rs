@@ -84,7 +84,8 @@ fn environment_key(ctx: &Ctx) -> Result<EnvironmentKey, ApiError> {
 #[utoipa::path(get, path = "/v1/projects/{project}/envs/{env}/healing", tag = "council", operation_id = "get_healing_policy",
     params(ReadQuery), responses((status = 200, body = HealingPolicy)))]
 pub(crate) async fn get_healing_policy(ctx: Ctx) -> Result<Response, ApiError> {
-    let (key, query) = (environment_key(&ctx)?, ctx.query::<ReadQuery>()?);
+    let key = environment_key(&ctx)?;
+    let query = ctx.query::<ReadQuery>()?;
     let state = ctx.read(query.fresh()).await?;
     if !state.environments.contains_key(&key) {
         return Err(CommandError::NoSuchEnvironment(key).into());
@@ -109,8 +110,10 @@ pub(crate) async fn set_healing_policy(mut ctx: Ctx) -> Result<Response, ApiErro
 #[utoipa::path(get, path = "/v1/projects/{project}/envs/{env}/workloads/{workload}/outlook", tag = "council",
     operation_id = "get_workload_outlook", params(ReadQuery), responses((status = 200, body = Outlook)))]
 pub(crate) async fn get_workload_outlook(ctx: Ctx) -> Result<Response, ApiError> {
-    let (key, query) = (ctx.workload_key()?, ctx.query::<ReadQuery>()?);
-    let (state, now) = (ctx.read(query.fresh()).await?, ctx.store().env.clock.now());
+    let key = ctx.workload_key()?;
+    let query = ctx.query::<ReadQuery>()?;
+    let state = ctx.read(query.fresh()).await?;
+    let now = ctx.store().env.clock.now();
     if state.workload(&key).is_none() {
         return Err(CommandError::NoSuchWorkload(key).into());
     }
@@ -123,7 +126,8 @@ pub(crate) async fn get_workload_outlook(ctx: Ctx) -> Result<Response, ApiError>
     responses((status = 200, body = Outlook)))]
 pub(crate) async fn get_cluster_outlook(ctx: Ctx) -> Result<Response, ApiError> {
     let query: ForecastQuery = ctx.query()?;
-    let (state, now) = (ctx.read(query.fresh()).await?, ctx.store().env.clock.now());
+    let state = ctx.read(query.fresh()).await?;
+    let now = ctx.store().env.clock.now();
     let node: Option<NodeId> = query.node.as_ref().map(|node| find_node(&state, node).map(|row| row.id)).transpose()?;
     let _turn = if node.is_none() { Some(LARGE_READ.lock().await) } else { None };
     let forecasts = read_sources(state.clone(), &ctx.shared.deps.telemetry, now, move |sources| match node {

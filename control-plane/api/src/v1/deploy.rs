@@ -136,7 +136,8 @@ pub(crate) async fn patch_workload(mut ctx: Ctx) -> Result<Response, ApiError> {
     let body = ctx.take_body();
     let bytes = json::body_bytes(&ctx.parts.headers, body, false).await?;
     let WorkloadSettings { spec } = json::parse(&bytes)?;
-    let (project, environment) = (key.project.clone(), key.environment.clone());
+    let project = key.project.clone();
+    let environment = key.environment.clone();
     let changed = ProjectSpec { project, environment, workloads: [(key.workload.clone(), spec.clone())].into() };
     check_spec(&changed)?;
     let fingerprint = RequestFingerprint::from_request(&ctx, &bytes)?;

@@ -77,8 +77,12 @@ impl<'a> DeploymentOutline<'a> {
 
     pub fn from_row(row: &'a state::Deployment) -> Self {
         let WorkloadKey { project, environment, workload } = &row.key;
-        let (release, phase, created_at, ended_at) = (row.release, row.phase, row.created_at, row.ended_at);
-        let (paused, promoted) = (row.paused.is_some(), row.promoted || !row.keeps_old());
+        let release = row.release;
+        let phase = row.phase;
+        let created_at = row.created_at;
+        let ended_at = row.ended_at;
+        let paused = row.paused.is_some();
+        let promoted = row.promoted || !row.keeps_old();
         DeploymentOutline {
             project,
             environment,

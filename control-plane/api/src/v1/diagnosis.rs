@@ -32,7 +32,8 @@ reads! {
 }
 
 async fn diagnose(ctx: &Ctx, state: &State, key: &WorkloadKey) -> Option<Diagnosis> {
-    let (deps, now) = (&ctx.shared.deps, ctx.store().env.clock.now());
+    let deps = &ctx.shared.deps;
+    let now = ctx.store().env.clock.now();
     let may_name = |other: &WorkloadKey| ctx.can_see(other);
     let mut diagnosis = diagnose_with_logs(state, &*deps.agents, &deps.telemetry, key, &may_name, now).await?;
     if !ctx.principal().may(Permission::Logs, &Scope::for_workload(key)) {

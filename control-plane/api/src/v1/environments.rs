@@ -137,7 +137,8 @@ pub(crate) async fn diff_environments(ctx: Ctx) -> Result<Response, ApiError> {
     let all: BTreeSet<Name> = names(&from).into_iter().chain(names(&to)).collect();
     let versions =
         |key: &EnvironmentKey| -> BTreeMap<String, u64> { state.secrets_in(key).map(|(name, row)| (name.clone(), row.newest)).collect() };
-    let (old, new) = (versions(&from), versions(&to));
+    let old = versions(&from);
+    let new = versions(&to);
     let names: BTreeSet<&String> = old.keys().chain(new.keys()).collect();
     let secrets = names.into_iter().map(|name| SecretDiff { name: name.clone(), from: old.get(name).copied(), to: new.get(name).copied() });
     let diff = EnvironmentDiff {
@@ -170,7 +171,8 @@ fn workload_diff(state: &State, from: &EnvironmentKey, to: &EnvironmentKey, name
         copies: row.autoscaling.is_none().then_some(row.copies),
         ..(*release.spec).clone()
     };
-    let (from, to) = (current_release(state, from, name), current_release(state, to, name));
+    let from = current_release(state, from, name);
+    let to = current_release(state, to, name);
     let (changes, same_source) = match (from, to) {
         (Some(a), Some(b)) => (differences(&spec(a), &spec(b)), a.1.source.is_some() && a.1.source == b.1.source),
         _ => (vec![], false),
@@ -228,7 +230,8 @@ pub(crate) async fn promote_releases(mut ctx: Ctx) -> Result<Response, ApiError>
         return ctx.json(state.index, &response);
     }
     let fingerprint = RequestFingerprint::from_request(&ctx, &bytes)?;
-    let (mut promoted, mut warnings) = (BTreeMap::new(), vec![]);
+    let mut promoted = BTreeMap::new();
+    let mut warnings = vec![];
     let committed = commit(&ctx, fingerprint, &query, |state| {
         let promotion = prepare_promotion(state, &to, &request)?;
         deploy::check_dependencies(state, &promotion.spec)?;
@@ -236,7 +239,8 @@ pub(crate) async fn promote_releases(mut ctx: Ctx) -> Result<Response, ApiError>
             plan::check_planned(&plan::build_plan(state, &promotion.spec, None, now)?, digest)?;
         }
         let Promotion { spec, mut sources, origins, warnings: promotion_warnings } = promotion;
-        (promoted, warnings) = (origins_to_api(&origins), promotion_warnings);
+        promoted = origins_to_api(&origins);
+        warnings = promotion_warnings;
         let items = spec.workloads.into_iter().map(|(workload, spec)| DeployItem {
             file: None,
             source: sources.remove(&workload).flatten(),

@@ -76,7 +76,9 @@ pub(crate) async fn list_events(ctx: Ctx) -> Result<Response, ApiError> {
     let filter = filter.cloned();
     let place = ctx.begin_wait()?;
     let store = ctx.store().clone();
-    let (follow, index, request_id) = (query.follow, state.index, ctx.trace.request_id.clone());
+    let follow = query.follow;
+    let index = state.index;
+    let request_id = ctx.trace.request_id.clone();
     Ok(ndjson::respond(&ctx, index, place, move |lines| stream_events(lines, store, state, (reader, filter), start, follow, request_id)))
 }
 

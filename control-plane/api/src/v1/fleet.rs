@@ -16,7 +16,8 @@ use crate::request::context::Ctx;
 pub(crate) async fn get_fleet_summary(ctx: Ctx) -> Result<Response, ApiError> {
     let query: ReadQuery = ctx.query()?;
     let state = ctx.read(query.fresh()).await?;
-    let (now, summaries) = (ctx.store().env.clock.now(), ctx.shared.streams.hub.workload_summaries(&state));
+    let now = ctx.store().env.clock.now();
+    let summaries = ctx.shared.streams.hub.workload_summaries(&state);
     ctx.object(&state, &run_blocking(|| view::fleet(&state, now, &summaries, |key| ctx.can_see(key))))
 }
 

@@ -94,14 +94,16 @@ impl Selection {
     /// Blocks on the disk.
     fn read(self, telemetry: &Telemetry) -> GaugeHistory {
         let Selection { subject, gauges, from, to, step } = self;
-        let (first, last) = (from.0 / step.0, to.0 / step.0);
+        let first = from.0 / step.0;
+        let last = to.0 / step.0;
         let points = (last - first + 1) as usize;
         let round = |value: f64| Some((value * 1e5).round() / 1e5);
         let series = gauges.iter().zip(telemetry.history(&subject, &gauges, from, to, step)).map(|(gauge, samples)| {
             let mut series = GaugeSeries { metric: *gauge, unit: gauge.unit(), mean: vec![None; points], max: vec![None; points] };
             for sample in samples {
                 let index = (sample.at / step.0 - first) as usize;
-                (series.mean[index], series.max[index]) = (round(sample.mean), round(sample.peak));
+                series.mean[index] = round(sample.mean);
+                series.max[index] = round(sample.peak);
             }
             series
         });

@@ -76,7 +76,8 @@ fn find_run<'a>(state: &'a State, key: &WorkloadKey, number: u64) -> Result<&'a 
     operation_id = "get_run", params(WatchQuery), responses((status = 200, body = JobRun)))]
 pub(crate) async fn get_run(ctx: Ctx) -> Result<Response, ApiError> {
     let query: WatchQuery = ctx.query()?;
-    let (key, number) = (ctx.workload_key()?, run_number_param(&ctx)?);
+    let key = ctx.workload_key()?;
+    let number = run_number_param(&ctx)?;
     let mut state = ctx.read(query.fresh()).await?;
     let now = ctx.store().env.clock.now();
     if let Some(wait) = watch::parse_long_poll(query.index, query.wait, &ctx.parts.headers)? {
@@ -121,7 +122,8 @@ pub(crate) async fn start_run(mut ctx: Ctx) -> Result<Response, ApiError> {
     operation_id = "cancel_run", params(ChangeQuery), responses((status = 200, body = RunResponse)))]
 pub(crate) async fn cancel_run(mut ctx: Ctx) -> Result<Response, ApiError> {
     let query: ChangeQuery = ctx.query()?;
-    let (key, number) = (ctx.workload_key()?, run_number_param(&ctx)?);
+    let key = ctx.workload_key()?;
+    let number = run_number_param(&ctx)?;
     let bytes = actions::read_empty_body(&mut ctx).await?;
     let fingerprint = RequestFingerprint::from_request(&ctx, &bytes)?;
     let command = Command::CancelRun { key: key.clone(), number };

@@ -25,7 +25,9 @@ const TOKEN_TTL: Span = Span(2 * SKEW_MAX.0);
     request_body = JoinExchangeRequest, responses((status = 201, body = JoinExchangeResponse)))]
 pub(crate) async fn exchange_join_secret(mut ctx: Ctx) -> Result<Response, ApiError> {
     let (_, request): (_, JoinExchangeRequest) = read_body(&mut ctx).await?;
-    let (auth, store, role) = (&ctx.shared.deps.auth, ctx.store(), request.role);
+    let auth = &ctx.shared.deps.auth;
+    let store = ctx.store();
+    let role = request.role;
     let Some(secret) = auth.join_secrets.for_role(role) else {
         let error = ApiError::not_found(format!("this server has no {role} secret"));
         return Err(error.hint(format!("start the servers with --{role}-secret-file, or join with a token")));

@@ -110,7 +110,8 @@ pub(crate) async fn create_key(mut ctx: Ctx) -> Result<Response, ApiError> {
         }
     };
     let env = &ctx.store().env;
-    let (id, now) = (env.new_id(), env.clock.now());
+    let id = env.new_id();
+    let now = env.clock.now();
     let credential = Credential::generate(id, &*env.entropy);
     let row = Row {
         user,

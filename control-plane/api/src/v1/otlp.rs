@@ -110,7 +110,8 @@ pub(crate) async fn set_otlp(mut ctx: Ctx) -> Result<Response, ApiError> {
     if only.len() > SCOPES_MAX {
         return Err(ApiError::bad_request(format!("`only`: at most {SCOPES_MAX} projects and environments are allowed")));
     }
-    let (secrets, now) = (&ctx.shared.deps.secrets, ctx.store().env.clock.now());
+    let secrets = &ctx.shared.deps.secrets;
+    let now = ctx.store().env.clock.now();
     // Blind the body, so that the stored request fingerprint reveals nothing about the headers.
     let fingerprint = RequestFingerprint::from_request(&ctx, &secrets.keyed_digest(&bytes))?;
     let committed = commit(&ctx, fingerprint, &query, |state| {

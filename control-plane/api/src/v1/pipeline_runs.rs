@@ -50,7 +50,8 @@ pub(crate) async fn list_pipeline_runs(ctx: Ctx) -> Result<Response, ApiError> {
     params(WatchQuery), responses((status = 200, body = PipelineRun)))]
 pub(crate) async fn get_pipeline_run(ctx: Ctx) -> Result<Response, ApiError> {
     let query: WatchQuery = ctx.query()?;
-    let (project, number) = (ctx.name("project")?, run_number(&ctx)?);
+    let project = ctx.name("project")?;
+    let number = run_number(&ctx)?;
     let wait = watch::parse_long_poll(query.index, query.wait, &ctx.parts.headers)?;
     let mut state = ctx.read(query.fresh()).await?;
     // The run's revision shows exactly whether it has changed since the client's index, so events are not consulted.
@@ -84,7 +85,8 @@ pub(crate) async fn start_pipeline_run(mut ctx: Ctx) -> Result<Response, ApiErro
         None => find_repository(state, &project).map(|row| GitRef::Branch { name: row.settings.default_branch.clone() }),
     };
     let start = |state: &State| {
-        let (trigger, by) = (PipelineTrigger::Manual, Some(ctx.principal().name().to_string()));
+        let trigger = PipelineTrigger::Manual;
+        let by = Some(ctx.principal().name().to_string());
         let run = NewPipelineRun { git_ref: git_ref(state)?, sha: None, pull_request: None, reopened: false, trigger, by };
         Ok(Command::Pipeline { project: project.clone(), change: PipelineChange::Start(run) })
     };
@@ -131,7 +133,8 @@ async fn commit_run_action(
     make_change: fn(u64, String, PipelineActionRequest) -> Result<PipelineChange, ApiError>,
 ) -> Result<Response, ApiError> {
     let query: ChangeQuery = ctx.query()?;
-    let (project, number) = (ctx.name("project")?, run_number(&ctx)?);
+    let project = ctx.name("project")?;
+    let number = run_number(&ctx)?;
     let (fingerprint, request) = read_optional_body::<PipelineActionRequest>(&mut ctx).await?;
     for (field, text) in [("stage", &request.stage), ("reason", &request.reason)] {
         if text.as_ref().is_some_and(|text| text.len() > REASON_MAX || text.contains(char::is_control)) {

@@ -37,7 +37,8 @@ pub(crate) struct FederateQuery {
 pub(crate) async fn federate(ctx: Ctx) -> Result<Response, ApiError> {
     let selectors = parse_selectors(ctx.parts.uri.query().unwrap_or_default())?;
     let state = ctx.read(local_state()).await?;
-    let (agents, clock) = (&*ctx.shared.deps.agents, &*ctx.store().env.clock);
+    let agents = &*ctx.shared.deps.agents;
+    let clock = &*ctx.store().env.clock;
     let can_see_nodes = ctx.principal().may(Permission::Metrics, &Scope::Everything);
     let query = Query { selectors: &selectors, can_see_nodes, can_see: &|key| can_see_nodes || can_see_metrics(&ctx, key) };
     let applications = ApplicationMetrics::collect(&state, agents, clock, &query);

@@ -65,7 +65,8 @@ fn find_login_provider(state: &State, name: &Name) -> Result<Arc<IdentityProvide
 
 /// Verifies a program's identity token and returns the user that the provider maps it to.
 pub(super) async fn authenticate_program(ctx: &Ctx, name: &Name, token: &SecretValue) -> Result<UserName, ApiError> {
-    let (state, auth) = (ctx.store().state(), &ctx.shared.deps.auth);
+    let state = ctx.store().state();
+    let auth = &ctx.shared.deps.auth;
     let provider = find(&state, name)?;
     let user = provider.acts_as.clone().ok_or_else(|| {
         ApiError::forbidden(
@@ -84,7 +85,9 @@ pub(super) async fn authenticate_program(ctx: &Ctx, name: &Name, token: &SecretV
     responses((status = 200, body = LoginRedirect)))]
 pub(crate) async fn begin_login(ctx: Ctx) -> Result<Response, ApiError> {
     let name = ctx.name("provider")?;
-    let (state, env, auth) = (ctx.store().state(), &ctx.store().env, &ctx.shared.deps.auth);
+    let state = ctx.store().state();
+    let env = &ctx.store().env;
+    let auth = &ctx.shared.deps.auth;
     let provider = find_login_provider(&state, &name)?;
     let login = auth.providers.begin(auth.tokens(), (&name, &provider), &redirect_uri(&ctx)?, env).await?;
     let mut response = ctx.json(state.index, &LoginRedirect { url: login.url })?;
@@ -99,7 +102,9 @@ pub(super) fn set_cookie(response: &mut Response, value: &str, max_age: u64) {
 
 /// Completes an OIDC login after the browser returns from the provider, and returns the verified identity.
 pub(super) async fn complete_login(ctx: &Ctx, callback: CallbackParams<'_>) -> Result<VerifiedIdentity, ApiError> {
-    let (env, auth, headers) = (&ctx.store().env, &ctx.shared.deps.auth, &ctx.parts.headers);
+    let env = &ctx.store().env;
+    let auth = &ctx.shared.deps.auth;
+    let headers = &ctx.parts.headers;
     let name = OidcClient::callback_provider(auth.tokens(), headers, callback.state, env.clock.now())?;
     let state = ctx.store().state();
     let provider = find_login_provider(&state, &name)?;
@@ -200,7 +205,8 @@ fn validate_provider(name: &Name, request: IdentityProviderRequest) -> Result<Id
     }
     validate_issuer(&issuer)?;
     let scopes = scopes.unwrap_or_else(|| vec!["profile".into(), "email".into()]);
-    let (label, name_claim) = (label.unwrap_or_else(|| name.to_string()), name_claim.unwrap_or_else(|| "preferred_username".into()));
+    let label = label.unwrap_or_else(|| name.to_string());
+    let name_claim = name_claim.unwrap_or_else(|| "preferred_username".into());
     let groups_claim = groups_claim.unwrap_or_else(|| "groups".into());
     let is_text = |text: &str| (1..=TEXT_MAX).contains(&text.len()) && !text.contains(char::is_control);
     let texts =

@@ -48,7 +48,9 @@ macro_rules! reads {
         impl $name {
             /// Returns the read's freshness requirements.
             pub fn fresh(&self) -> crate::request::context::Freshness {
-                let (consistency, min_index, max_staleness) = (self.consistency, self.min_index, self.max_staleness);
+                let consistency = self.consistency;
+                let min_index = self.min_index;
+                let max_staleness = self.max_staleness;
                 crate::request::context::Freshness { consistency, min_index, max_staleness }
             }
         }

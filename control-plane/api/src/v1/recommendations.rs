@@ -66,7 +66,8 @@ pub(crate) async fn list_recommendations(ctx: Ctx) -> Result<Response, ApiError>
     let RecommendationQuery { project, environment, workload, node, all, .. } = &query;
     let request = query.page_of(&ctx, format!("recommendations {project:?} {environment:?} {workload:?} {node:?} {all:?}"))?;
     let after = request.after::<u64>()?;
-    let (state, now) = (ctx.read(query.fresh()).await?, ctx.store().env.clock.now());
+    let state = ctx.read(query.fresh()).await?;
+    let now = ctx.store().env.clock.now();
     if node.is_some() {
         ctx.require(Permission::Nodes, &Scope::Everything)?;
     }
@@ -132,7 +133,8 @@ async fn apply(mut ctx: Ctx, overrides: bool) -> Result<Response, ApiError> {
         Ok(CouncilChange::Apply { key, revision: row.revision, by: Applicant::User { override_reason: reason }, deployment })
     })
     .await?;
-    let (state, recommendation) = (&committed.state, render(&ctx, &committed.state)?);
+    let state = &committed.state;
+    let recommendation = render(&ctx, &committed.state)?;
     let deployment = recommendation.applied.as_ref().and_then(|applied| state.deployments.get(&applied.deployment));
     let deployment = deployment.map(|row| view::deployment(state, row));
     let action = ActionResponse { index: committed.index(), deployment, changed: committed.has_changed() };

@@ -112,10 +112,12 @@ pub(crate) async fn set_secret(mut ctx: Ctx) -> Result<Response, ApiError> {
     })
     .await?;
     let secret = to_api(&committed.state, &key)?;
-    let (mut restarted, mut refreshed) = (Vec::new(), Vec::new());
+    let mut restarted = Vec::new();
+    let mut refreshed = Vec::new();
     let outdated = secret.readers.iter().filter(|reader| restart && !query.dry_run && reader.version.is_some_and(|v| v < secret.version));
     for reader in outdated {
-        let (project, environment) = (key.vault.project.clone(), key.vault.environment.clone());
+        let project = key.vault.project.clone();
+        let environment = key.vault.environment.clone();
         let workload = optimus_common::WorkloadKey { project, environment, workload: reader.workload.clone() };
         let deployment = DeploymentId(ctx.store().env.new_id());
         // A workload that reads the secret from an updatable file needs no restart.
@@ -132,7 +134,8 @@ pub(crate) async fn set_secret(mut ctx: Ctx) -> Result<Response, ApiError> {
             _ => updated.push(reader.workload.clone()),
         }
     }
-    let (index, changed) = (committed.index(), committed.has_changed());
+    let index = committed.index();
+    let changed = committed.has_changed();
     committed.respond(&ctx, &SecretResponse { index, changed, secret, restarted, refreshed })
 }
 

@@ -54,8 +54,10 @@ pub(crate) async fn create_login_code(ctx: Ctx) -> Result<Response, ApiError> {
         ));
     }
     let LoginCodeQuery { any_server } = ctx.query()?;
-    let (env, auth) = (&ctx.store().env, &ctx.shared.deps.auth);
-    let (now, entropy) = (env.clock.now(), &*env.entropy);
+    let env = &ctx.store().env;
+    let auth = &ctx.shared.deps.auth;
+    let now = env.clock.now();
+    let entropy = &*env.entropy;
     let (code, expires_at) = if any_server { auth.cluster_login_code(now, entropy) } else { auth.login_code(now, entropy) };
     let mut response = ctx.json(ctx.store().state().index, &LoginCodeResponse { code, expires_at })?;
     *response.status_mut() = StatusCode::CREATED;
@@ -245,7 +247,8 @@ pub(crate) async fn jwks(ctx: Ctx) -> Result<Response, ApiError> {
     let workload_keys = state.access.vouching.iter().filter_map(|key| {
         // An uncompressed point: the byte 4, then x and y.
         let (x, y) = key.public.get(1..65)?.split_at(32);
-        let (x, y) = (URL_SAFE_NO_PAD.encode(x), URL_SAFE_NO_PAD.encode(y));
+        let x = URL_SAFE_NO_PAD.encode(x);
+        let y = URL_SAFE_NO_PAD.encode(y);
         Some(serde_json::json!({ "kty": "EC", "crv": "P-256", "use": "sig", "alg": "ES256", "kid": key.id, "x": x, "y": y }))
     });
     ctx.json(state.index, &serde_json::json!({ "keys": workload_keys.chain(access_keys).collect::<Vec<_>>() }))

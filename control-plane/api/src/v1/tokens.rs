@@ -115,7 +115,8 @@ pub(crate) async fn list_join_tokens(ctx: Ctx) -> Result<Response, ApiError> {
 pub(crate) async fn revoke_join_token(mut ctx: Ctx) -> Result<Response, ApiError> {
     let id: TokenId = ctx.param("token")?.parse().map_err(|_| ApiError::bad_request("the join token ID must be a UUID"))?;
     let bytes = actions::read_empty_body(&mut ctx).await?;
-    let (query, fingerprint): (ChangeQuery, _) = (ctx.query()?, RequestFingerprint::from_request(&ctx, &bytes)?);
+    let query: ChangeQuery = ctx.query()?;
+    let fingerprint = RequestFingerprint::from_request(&ctx, &bytes)?;
     let revoke = |state: &State| match state.tokens.contains_key(&id) {
         true => Ok(Command::RevokeToken { id }),
         false => Err(ApiError::not_found(format!("join token {id} not found")).hint("`optimus nodes join-token ls` lists the join tokens")),

@@ -58,7 +58,8 @@ pub(super) fn parse_range(
                 .map_err(|_| invalid_param(param, "must be a timestamp or a duration".into())),
         },
     };
-    let (from, to) = (time("from", from, now - default_length)?, time("to", to, now)?);
+    let from = time("from", from, now - default_length)?;
+    let to = time("to", to, now)?;
     if from >= to {
         return Err(invalid_param("from", "must be before `to`".into()));
     }
@@ -184,7 +185,8 @@ pub(crate) async fn get_usage(ctx: Ctx) -> Result<Response, ApiError> {
     // more often.
     let watch = query.by != UsageOrder::Tight;
     let usages: BTreeMap<NodeId, NodeUsage> = ctx.shared.deps.agents.usages(watch).await.into_iter().collect();
-    let (mut items, mut missing) = (Vec::new(), Vec::new());
+    let mut items = Vec::new();
+    let mut missing = Vec::new();
     // A principal without the nodes permission only learns of nodes that run its replicas.
     let all_hosts = ctx.principal().may(Permission::Nodes, &Scope::Everything);
     for node in state.nodes.values().filter(|node| node_filter.is_none_or(|node_filter| node_filter == node.id)) {

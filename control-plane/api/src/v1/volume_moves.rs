@@ -45,7 +45,8 @@ pub(crate) async fn move_volume(mut ctx: Ctx) -> Result<Response, ApiError> {
     if deadline < DEADLINE_RANGE.0 || deadline > DEADLINE_RANGE.1 {
         return Err(ApiError::bad_request(format!("`deadline` must be between {} and {}", DEADLINE_RANGE.0, DEADLINE_RANGE.1)));
     }
-    let (id, now) = (RunId(ctx.store().env.new_id()), ctx.store().env.clock.now());
+    let id = RunId(ctx.store().env.new_id());
+    let now = ctx.store().env.clock.now();
     commit_for_volume(&ctx, &bytes, &key, |state| {
         let request = MoveRequest { id, to: find_node(state, &to)?.id, source, deadline };
         let row = volume_moves::plan_move(state, &key, request, now)

@@ -134,7 +134,10 @@ impl<'a> WorkloadOutline<'a> {
     fn new(state: &'a State, row: &'a state::Workload, summary: WorkloadSummary) -> Self {
         let WorkloadSummary { phase, copies_wanted, copies_ready, restarts, .. } = summary;
         let WorkloadKey { project, environment, workload } = &row.key;
-        let (release, created_at, updated_at, revision) = (row.release, row.created_at, row.updated_at, row.revision);
+        let release = row.release;
+        let created_at = row.created_at;
+        let updated_at = row.updated_at;
+        let revision = row.revision;
         let deployment = LatestDeployment(state, row);
         WorkloadOutline {
             project,
@@ -220,7 +223,8 @@ fn resolve_key(ctx: &Ctx, state: &State) -> Result<WorkloadKey, ApiError> {
         return key;
     }
     let Ok(id) = ctx.param("workload")?.parse::<WorkloadId>() else { return key };
-    let (project, environment) = (ctx.name("project")?, ctx.name("env")?);
+    let project = ctx.name("project")?;
+    let environment = ctx.name("env")?;
     let found = state.workloads_in(&project, &environment).find(|row| row.id() == id);
     found.map(|row| row.key.clone()).ok_or_else(|| ApiError::not_found(format!("workload {id} not found in {project}/{environment}")))
 }

@@ -53,7 +53,8 @@ async fn bad_rules_and_silences_are_refused_with_a_reason() {
 async fn alerts_rules_and_silences_stay_within_their_project() {
     let server = start_upgraded().await;
     assert_eq!(server.deploy(&["web"]).await.status, 200);
-    let (ana, eve) = (developer(&server, "ana", "shop").await, developer(&server, "eve", "blog").await);
+    let ana = developer(&server, "ana", "shop").await;
+    let eve = developer(&server, "eve", "blog").await;
 
     let rule = json!({"metric": "ready_replicas", "below": 1, "severity": "critical", "next_step": "read the runbook"});
     let put =
@@ -83,7 +84,8 @@ async fn alerts_rules_and_silences_stay_within_their_project() {
             assert_eq!((response.status, String::from_utf8_lossy(&response.bytes).contains("shop")), (200, is_visible), "{list}");
         }
     }
-    let (acknowledge, rule_path) = (format!("{path}:acknowledge"), "/v1/alert-rules/few?project=shop");
+    let acknowledge = format!("{path}:acknowledge");
+    let rule_path = "/v1/alert-rules/few?project=shop";
     let requests = [("GET", path.as_str()), ("POST", &acknowledge), ("DELETE", &silence_path), ("DELETE", rule_path)];
     assert_eq!(server.get(&path).await.json()["silenced_until"], silence["ends_at"]);
     for (key, status) in [(&eve, 404), (&ana, 200)] {

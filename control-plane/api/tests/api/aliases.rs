@@ -79,7 +79,8 @@ async fn plan_digest_covers_only_the_released_form() {
     assert_eq!(plan.json()["workloads"][0]["moves"][0]["replica"], "web-0");
     let mut plan: optimus_api_types::v1::PlanResponse = serde_json::from_value(plan.json()).unwrap();
     for step in &mut plan.workloads[0].moves {
-        (step.replica, step.reason) = (None, Some("it is new".into()));
+        step.replica = None;
+        step.reason = Some("it is new".into());
     }
     assert_eq!(plan.digest, blake3::hash(&serde_json::to_vec(&(&plan.workloads, false, &plan.spec)).unwrap()).to_hex().as_str());
     server.stop().await;
@@ -90,7 +91,9 @@ fn every_alias_is_documented() {
     let document: Value = serde_json::from_slice(&optimus_api::openapi::document_json(1)).unwrap();
     let manual = include_str!("../../../../docs/reference/api.md");
     for alias in REQUEST_ALIASES.iter().chain(RESPONSE_ALIASES) {
-        let (name, released, standard) = ((alias.schema)(), alias.released, alias.standard);
+        let name = (alias.schema)();
+        let released = alias.released;
+        let standard = alias.standard;
         assert!(manual.contains(&format!("| `{standard}` | `{released}` |")), "api.md does not list {standard}");
         // Only the stream sends a `WorkloadRow`, and the document does not describe its messages.
         let schema = document["components"]["schemas"][&*name].to_string();

@@ -38,7 +38,8 @@ async fn request_smuggling_is_rejected() {
     ] {
         let response = raw_exchange(&server, &outer(&headers, body)).await;
         // Anything parsed as a second request has no credential, because it does not inherit that of the first.
-        let (responses, rejections) = (response.matches("HTTP/1.1 ").count(), response.matches("HTTP/1.1 4").count());
+        let responses = response.matches("HTTP/1.1 ").count();
+        let rejections = response.matches("HTTP/1.1 4").count();
         assert!(responses >= 1 && responses == rejections, "{headers}: {response}");
     }
     server.stop().await;

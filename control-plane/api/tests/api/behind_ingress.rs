@@ -61,7 +61,8 @@ async fn api_domain_is_an_allowed_host_over_https_only() {
 #[tokio::test]
 async fn browser_logs_in_over_plain_http_at_localhost() {
     let server = start_upgraded().await;
-    let (origin, body) = ("http://localhost:7680", login_body(&server).await.to_string());
+    let origin = "http://localhost:7680";
+    let body = login_body(&server).await.to_string();
     let response = forward(&server, "wrong", origin, "POST /v1/sessions", "accept: */*", &body).await;
     assert!(response.starts_with("HTTP/1.1 403"), "an http origin needs the proxy token: {response}");
 

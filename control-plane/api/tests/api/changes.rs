@@ -102,7 +102,8 @@ async fn workload_actions_take_effect() {
 async fn removing_backups_needs_confirmation_and_the_remove_permission() {
     let server = crate::users::start_upgraded().await;
     server.deploy(&["web"]).await;
-    let (id, path) = (seed_backup(&server).await, format!("{WEB}:remove-backups"));
+    let id = seed_backup(&server).await;
+    let path = format!("{WEB}:remove-backups");
     server.post(&path, &json!({})).await.assert_problem(400, "OPT-1101");
     server.post(&path, &json!({"backups": ["ffffffff"]})).await.assert_problem(404, "OPT-1104");
     let refused = server.post(&path, &json!({"backups": [&id[..6]]})).await.assert_problem(409, "OPT-1109");
@@ -120,7 +121,8 @@ async fn removing_backups_needs_confirmation_and_the_remove_permission() {
     let remove = async || {
         TestResponse::read(server.request("POST", &path).header("idempotency-key", "rm-1").json(&body).send().await.unwrap()).await
     };
-    let (first, retried) = (remove().await, remove().await);
+    let first = remove().await;
+    let retried = remove().await;
     assert_eq!((first.status, &first.json()["changed"]), (200, &json!(true)), "{}", first.json());
     assert_eq!((retried.header("idempotency-replayed"), retried.json()), ("true", first.json()));
     assert_eq!(server.get(&format!("{WEB}/backups")).await.json()["items"], json!([]));

@@ -59,7 +59,8 @@ struct Cluster {
 
 impl Cluster {
     async fn start() -> Self {
-        let (network, shutdown) = (MemoryNetwork::new(), CancellationToken::new());
+        let network = MemoryNetwork::new();
+        let shutdown = CancellationToken::new();
         let token = AdminToken::generate(&*env().entropy);
         let mut api_servers = Vec::new();
         for id in 1..=3 {

@@ -21,8 +21,10 @@ async fn server_with_web(env: Value) -> TestServer {
     let server = start().await.upgraded().await;
     let mut body = project(&["web"]);
     let web = &mut body["workloads"]["web"];
-    (web["copies"], web["env"]) = (json!(1), env);
-    (web["resources"]["memory_request"], web["resources"]["memory_limit"]) = (json!(512 << 20), json!(512 << 20));
+    web["copies"] = json!(1);
+    web["env"] = env;
+    web["resources"]["memory_request"] = json!(512 << 20);
+    web["resources"]["memory_limit"] = json!(512 << 20);
     assert_eq!(server.post("/v1/deploy", &body).await.status, 200);
     let status = AllocStatus { seq: 1, phase: Phase::Running, ready: true, ..AllocStatus::unknown(server.place_replica("web", 0).await) };
     server.store.propose(Command::Report { node: NODE, statuses: vec![status], gone: vec![] }).await.unwrap();
@@ -39,7 +41,8 @@ fn record_history(server: &TestServer) {
     for age in (0..72).rev() {
         let web = Gauges::default().with(Gauge::ReplicaMemory, f64::from(4 << 20)).with(Gauge::ReplicaCpu, 60.0);
         let node = Gauges::default().with(Gauge::DiskPercent, 70.0 - age as f64 * 10.0 / 24.0);
-        let (workloads, nodes) = ([(key("web"), web)].into(), [(NODE, node)].into());
+        let workloads = [(key("web"), web)].into();
+        let nodes = [(NODE, node)].into();
         server.telemetry.record(Observation { at: now - Span::secs(age * 3600), workloads, nodes, ..Observation::default() });
     }
 }
@@ -97,8 +100,10 @@ async fn recommendations_follow_the_callers_permissions() {
     let server = server_with_web(json!({})).await;
     record_history(&server);
     run(&server).await;
-    let (admin, path) = (server.token.expose(), lower_limits(&server).await);
-    let (viewer, developer) = (key_of(&server, "vic", "viewer", "shop").await, key_of(&server, "dana", "developer", "shop").await);
+    let admin = server.token.expose();
+    let path = lower_limits(&server).await;
+    let viewer = key_of(&server, "vic", "viewer", "shop").await;
+    let developer = key_of(&server, "dana", "developer", "shop").await;
     let outsider = key_of(&server, "eve", "admin", "blog").await;
     assert_eq!(topics(&server, admin, "").await, ["lower_limits", "disk_full"]);
     assert_eq!(topics(&server, admin, "?node=host-1").await, ["disk_full"]);
@@ -118,14 +123,16 @@ async fn recommendations_follow_the_callers_permissions() {
 async fn veto_needs_a_recorded_override_by_an_approver() {
     let server = server_with_web(json!({})).await;
     let frozen = Some(FrozenUntil { until: server.store.env.clock.now() + Span::secs(3600), why: None });
-    let (environment, rules) = (EnvironmentKey::for_workload(&key("web")), EnvironmentRules { frozen, ..EnvironmentRules::default() });
+    let environment = EnvironmentKey::for_workload(&key("web"));
+    let rules = EnvironmentRules { frozen, ..EnvironmentRules::default() };
     server.store.propose(Command::SetEnvironment { key: environment, rules, if_revision: None }).await.unwrap();
     record_history(&server);
     run(&server).await;
     let path = lower_limits(&server).await;
     assert!(server.post(&format!("{path}:apply"), &json!({})).await.json()["detail"].as_str().unwrap().contains("vetoed"));
 
-    let (path, body) = (format!("{path}:override"), json!({"reason": "the node is full"}));
+    let path = format!("{path}:override");
+    let body = json!({"reason": "the node is full"});
     let as_developer = server.anonymous("POST", &path).bearer_auth(key_of(&server, "dana", "developer", "shop").await).json(&body);
     assert_eq!(TestResponse::read(as_developer.send().await.unwrap()).await.status, 403);
     assert_eq!(server.post(&path, &json!({})).await.status, 400);

@@ -68,7 +68,8 @@ async fn operations_are_listed_and_cancelled_by_id() {
     server.deploy(&["api", "web"]).await;
     let first = server.get("/v1/operations?page_size=1").await.json();
     let rest = server.get(&format!("/v1/operations?page_token={}", first["next_page_token"].as_str().unwrap())).await.json();
-    let (newer, older) = (&first["items"][0], &rest["items"][0]);
+    let newer = &first["items"][0];
+    let older = &rest["items"][0];
     assert_eq!((rest["items"].as_array().unwrap().len(), &rest["next_page_token"]), (1, &json!(null)));
     assert!(newer["id"].as_str() > older["id"].as_str(), "{newer} {older}");
     assert_eq!((&newer["kind"], &newer["state"], &newer["percent"]), (&json!("deployment"), &json!("working"), &json!(0)), "{newer}");

@@ -14,9 +14,11 @@ async fn log_lines_need_the_logs_permission() {
     let server = start_upgraded().await;
     server.deploy(&["web"]).await;
     let replica = server.place_replica("web", 0).await;
-    let (node, at) = (server.store.state().allocs[&replica].node, server.store.env.clock.now());
+    let node = server.store.state().allocs[&replica].node;
+    let at = server.store.env.clock.now();
     let exit = Exit { code: Some(1), signal: None, oom: None, at, ran_for: Span::secs(1) };
-    let (last_exit, reason) = (Some(exit.clone()), Some(Reason::Exited { exit }));
+    let last_exit = Some(exit.clone());
+    let reason = Some(Reason::Exited { exit });
     let status = AllocStatus { seq: 1, phase: Phase::Backoff, last_exit, reason, ..AllocStatus::unknown(replica) };
     server.store.propose(Command::Report { node, statuses: vec![status], gone: vec![] }).await.unwrap();
     server.agents.outputs.lock().insert(replica, FakeLogs::Lines(vec![(at.0, "No module named 'hunter2'")]));

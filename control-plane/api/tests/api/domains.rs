@@ -86,7 +86,8 @@ async fn project_members_see_and_renew_only_their_domains() {
 #[tokio::test]
 async fn supplied_certificate_is_served_and_its_key_is_never_returned() {
     let server = start_with_domains().await;
-    let (path, request) = ("/v1/certificates/shop", certificate_request("*.prod.shop.apps.example.com"));
+    let path = "/v1/certificates/shop";
+    let request = certificate_request("*.prod.shop.apps.example.com");
     let key_line = request["key"].as_str().unwrap().lines().nth(2).unwrap();
 
     let mismatched = json!({"certificate": certificate_request("other.example.com")["certificate"], "key": request["key"]});

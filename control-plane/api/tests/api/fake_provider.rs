@@ -117,11 +117,13 @@ impl FakeProvider {
         let shared = (issuer.clone(), provider_state.clone());
         let task = tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
-                let (acceptor, (issuer, provider_state)) = (acceptor.clone(), shared.clone());
+                let acceptor = acceptor.clone();
+                let (issuer, provider_state) = shared.clone();
                 tokio::spawn(async move {
                     let Ok(stream) = acceptor.accept(stream).await else { return };
                     let service = hyper::service::service_fn(move |request: hyper::Request<Incoming>| {
-                        let (issuer, provider_state) = (issuer.clone(), provider_state.clone());
+                        let issuer = issuer.clone();
+                        let provider_state = provider_state.clone();
                         async move {
                             let (parts, body) = request.into_parts();
                             let form = String::from_utf8(body.collect().await?.to_bytes().to_vec()).unwrap();
@@ -141,7 +143,9 @@ impl FakeProvider {
     /// Sets overrides for the next token. The defaults are valid except for the nonce, which only the test knows.
     pub fn set_next_token(&self, claims: Value, header: Value, forged: bool) {
         let mut state = self.state.lock();
-        (state.claims, state.header, state.forged) = (claims, header, forged);
+        state.claims = claims;
+        state.header = header;
+        state.forged = forged;
     }
 
     /// Issues a token for a program, like one that a CI pipeline receives.

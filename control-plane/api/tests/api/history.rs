@@ -17,7 +17,8 @@ async fn history_covers_thirty_days_with_gaps_as_nulls() {
     let now = server.store.env.clock.now();
     for (days_ago, cpu) in [(29, 100.0), (29, 300.0), (0, 50.0)] {
         let gauges = Gauges::default().with(Gauge::Cpu, cpu);
-        let (nodes, workloads) = ([(NODE, gauges)].into(), [(key("web"), gauges)].into());
+        let nodes = [(NODE, gauges)].into();
+        let workloads = [(key("web"), gauges)].into();
         server.telemetry.record(Observation { at: now - Span::secs(days_ago * 86_400), nodes, workloads, ..Observation::default() });
     }
     for path in [WEB, NODE_HISTORY] {

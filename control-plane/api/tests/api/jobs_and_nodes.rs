@@ -22,7 +22,9 @@ pub async fn upgraded() -> TestServer {
 async fn with_job(schedule: Option<&str>) -> TestServer {
     let server = upgraded().await;
     let mut job = spec();
-    (job["kind"], job["ports"], job["health"]) = (json!("job"), json!([]), json!({}));
+    job["kind"] = json!("job");
+    job["ports"] = json!([]);
+    job["health"] = json!({});
     job["runs"] = json!({"active": 1, "waiting": 1, "retries": 0, "keep": 20, "on": "request", "params": ["CUSTOMER"], "payload": "optional",
         "start_within": "1h"});
     job["copies"] = json!(1);
@@ -61,7 +63,8 @@ async fn retried_run_starts_once_and_a_full_queue_returns_429() {
         TestResponse::read(server.request("POST", &format!("{JOB}:run")).header("idempotency-key", key).json(&body).send().await.unwrap())
             .await
     };
-    let (first, retried) = (send("a").await, send("a").await);
+    let first = send("a").await;
+    let retried = send("a").await;
     assert_eq!((first.json()["run"]["id"].clone(), retried.header("idempotency-replayed")), (retried.json()["run"]["id"].clone(), "true"));
     assert_eq!(send("b").await.json()["run"]["number"], 2);
     let refused = send("c").await;
@@ -155,7 +158,8 @@ async fn jobs_and_drains_are_rejected_before_the_cluster_upgrade() {
     let server = start().await;
     server.post("/v1/nodes/host-1:drain", &json!({})).await.assert_problem(409, "OPT-1109");
     let mut daemon = project(&["logger"]);
-    (daemon["workloads"]["logger"]["kind"], daemon["workloads"]["logger"]["copies"]) = (json!("daemon"), json!(null));
+    daemon["workloads"]["logger"]["kind"] = json!("daemon");
+    daemon["workloads"]["logger"]["copies"] = json!(null);
     server.post("/v1/deploy", &daemon).await.assert_problem(409, "OPT-1109");
     server.stop().await;
 }
@@ -163,7 +167,8 @@ async fn jobs_and_drains_are_rejected_before_the_cluster_upgrade() {
 #[tokio::test]
 async fn join_tokens_are_listed_and_revoked() {
     let server = start().await;
-    let (id, expires_at) = (TokenId(server.store.env.new_id()), server.store.env.clock.now() + Span::secs(600));
+    let id = TokenId(server.store.env.new_id());
+    let expires_at = server.store.env.clock.now() + Span::secs(600);
     server.store.propose(Command::CreateToken { id, secret_hash: vec![7], expires_at, uses: 3, role: Role::Server }).await.unwrap();
     let listed = server.get("/v1/join-tokens").await;
     assert_eq!(listed.json()["items"].as_array().unwrap().len(), 1, "a used-up token must not be listed: {}", listed.json());

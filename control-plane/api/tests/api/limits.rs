@@ -97,8 +97,8 @@ async fn one_user_cannot_hold_all_permits() {
 
 /// Gives `web` a backup, whose download the fake node keeps open until it is cancelled.
 pub async fn seed_backup(server: &TestServer) -> &'static str {
-    let (environment, vault) =
-        (Some(SecretScope::for_workload(&key("web"))), WrappedDataKey { id: vec![1], key_sealed: vec![1], root_key: vec![] });
+    let environment = Some(SecretScope::for_workload(&key("web")));
+    let vault = WrappedDataKey { id: vec![1], key_sealed: vec![1], root_key: vec![] };
     let password = Command::SetBackupKey { environment, sealed: b"password".to_vec(), vault, replace: false };
     let applied = server.store.propose(password).await.unwrap();
     assert!(!matches!(applied, ApplyResult::Refused(_)), "{applied:?}");
@@ -145,7 +145,8 @@ async fn backup_download_holds_a_permit_and_aborts_on_revocation() {
 #[tokio::test]
 async fn connections_above_the_limit_wait() {
     let server = start_with(Limits { connections: 2, ..Limits::default() }).await;
-    let (first, _second) = (server.connect_raw().await, server.connect_raw().await);
+    let first = server.connect_raw().await;
+    let _second = server.connect_raw().await;
     let third = tokio::time::timeout(Duration::from_millis(300), server.connect_raw()).await;
     assert!(third.is_err(), "a connection above the limit must wait");
     drop(first);
@@ -189,7 +190,8 @@ async fn malformed_input_does_not_crash_the_server() {
     );
     let body = project(&["web"]).to_string();
     let valid = format!("{}{body}", valid.replace("{}", &body.len().to_string())).into_bytes();
-    let (mut answered, mut problems) = (0, 0);
+    let mut answered = 0;
+    let mut problems = 0;
     for round in 0..300 {
         let bytes = if round % 5 == 0 {
             garbage.bytes(4000)

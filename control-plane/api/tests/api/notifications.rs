@@ -97,7 +97,8 @@ async fn firing_alerts_reach_each_kind_of_new_receiver_on_their_route() {
 async fn failing_receiver_delays_no_other_and_a_new_leader_retries_it() {
     let server = start_upgraded().await;
     let settings = json!({"kind": "webhook", "group_wait": "0s"});
-    let (failing, healthy) = (add(&server, "failing", settings.clone()).await, add(&server, "healthy", settings).await);
+    let failing = add(&server, "failing", settings.clone()).await;
+    let healthy = add(&server, "healthy", settings).await;
     *failing.response_status.lock() = 404;
     let first_leader = start_task(&server);
     fire(&server, "web");
@@ -155,8 +156,10 @@ async fn heartbeat_needs_a_quorum_and_writes_nothing() {
 
 #[tokio::test]
 async fn receiver_is_tested_patched_and_removed_and_invalid_ones_are_rejected() {
-    let (server, listener) = (start_upgraded().await, WebhookReceiver::start().await);
-    let (path, url) = (format!("{PATH}/bot"), listener.url.as_str());
+    let server = start_upgraded().await;
+    let listener = WebhookReceiver::start().await;
+    let path = format!("{PATH}/bot");
+    let url = listener.url.as_str();
     assert_eq!(server.put(&path, &json!({"url": url, "secret": "s", "settings": {"kind": "webhook"}})).await.status, 200);
     let patch = server.request("PATCH", &path).header("content-type", "application/merge-patch+json");
     let patched = TestResponse::read(patch.json(&json!({"settings": {"group_wait": "5s"}})).send().await.unwrap()).await;

@@ -31,7 +31,8 @@ async fn finish_login(server: &TestServer, cookie: &str, state: &str) -> TestRes
 
 #[tokio::test]
 async fn provider_login_grants_the_roles_of_the_users_groups() {
-    let (server, provider) = (start_upgraded().await, FakeProvider::start().await);
+    let server = start_upgraded().await;
+    let provider = FakeProvider::start().await;
     assert_eq!(server.put(PATH, &settings(&provider)).await.status, 200);
     assert_eq!(server.post("/v1/bindings", &json!({"group": "ops", "role": "operator", "project": "shop"})).await.status, 200);
     let offered = TestResponse::read(server.anonymous("GET", "/v1/login-options").send().await.unwrap()).await.json();
@@ -73,7 +74,8 @@ async fn provider_login_grants_the_roles_of_the_users_groups() {
 
 #[tokio::test]
 async fn login_requires_its_own_browser_and_a_valid_id_token() {
-    let (server, provider) = (start_upgraded().await, FakeProvider::start().await);
+    let server = start_upgraded().await;
+    let provider = FakeProvider::start().await;
     assert_eq!(server.put(PATH, &settings(&provider)).await.status, 200);
     let (cookie, sent) = begin(&server).await;
     let (other, _) = begin(&server).await;
@@ -109,7 +111,8 @@ async fn login_requires_its_own_browser_and_a_valid_id_token() {
 
 #[tokio::test]
 async fn client_secret_is_never_returned_or_sent_to_another_issuer() {
-    let (server, provider) = (start_upgraded().await, FakeProvider::start().await);
+    let server = start_upgraded().await;
+    let provider = FakeProvider::start().await;
     let has_secret = async |change: Value| {
         let mut settings = settings(&provider);
         settings.as_object_mut().unwrap().extend(change.as_object().unwrap().clone());
@@ -144,7 +147,8 @@ async fn client_secret_is_never_returned_or_sent_to_another_issuer() {
 
 #[tokio::test]
 async fn provider_key_rotation_works_and_guesses_are_throttled() {
-    let (server, provider) = (start_upgraded().await, FakeProvider::start().await);
+    let server = start_upgraded().await;
+    let provider = FakeProvider::start().await;
     assert_eq!(server.put(PATH, &settings(&provider)).await.status, 200);
     for _ in 0..2 {
         let (cookie, sent) = begin(&server).await;
@@ -157,7 +161,9 @@ async fn provider_key_rotation_works_and_guesses_are_throttled() {
     provider.set_next_token(json!({"nonce": sent["nonce"]}), json!({}), false);
     finish_login(&server, &cookie, &sent["state"]).await.assert_problem(401, "OPT-1102");
     // A client that guesses codes is throttled, and throttled attempts do not reach the provider.
-    let (before, mut tried, mut throttled) = (provider.token_requests().len(), 0, 0);
+    let before = provider.token_requests().len();
+    let mut tried = 0;
+    let mut throttled = 0;
     while throttled < 10 {
         assert!(tried < 1000, "{throttled} of {tried}");
         tried += 1;
@@ -170,7 +176,8 @@ async fn provider_key_rotation_works_and_guesses_are_throttled() {
 
 #[tokio::test]
 async fn pipeline_logs_in_with_an_identity_token() {
-    let (server, provider) = (start_upgraded().await, FakeProvider::start().await);
+    let server = start_upgraded().await;
+    let provider = FakeProvider::start().await;
     server.add_user("ci", &[("developer", Some("shop"), None)]).await;
     let mut program = settings(&provider);
     program["acts_as"] = json!("ci");

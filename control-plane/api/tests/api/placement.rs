@@ -130,7 +130,9 @@ async fn deploy_creates_its_volume_where_the_replica_is_placed() {
 /// Joins a second node that is also named `host-1`, and marks the first one as down.
 async fn reinstall_host(server: &TestServer) -> NodeId {
     let store = &server.store;
-    let (token, node, facts) = (TokenId(store.env.new_id()), NodeId(store.env.new_id()), store.state().nodes[&NODE].facts.clone());
+    let token = TokenId(store.env.new_id());
+    let node = NodeId(store.env.new_id());
+    let facts = store.state().nodes[&NODE].facts.clone();
     let expires_at = store.env.clock.now() + Span::secs(60);
     for command in [
         Command::NodeDown { node: NODE },

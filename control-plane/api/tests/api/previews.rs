@@ -144,7 +144,8 @@ async fn polling_is_silent_until_a_ref_changes_and_survives_an_outage() {
     let host = GitHost::start().await;
     let server = start_connected(&host, Some(Span(20))).await;
     wait_for_first_poll(&server).await;
-    let (index, listings) = (server.store.state().index, host.state().ref_listings);
+    let index = server.store.state().index;
+    let listings = host.state().ref_listings;
     wait_until(&server, "more polls", |_| host.state().ref_listings >= listings + 3).await;
     assert_eq!(server.store.state().index, index);
 
@@ -241,7 +242,8 @@ async fn preview_cannot_use_a_project_wide_grant_or_be_promoted() {
     assert_eq!(server.post("/v1/deploy", &request).await.status, 200);
     let before = server.store.state();
     add_preview(&server, 7, server.store.env.clock.now() + Span::secs(3600));
-    let (now, web) = (server.store.state(), support::key("web"));
+    let now = server.store.state();
+    let web = support::key("web");
     let caller = optimus_common::WorkloadKey { environment: preview_environment(7), ..web.clone() };
     assert_eq!([&before, &now].map(|state| routing_table::service(state, &web).unwrap().admits(&caller)), [true, false]);
     assert!(routing_table::affected(&before, &now).services.contains(&web));

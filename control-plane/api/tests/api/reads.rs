@@ -11,7 +11,9 @@ async fn pages_hold_every_workload_once() {
     let names: Vec<String> = (0..120).map(|n| format!("w{n:03}")).collect();
     assert_eq!(server.deploy(&names.iter().map(String::as_str).collect::<Vec<_>>()).await.status, 200);
     for size in [1usize, 7, 50, 120, 5000] {
-        let (mut listed, mut token, mut pages) = (Vec::new(), String::new(), 0);
+        let mut listed = Vec::new();
+        let mut token = String::new();
+        let mut pages = 0;
         loop {
             let page = server.get(&format!("/v1/workloads?page_size={size}&page_token={token}")).await.json();
             let items = page["items"].as_array().unwrap();

@@ -177,7 +177,8 @@ async fn events_come_as_pages_and_as_a_stream() {
         state.events.clear();
         for n in 0..EVENTS_KEPT as u64 {
             let mut event = (*event).clone();
-            (event.index, event.n) = (1000 + n, 0);
+            event.index = 1000 + n;
+            event.n = 0;
             state.events.insert((1000 + n, 0), event.into());
         }
         state.index = 1000 + EVENTS_KEPT as u64;
@@ -206,8 +207,9 @@ async fn next_line(stream: &mut reqwest::Response, rest: &mut Vec<u8>) -> Value 
 async fn logs_of_all_replicas_merge_in_time_order() {
     let server = start().await;
     server.deploy(&["web"]).await;
-    let (a, b, unreachable) =
-        (server.place_replica("web", 0).await, server.place_replica("web", 1).await, server.place_replica("web", 2).await);
+    let a = server.place_replica("web", 0).await;
+    let b = server.place_replica("web", 1).await;
+    let unreachable = server.place_replica("web", 2).await;
     {
         let mut outputs = server.agents.outputs.lock();
         outputs.insert(a, FakeLogs::Lines(vec![(1000, "a1"), (3000, "a2")]));

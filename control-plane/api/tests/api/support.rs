@@ -408,7 +408,8 @@ pub struct TestResponse {
 
 impl TestResponse {
     pub async fn read(response: reqwest::Response) -> Self {
-        let (status, headers) = (response.status().as_u16(), response.headers().clone());
+        let status = response.status().as_u16();
+        let headers = response.headers().clone();
         TestResponse { status, headers, bytes: response.bytes().await.unwrap().to_vec() }
     }
     pub fn header(&self, name: &str) -> &str {

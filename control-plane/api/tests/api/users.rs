@@ -131,7 +131,8 @@ async fn lists_show_only_visible_rows() {
     server.put("/v1/projects/shop/envs/prod/volumes/secretive", &json!({"node": "host-1"})).await;
     server.add_user("eve", &[("admin", Some("blog"), None)]).await;
     server.add_user("ana", &[("viewer", Some("shop"), Some("prod"))]).await;
-    let (eve, ana) = (server.create_api_key("eve", json!({})).await, server.create_api_key("ana", json!({})).await);
+    let eve = server.create_api_key("eve", json!({})).await;
+    let ana = server.create_api_key("ana", json!({})).await;
     let mut visible_lists = 0;
     for route in table()
         .iter()
@@ -329,7 +330,8 @@ async fn password_guessing_is_throttled_and_unknown_users_take_equally_long() {
     };
     // Alternate and take the minimum of each, since the machine may be busy at times. Take more samples if needed, but
     // stay below the throttling limit.
-    let (mut known, mut unknown) = (Duration::MAX, Duration::MAX);
+    let mut known = Duration::MAX;
+    let mut unknown = Duration::MAX;
     let alike = |known: Duration, unknown: Duration| unknown > known / 3 && known > unknown / 3;
     for n in 0..8 {
         if n >= 3 && alike(known, unknown) {
@@ -365,7 +367,8 @@ async fn users_cannot_grant_more_than_they_have() {
     server.add_user("kim", &[("keeper", None, None)]).await;
     server.add_user("lee", &[("admin", Some("shop"), None)]).await;
     server.add_user("new", &[]).await;
-    let (kim, lee) = (server.create_api_key("kim", json!({})).await, server.create_api_key("lee", json!({})).await);
+    let kim = server.create_api_key("kim", json!({})).await;
+    let lee = server.create_api_key("lee", json!({})).await;
     let status_as = async |who: &str, method: &str, path: &str, body: Value| {
         TestResponse::read(server.anonymous(method, path).bearer_auth(who).json(&body).send().await.unwrap()).await.status
     };
@@ -426,7 +429,8 @@ async fn every_change_and_every_denial_is_in_the_audit_log() {
     let server = start_upgraded().await;
     server.add_user("ana", &[("viewer", None, None)]).await;
     server.add_user("dev", &[("developer", Some("shop"), None)]).await;
-    let (ana, dev) = (server.create_api_key("ana", json!({})).await, server.create_api_key("dev", json!({})).await);
+    let ana = server.create_api_key("ana", json!({})).await;
+    let dev = server.create_api_key("dev", json!({})).await;
     assert_eq!(server.deploy(&["web"]).await.status, 200);
     let scale = async |who: &str| {
         let request = server.anonymous("POST", &format!("{WEB}:scale")).header("x-request-id", "r-42").bearer_auth(who);

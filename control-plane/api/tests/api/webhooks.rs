@@ -30,7 +30,8 @@ impl WebhookReceiver {
         let _ = rustls::crypto::ring::default_provider().install_default();
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://127.0.0.1:{}/services/T0/hush", listener.local_addr().unwrap().port());
-        let (requests, status_code) = (Arc::new(Mutex::new(Vec::new())), Arc::new(Mutex::new(200)));
+        let requests = Arc::new(Mutex::new(Vec::new()));
+        let status_code = Arc::new(Mutex::new(200));
         let shared = (requests.clone(), status_code.clone());
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
@@ -71,7 +72,8 @@ async fn wait_until(server: &TestServer, message: &str, condition: impl AsyncFn(
 
 #[tokio::test]
 async fn webhook_receives_matching_events_and_missed_ones_are_retried() {
-    let (server, listener) = (start_upgraded().await, WebhookReceiver::start().await);
+    let server = start_upgraded().await;
+    let listener = WebhookReceiver::start().await;
     let sender = WebhookSender::new(Arc::new(ReversingCipher), true);
     tokio::spawn(driver::run(server.store.clone(), WebhookTask::new(sender, server.breakers.clone()), server.shutdown.clone()));
     assert_eq!(server.deploy(&["before"]).await.status, 200);
@@ -112,7 +114,8 @@ async fn webhook_receives_matching_events_and_missed_ones_are_retried() {
 
 #[tokio::test]
 async fn long_backlog_and_rejected_event_do_not_block_a_chat() {
-    let (server, listener) = (start_upgraded().await, WebhookReceiver::start().await);
+    let server = start_upgraded().await;
+    let listener = WebhookReceiver::start().await;
     let body = json!({"url": listener.url, "form": "text", "filter": "subject = \"shop/prod/*\""});
     assert_eq!(server.put("/v1/webhooks/chat", &body).await.status, 200);
     let mut names: Vec<String> = (0..40).map(|n| format!("service-with-a-name-that-fills-the-message-{n:02}")).collect();
@@ -134,7 +137,8 @@ async fn long_backlog_and_rejected_event_do_not_block_a_chat() {
 
 #[tokio::test]
 async fn webhook_test_is_delivered_and_invalid_webhooks_are_rejected() {
-    let (server, listener) = (start_upgraded().await, WebhookReceiver::start().await);
+    let server = start_upgraded().await;
+    let listener = WebhookReceiver::start().await;
     assert_eq!(server.put("/v1/webhooks/chat", &json!({"url": listener.url, "form": "text"})).await.status, 200);
     let test = async || TestResponse::read(server.request("POST", "/v1/webhooks/chat:test").send().await.unwrap()).await;
     assert_eq!(test().await.json(), json!({"taken": true, "delivered": true}));

@@ -105,7 +105,8 @@ impl Pass<'_> {
     /// Adds the step, if any, that a reading causes for one alert.
     fn advance(&mut self, key: AlertKey, spec: &AlertRuleSpec, reading: Reading<'_>) {
         use AlertState::{Firing, NoData, Pending};
-        let (alerts, now) = (&self.state.alerts, self.now);
+        let alerts = &self.state.alerts;
+        let now = self.now;
         let row = alerts.active.get(&key);
         if row.is_none() && !reading.may_start(&key.rule) {
             return;
@@ -158,13 +159,16 @@ impl Pass<'_> {
             return;
         }
         let Some(mut alert) = stored.cloned().or_else(|| self.start(&key, since)) else { return };
-        (alert.state, alert.severity) = (next, spec.severity);
+        alert.state = next;
+        alert.severity = spec.severity;
         alert.fired_at = alert.fired_at.or((next == Firing).then_some(now));
         if let Some(Finding { mut summary, next_step, dead_node }) = finding {
             truncate_utf8(&mut summary, SUMMARY_MAX);
-            (alert.summary, alert.next_step) = (summary, spec.next_step.clone().unwrap_or(next_step));
+            alert.summary = summary;
+            alert.next_step = spec.next_step.clone().unwrap_or(next_step);
             if let Some(node) = dead_node {
-                (alert.node, alert.group) = (Some(node.facts.name.clone()), format!("node/{}", node.facts.name));
+                alert.node = Some(node.facts.name.clone());
+                alert.group = format!("node/{}", node.facts.name);
             }
         }
         self.steps.push(AlertStep::Set(key, Box::new(alert)));

@@ -41,7 +41,8 @@ impl Applier<'_> {
                     let detail = EventDetail::AutoscaleLimited { replicas, hold };
                     self.event(EventKind::AutoscaleLimited, &key.to_string(), detail, blocked_by.clone());
                 }
-                (row.hold, row.blocked_by) = (hold, blocked_by);
+                row.hold = hold;
+                row.blocked_by = blocked_by;
             }
             AutoscaleStep::Used => row.used_at = Some(self.at),
         }
@@ -68,7 +69,9 @@ impl Applier<'_> {
             workload.copies = workload.copies.max(1);
         }
         let Some(row) = &mut workload.autoscaling else { return rollback_replicas };
-        (row.hold, row.blocked_by, row.has_reported_limit) = (None, None, false);
+        row.hold = None;
+        row.blocked_by = None;
+        row.has_reported_limit = false;
         rollback_replicas.max(1)
     }
 

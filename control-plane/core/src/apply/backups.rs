@@ -55,7 +55,8 @@ impl Applier<'_> {
                 Some(())
             }
             BackupStep::Due { at, id, start, next } if at > row.decided => {
-                (row.decided, row.next) = (at, next);
+                row.decided = at;
+                row.next = next;
                 if start {
                     self.new_backup_run(&mut row, id, BackupTask::Backup, Trigger::Schedule);
                 } else {
@@ -89,7 +90,9 @@ impl Applier<'_> {
                     // The step was decided on an older state.
                     Some(None | Some(Ok(()))) => None,
                     started => self.change_run(&mut row, number, |run, at| {
-                        (run.phase, run.node, run.since) = (phase, Some(node), at);
+                        run.phase = phase;
+                        run.node = Some(node);
+                        run.since = at;
                         run.stopped |= phase == BackupPhase::Stopping;
                         if let Some(Some(Err(why))) = started {
                             run.undo = Some(why.chars().take(BACKUP_MESSAGE_MAX / 2).collect());
@@ -179,7 +182,8 @@ impl Applier<'_> {
 
     fn new_backup_run(&mut self, row: &mut BackupRow, id: RunId, task: BackupTask, trigger: Trigger) {
         row.newest += 1;
-        let (number, phase) = (row.newest, BackupPhase::Waiting);
+        let number = row.newest;
+        let phase = BackupPhase::Waiting;
         let run = BackupRun {
             id,
             number,
@@ -215,7 +219,8 @@ impl Applier<'_> {
         start: optimus_common::DeploymentId,
     ) -> Option<()> {
         let run = row.run(number).filter(|run| run.is_cancellable())?;
-        let (phase, start) = (run.phase, run.stopped.then_some(start));
+        let phase = run.phase;
+        let start = run.stopped.then_some(start);
         self.change_run(row, number, |run, _| run.called_off = true)?;
         if phase == BackupPhase::Working {
             return Some(()); // The agent receives the cancellation and reports when the run has ended.
@@ -232,7 +237,10 @@ impl Applier<'_> {
         start: Option<optimus_common::DeploymentId>,
     ) -> Option<()> {
         let run = row.run(number)?;
-        let (task, previous_phase, since, cancelled) = (run.task.clone(), run.phase, run.since, run.called_off);
+        let task = run.task.clone();
+        let previous_phase = run.phase;
+        let since = run.since;
+        let cancelled = run.called_off;
         if outcome.is_ok() && (run.undo.is_some() || (previous_phase == BackupPhase::Starting && start.is_some())) {
             return None; // A repeated report from a sender that missed the acknowledgement.
         }
@@ -240,8 +248,11 @@ impl Applier<'_> {
         {
             // The workload must now start successfully on the restored data.
             self.change_run(row, number, |run, at| {
-                (run.phase, run.since, run.said) = (BackupPhase::Starting, at, outcome.said.chars().take(BACKUP_MESSAGE_MAX).collect());
-                (run.trial, run.called_off) = (Some(deployment), false); // A pending cancellation came too late.
+                run.phase = BackupPhase::Starting;
+                run.since = at;
+                run.said = outcome.said.chars().take(BACKUP_MESSAGE_MAX).collect();
+                run.trial = Some(deployment);
+                run.called_off = false; // A pending cancellation came too late.
             })?;
             self.restart(key.clone(), deployment, true); // Rejected if the workload has been removed.
             return Some(());
@@ -256,7 +267,10 @@ impl Applier<'_> {
         let BackupOutcome { said: message, point, copies, repository, proof: drill } = outcome;
         let message: String = message.chars().take(BACKUP_MESSAGE_MAX).collect();
         self.change_run(row, number, |run, at| {
-            (run.phase, run.since, run.ended_at, run.said) = (phase, at, Some(at), message.clone());
+            run.phase = phase;
+            run.since = at;
+            run.ended_at = Some(at);
+            run.said = message.clone();
         })?;
         if let Some(mut point) = point.filter(|point| row.points.iter().all(|existing| existing.snapshot != point.snapshot)) {
             point.known_at = self.at;
@@ -366,7 +380,8 @@ impl Applier<'_> {
         let directories = point.directories.iter().map(|path| (directory::to_entry_name(path), directory::to_volume_name(path)));
         for (_, name) in volumes.chain(directories).filter(is_selected) {
             let Ok(name) = Name::new(format!("{name}-restored-{number}")) else { continue }; // The name is too long.
-            let (project, environment) = (key.project.clone(), into.unwrap_or(&key.environment).clone());
+            let project = key.project.clone();
+            let environment = into.unwrap_or(&key.environment).clone();
             self.set_volume(Volume { key: VolumeKey { project, environment, name }, node }); // Rejected if there are too many volumes.
         }
     }

@@ -13,7 +13,8 @@ const EVENT_WORKLOADS_MAX: usize = 10;
 impl Applier<'_> {
     /// Returns the spec with the output of an earlier identical build, if that output is still stored.
     pub(super) fn with_cached_build(&self, key: &WorkloadKey, spec: &WorkloadSpec) -> Option<Arc<WorkloadSpec>> {
-        let (source, plan) = (spec.artifact.filter(|_| is_unbuilt(spec))?, spec.build.as_ref()?);
+        let source = spec.artifact.filter(|_| is_unbuilt(spec))?;
+        let plan = spec.build.as_ref()?;
         let build = self.state.cached_build(source, plan_digest(&key.project, source_dir(spec), plan))?;
         build.applied_to(spec).map(Arc::new)
     }
@@ -40,7 +41,8 @@ impl Applier<'_> {
 
     /// Subscribes the workload to an identical unfinished build, or creates a new build with this ID.
     fn request_build(&mut self, key: &WorkloadKey, spec: &WorkloadSpec, id: BuildId) -> Option<BuildId> {
-        let (source, plan) = (spec.artifact.filter(|_| is_unbuilt(spec))?, spec.build.as_ref()?);
+        let source = spec.artifact.filter(|_| is_unbuilt(spec))?;
+        let plan = spec.build.as_ref()?;
         let digest = plan_digest(&key.project, source_dir(spec), plan);
         let same = |build: &Build| !build.phase.is_final() && build.source == source && build.digest == digest;
         let existing = self.state.builds.values().find(|build| same(build)).map(|build| build.id);
@@ -88,13 +90,15 @@ impl Applier<'_> {
                 phase = BuildPhase::Working;
                 build.node = Some(node);
                 build.started_at = build.started_at.or(Some(self.at));
-                (build.step, build.reason) = (0, None);
+                build.step = 0;
+                build.reason = None;
             }
             BuildStep::Reach { node, step } if is_running_on(&build, node) && step > build.step => build.step = step,
             BuildStep::Lose { node, why } if is_running_on(&build, node) => {
                 phase = BuildPhase::Waiting;
                 build.lost.push(node);
-                (build.step, build.reason) = (0, Some(Reason::Missing { what: why }));
+                build.step = 0;
+                build.reason = Some(Reason::Missing { what: why });
             }
             BuildStep::Succeed { node, artifact, image, tools: used } if is_running_on(&build, node) => {
                 let Some(row) = self.state.artifacts.get(&artifact) else {
@@ -118,12 +122,19 @@ impl Applier<'_> {
                 self.touch_artifact(artifact);
                 self.apply_build_output(&build);
             }
-            BuildStep::Fail { reason } => (phase, build.reason) = (BuildPhase::Failed, Some(reason)),
-            BuildStep::Cancel { reason } => (phase, build.reason) = (BuildPhase::Cancelled, Some(reason)),
+            BuildStep::Fail { reason } => {
+                phase = BuildPhase::Failed;
+                build.reason = Some(reason);
+            }
+            BuildStep::Cancel { reason } => {
+                phase = BuildPhase::Cancelled;
+                build.reason = Some(reason);
+            }
             _ => return self.unchanged(),
         }
         if phase != build.phase {
-            (build.phase, build.since) = (phase, self.at);
+            build.phase = phase;
+            build.since = self.at;
         }
         // Clients that watch a deployment are woken by its workload's events.
         let notification = match build.phase {

@@ -32,7 +32,8 @@ impl Applier<'_> {
             None => {}
         }
         let (shortest, longest) = OVERLAP_BOUNDS;
-        let (from, phase) = (*signing, RotationPhase::Announce);
+        let from = *signing;
+        let phase = RotationPhase::Announce;
         *newest = number;
         *steps += 1;
         let fresh = Rotation {
@@ -195,14 +196,16 @@ impl Applier<'_> {
     pub(super) fn record_member_ca(&mut self, member: ClusterMember, trusted: u32, signer: u32) -> ApplyResult {
         let newest = self.state.cluster.as_ref().map_or(0, |c| c.trusted().1);
         // A member cannot trust a CA that does not exist.
-        let (trusted, signer) = (trusted.min(newest), signer.min(newest));
+        let trusted = trusted.min(newest);
+        let signer = signer.min(newest);
         match member {
             ClusterMember::Server(id) => match self.state.servers.get_mut(&id) {
                 None => return ApplyResult::Refused(CommandError::NoSuchServer(id)),
                 Some(row) if (row.ca_trusted, row.ca_signer) == (trusted, signer) => return self.unchanged(),
                 Some(row) => {
                     let row = Arc::make_mut(row);
-                    (row.ca_trusted, row.ca_signer) = (trusted, signer);
+                    row.ca_trusted = trusted;
+                    row.ca_signer = signer;
                 }
             },
             ClusterMember::Node(id) => match self.state.nodes.get_mut(&id) {
@@ -210,7 +213,8 @@ impl Applier<'_> {
                 Some(row) if (row.ca_trusted, row.ca_signer) == (trusted, signer) => return self.unchanged(),
                 Some(row) => {
                     let row = Arc::make_mut(row);
-                    (row.ca_trusted, row.ca_signer) = (trusted, signer);
+                    row.ca_trusted = trusted;
+                    row.ca_signer = signer;
                 }
             },
         }

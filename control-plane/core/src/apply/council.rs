@@ -45,7 +45,8 @@ impl Applier<'_> {
     fn set_recommendation_status(&mut self, key: &RecommendationKey, status: RecommendationStatus) -> Option<&mut RecommendationRow> {
         let at = self.at;
         let row = Arc::make_mut(self.council().recommendations.get_mut(key)?);
-        (row.status, row.changed_at) = (status, at);
+        row.status = status;
+        row.changed_at = at;
         Some(row)
     }
 
@@ -55,7 +56,8 @@ impl Applier<'_> {
                 self.set_recommendation_status(key, RecommendationStatus::Withdrawn);
             }
         }
-        let (at, revision) = (self.at, self.index);
+        let at = self.at;
+        let revision = self.index;
         let mut live = self.state.council.count_live();
         for (snapshot, deliberation) in found {
             if !self.is_current_snapshot(&snapshot) {
@@ -67,7 +69,8 @@ impl Applier<'_> {
                 Some((key, row)) => (key.clone(), RecommendationRow { snapshot, deliberation, revision, ..RecommendationRow::clone(row) }),
                 None if !has_room_for(deliberation.topic, live) => continue,
                 None => {
-                    (live, council.newest) = (live + 1, council.newest + 1);
+                    live += 1;
+                    council.newest += 1;
                     let key = (snapshot.subject.clone(), council.newest);
                     let row = RecommendationRow {
                         snapshot,
@@ -122,7 +125,8 @@ impl Applier<'_> {
             return refused(CouncilError::NotOpen);
         }
         if let Some(row) = self.set_recommendation_status(key, status) {
-            (row.snoozed_until, row.dismiss_reason) = (until, reason);
+            row.snoozed_until = until;
+            row.dismiss_reason = reason;
         }
         self.done()
     }
@@ -159,7 +163,8 @@ impl Applier<'_> {
         let watch = self.state.council.policy(&EnvironmentKey::for_workload(&workload)).watch;
         let applied = AppliedAction { at: self.at, by, automatic, override_reason, deployment, release, watch, outcome: None };
         if let Some(row) = self.set_recommendation_status(key, RecommendationStatus::Watching) {
-            (row.applied, row.snoozed_until) = (Some(applied), None);
+            row.applied = Some(applied);
+            row.snoozed_until = None;
         }
         result
     }
@@ -222,7 +227,8 @@ impl Applier<'_> {
             return;
         };
         // A memory limit cannot be lowered below the current usage in place, so those replicas restart.
-        let (number, fresh) = (workload.newest + 1, from.memory_limit < to.memory_limit);
+        let number = workload.newest + 1;
+        let fresh = from.memory_limit < to.memory_limit;
         let release = Release { number, created_at: self.at, fresh, ..Release::clone(&previous) };
         self.state.releases.insert((key.clone(), number), Arc::new(release));
         // Without a release to return to, a failure of this deployment cannot bring the undone change back.

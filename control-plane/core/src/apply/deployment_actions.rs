@@ -105,7 +105,8 @@ impl Applier<'_> {
             row.since = row.since.map(|since| (since + paused_for).min(at));
         }
         row.paused = pause.clone();
-        let (subject, release) = (row.key.to_string(), row.release);
+        let subject = row.key.to_string();
+        let release = row.release;
         let detail = if pause.is_some() { EventDetail::DeploymentPaused(release) } else { EventDetail::DeploymentResumed(release) };
         self.event(EventKind::DeploymentPaused, &subject, detail, pause.map(|p| Reason::Paused { since: p.since, why: p.why }));
     }

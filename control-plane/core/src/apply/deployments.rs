@@ -86,7 +86,9 @@ impl Applier<'_> {
 
     pub(super) fn start_deployment(&mut self, workload: &mut Workload, mut params: DeploymentParams) {
         params.from_copies = self.wake_for_deployment(workload, params.release, params.from_copies);
-        let (id, release, trigger) = (params.id, params.release, params.trigger);
+        let id = params.id;
+        let release = params.release;
+        let trigger = params.trigger;
         self.end_running(workload, DeploymentPhase::Superseded, Some(Reason::Superseded { by: release }));
         let deployment = self.new_deployment(workload, params, DeploymentPhase::Preparing);
         self.state.insert_deployment(deployment);
@@ -112,7 +114,8 @@ impl Applier<'_> {
     }
 
     pub(super) fn end_deployment(&mut self, id: DeploymentId, phase: DeploymentPhase, reason: Option<Reason>) {
-        let (at, records_history) = (self.at, self.records_phase_history());
+        let at = self.at;
+        let records_history = self.records_phase_history();
         let Some(row) = self.deployment_mut(id) else { return };
         row.phase = phase;
         row.since = Some(at);
@@ -127,7 +130,8 @@ impl Applier<'_> {
         if records_history {
             row.record_phase(at);
         }
-        let (key, release) = (row.key.clone(), row.release);
+        let key = row.key.clone();
+        let release = row.release;
         let subject = key.to_string();
         self.bump_endpoints(&key);
         if !phase.is_forward() {
@@ -233,7 +237,8 @@ impl Applier<'_> {
     }
 
     fn enter_phase(&mut self, old: &Deployment, to: DeploymentPhase, step: u32, weight: Option<u32>, excused: bool) {
-        let (at, records_history) = (self.at, self.records_phase_history());
+        let at = self.at;
+        let records_history = self.records_phase_history();
         let Some(row) = self.deployment_mut(old.id) else { return };
         // The next canary step enters `Shifting` again, which is not a relapse.
         let is_relapse = to <= DeploymentPhase::Health
@@ -256,7 +261,8 @@ impl Applier<'_> {
         if records_history {
             row.record_phase(at);
         }
-        let (subject, release) = (row.key.to_string(), row.release);
+        let subject = row.key.to_string();
+        let release = row.release;
         if weight != old.weight {
             self.bump_endpoints(&old.key);
         }
@@ -268,7 +274,8 @@ impl Applier<'_> {
     }
 
     fn promote(&mut self, old: &Deployment) {
-        let (at, records_history) = (self.at, self.records_phase_history());
+        let at = self.at;
+        let records_history = self.records_phase_history();
         let Some(row) = self.deployment_mut(old.id) else { return };
         row.promoted = true;
         row.progress_at = at;
@@ -281,14 +288,16 @@ impl Applier<'_> {
         if records_history {
             row.record_phase(at);
         }
-        let (subject, release) = (row.key.to_string(), row.release);
+        let subject = row.key.to_string();
+        let release = row.release;
         self.bump_endpoints(&old.key);
         self.event(EventKind::DeploymentPromoted, &subject, EventDetail::DeploymentPromoted(release), None);
     }
 
     /// Fails a deployment. It rolls back if there is a different previous release and automatic rollback is enabled.
     fn fail(&mut self, deployment: &Deployment, workload: Workload, reason: Reason) {
-        let (key, id) = (&deployment.key, deployment.id);
+        let key = &deployment.key;
+        let id = deployment.id;
         let release = self.state.release(key, deployment.release).cloned();
         let previous = deployment.from_release.and_then(|n| self.state.release(key, n)).cloned();
         let auto = release.as_ref().is_none_or(|r| r.spec.update.auto_rollback);

@@ -74,7 +74,8 @@ impl Applier<'_> {
         }
         self.state.environments.remove(&key);
         self.forget_healing_policy(&key);
-        let (project, environment) = (Some(key.project.clone()), Some(key.environment.clone()));
+        let project = Some(key.project.clone());
+        let environment = Some(key.environment.clone());
         self.remove_alert_rules(&optimus_common::model::alerts::AlertScope { nodes: false, project, environment, workload: None });
         self.event(EventKind::EnvironmentChanged, &key.to_string(), EventDetail::EnvironmentRemoved, None);
         self.done()
@@ -100,7 +101,8 @@ impl Applier<'_> {
 
     /// Creates a held deployment, superseding any that is already held.
     pub(super) fn hold(&mut self, mut workload: Workload, params: DeploymentParams) {
-        let (id, release) = (params.id, params.release);
+        let id = params.id;
+        let release = params.release;
         self.drop_held(&mut workload, DeploymentPhase::Superseded, Reason::Superseded { by: release });
         self.mark_held(&workload.key, release, true);
         // The build runs even while the deployment is held, because it changes no replica.
@@ -112,7 +114,9 @@ impl Applier<'_> {
         workload.held = Some(id);
         workload.updated_at = self.at;
         workload.revision = self.index;
-        let (key, release, stable) = (workload.key.clone(), workload.release, workload.stable);
+        let key = workload.key.clone();
+        let release = workload.release;
+        let stable = workload.stable;
         self.put_workload(workload);
         self.trim_history(&key, release, stable);
     }
@@ -135,7 +139,10 @@ impl Applier<'_> {
         let at = self.at;
         if let Some(row) = self.state.deployments.get_mut(&held.id) {
             let row = Arc::make_mut(row);
-            (row.phase, row.since, row.reason, row.approval) = (DeploymentPhase::Building, Some(at), None, approval);
+            row.phase = DeploymentPhase::Building;
+            row.since = Some(at);
+            row.reason = None;
+            row.approval = approval;
             row.record_phase(at);
         }
     }

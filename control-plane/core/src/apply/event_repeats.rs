@@ -37,7 +37,8 @@ impl Applier<'_> {
     fn record_repeats(&mut self, id: AllocId) -> bool {
         let Some(series) = self.state.event_series.get_mut(&id).filter(|series| series.has_pending()) else { return false };
         let series = Arc::make_mut(series);
-        let (subject, pending) = (series.subject.clone(), series.take_pending());
+        let subject = series.subject.clone();
+        let pending = series.take_pending();
         for RepeatedEvent { kind, detail, reason, at, count } in pending {
             self.event(kind, &subject, EventDetail::Repeated { count, last_at: at, last: Box::new(detail) }, reason);
         }

@@ -92,7 +92,8 @@ impl Applier<'_> {
             return Err(refused(IngressError::AcmeDisabled(host)));
         }
         let order = self.order_mut(host)?;
-        (order.renew_requested, order.next_attempt) = (true, None);
+        order.renew_requested = true;
+        order.next_attempt = None;
         Ok(self.done())
     }
 
@@ -105,9 +106,11 @@ impl Applier<'_> {
 
     fn set_challenge(&mut self, host: String, token: String, key_authorization: String) -> Outcome {
         within("bytes of an ACME challenge", host.len() + token.len() + key_authorization.len(), CHALLENGE_BYTES_MAX)?;
-        let (at, index) = (self.at, self.index);
+        let at = self.at;
+        let index = self.index;
         let order = self.order_mut(host)?;
-        (order.challenge, order.last_attempt) = (Some(PendingChallenge { token, key_authorization, index }), Some(at));
+        order.challenge = Some(PendingChallenge { token, key_authorization, index });
+        order.last_attempt = Some(at);
         Ok(self.done())
     }
 
@@ -128,7 +131,8 @@ impl Applier<'_> {
 
     fn fail_order(&mut self, host: String, mut error: String, next_attempt: Timestamp) -> Outcome {
         truncate_utf8(&mut error, ORDER_ERROR_MAX);
-        let (at, subject) = (self.at, format!("domain/{host}"));
+        let at = self.at;
+        let subject = format!("domain/{host}");
         let order = self.order_mut(host)?;
         *order = AcmeOrder {
             challenge: None,

@@ -248,7 +248,8 @@ impl Applier<'_> {
         run.retry_at = None;
         // A successful run drops the failure reason of earlier attempts.
         run.reason = if phase == RunPhase::Succeeded { None } else { reason.clone() };
-        let (key, number) = (run.job.clone(), run.number);
+        let key = run.job.clone();
+        let number = run.number;
         self.state.put_run(run);
         self.event(EventKind::RunEnded, &key.to_string(), EventDetail::RunEnded { number, phase }, reason);
         let keep = self.state.workload(&key).and_then(|w| self.state.release(&key, w.release)).map_or(1, |r| r.spec.job_runs().keep);

@@ -218,10 +218,12 @@ impl Applier<'_> {
             Some(((index, n), _)) if *index == self.index && !is_injected("event-index-reused") => n + 1,
             _ => 0,
         };
-        let (subject, what) = (subject.to_owned(), Some(what.into()));
+        let subject = subject.to_owned();
+        let what = Some(what.into());
         let mut event = Event { index: self.index, n, at: self.at, kind, subject, message: String::new(), reason, what };
         if !self.state.supports(Feature::StructuredEvents) {
-            (event.message, event.what) = (event.render_message(), None);
+            event.message = event.render_message();
+            event.what = None;
         }
         self.state.events.insert((self.index, n), Arc::new(event));
         while self.state.events.len() > EVENTS_KEPT {

@@ -90,7 +90,8 @@ impl Applier<'_> {
         let row = Arc::make_mut(row);
         let Some(drain) = &mut row.drain else { return self.unchanged() };
         drain.done_at = Some(at);
-        let (subject, took) = (format!("node/{}", row.facts.name), at.since(drain.started_at));
+        let subject = format!("node/{}", row.facts.name);
+        let took = at.since(drain.started_at);
         self.event(EventKind::NodeDrained, &subject, EventDetail::Drained(took), None);
         self.done()
     }

@@ -84,7 +84,8 @@ impl Applier<'_> {
         let changed = |from: &[NodeCondition], to: &[NodeCondition]| -> Vec<String> {
             to.iter().filter(|condition| !from.contains(condition)).map(|condition| condition.what.clone()).collect()
         };
-        let (raised, cleared) = (changed(&row.facts.conditions, &facts.conditions), changed(&facts.conditions, &row.facts.conditions));
+        let raised = changed(&row.facts.conditions, &facts.conditions);
+        let cleared = changed(&facts.conditions, &row.facts.conditions);
         let row = Arc::make_mut(row);
         row.facts = facts;
         if came_up {

@@ -45,7 +45,10 @@ impl Applier<'_> {
                 row.progress.is_synced |= progress.is_synced;
                 match result {
                     None => {}
-                    Some(DeliveryResult::Delivered) => (row.last_delivered_at, row.failing) = (Some(at), None),
+                    Some(DeliveryResult::Delivered) => {
+                        row.last_delivered_at = Some(at);
+                        row.failing = None;
+                    }
                     Some(DeliveryResult::Recovered) => row.failing = None,
                     Some(DeliveryResult::Failed(mut error)) => {
                         truncate_utf8(&mut error, WEBHOOK_ERROR_MAX);

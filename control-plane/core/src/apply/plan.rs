@@ -20,7 +20,8 @@ impl Applier<'_> {
             changed |= self.adopt(id, release);
         }
         for id in drain {
-            let (at, index) = (self.at, self.index);
+            let at = self.at;
+            let index = self.index;
             let drained = self.update_running_alloc(id, |a| {
                 let first = a.draining_since.is_none();
                 a.draining_since = a.draining_since.or(Some(at));
@@ -119,7 +120,8 @@ impl Applier<'_> {
         let Placement { alloc, key, release, node, .. } = placement;
         let Some(workload) = self.state.workloads.get(&key).filter(|w| !w.stopped && w.release == release).cloned() else { return false };
         let Some(deployment) = self.running_deployment(&workload) else { return false };
-        let (id, spec) = (deployment.id, self.state.release(&key, release).and_then(|r| r.spec.release_step()));
+        let id = deployment.id;
+        let spec = self.state.release(&key, release).and_then(|r| r.spec.release_step());
         let can_start = deployment.release == release && deployment.release_step.is_none() && deployment.paused.is_none();
         let is_desired = can_start && crate::deployments::awaits_release_command(self.state, &workload, &deployment);
         let Some(spec) = spec.filter(|spec| scheduler::fits(self.state, node, &key, spec, None, self.at).is_ok()) else { return false };

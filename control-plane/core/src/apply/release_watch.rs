@@ -16,7 +16,8 @@ impl Applier<'_> {
         if *crashes < CRASH_LOOP_CRASHES {
             return;
         }
-        let (reason, deployment) = (watch::crash_loop(*crashes, cause), row.clone());
+        let reason = watch::crash_loop(*crashes, cause);
+        let deployment = row.clone();
         let Some(previous) = watch::rollback_target(self.state, &deployment, self.at) else { return };
         if let Some(row) = self.deployment_mut(deployment.id) {
             row.ended_at = None;

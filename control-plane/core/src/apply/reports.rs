@@ -45,8 +45,11 @@ impl Applier<'_> {
         // An older server does not know this field, and all servers must store the same status.
         new.child_oom_kills = new.child_oom_kills.filter(|_| self.state.supports(Feature::EventRepeats));
         new.ready_since = new.ready.then(|| ready_since(old.as_deref(), &new, self.at));
-        let (subject, slot, release) = (alloc.subject(), (alloc.key.clone(), alloc.index), alloc.release);
-        let (was_ready, routable) = (alloc.is_ready(), alloc.run && crate::endpoints::has_ports(self.state, alloc));
+        let subject = alloc.subject();
+        let slot = (alloc.key.clone(), alloc.index);
+        let release = alloc.release;
+        let was_ready = alloc.is_ready();
+        let routable = alloc.run && crate::endpoints::has_ports(self.state, alloc);
         let new = Arc::new(new);
         self.state.change_alloc(new.id, |alloc| alloc.status = Some(new.clone()));
         if routable && was_ready != (new.ready && new.phase == Phase::Running) {

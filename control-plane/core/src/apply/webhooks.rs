@@ -30,7 +30,8 @@ impl Applier<'_> {
             WebhookChange::Dropped { name, revision, cursor, reason } => {
                 let hook = self.state.webhooks.get_mut(&name).filter(|hook| hook.revision == revision);
                 let Some(hook) = hook.map(Arc::make_mut) else { return self.unchanged() };
-                (hook.told, hook.failing) = (hook.told.max(cursor), None);
+                hook.told = hook.told.max(cursor);
+                hook.failing = None;
                 super::notifications::count_dropped(&mut hook.dropped, self.at, reason);
                 self.done()
             }
@@ -47,7 +48,8 @@ impl Applier<'_> {
                     None => {
                         hook.told = hook.told.max(cursor);
                         if tried {
-                            (hook.last_told_at, hook.failing) = (Some(at), None);
+                            hook.last_told_at = Some(at);
+                            hook.failing = None;
                         }
                     }
                 }

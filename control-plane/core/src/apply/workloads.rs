@@ -48,7 +48,8 @@ impl Applier<'_> {
         if let Err(conflict) = crate::ingress::check_deploy(self.state, &specs) {
             return ApplyResult::Refused(CommandError::Ingress(conflict));
         }
-        let (mut deployments, mut unchanged) = (Vec::new(), Vec::new());
+        let mut deployments = Vec::new();
+        let mut unchanged = Vec::new();
         for item in items {
             let id = item.deployment;
             let uploaded = item.spec.artifact;
@@ -121,7 +122,8 @@ impl Applier<'_> {
             });
             if let Some(release) = self.state.releases.get_mut(&(key, newest)) {
                 let release = Arc::make_mut(release);
-                (release.origin, release.commit) = (origin, commit);
+                release.origin = origin;
+                release.commit = commit;
             }
         }
         result
@@ -159,7 +161,8 @@ impl Applier<'_> {
         let current = existing.as_ref().and_then(|w| self.state.release(&item.key, w.release));
         let is_identical = |r: &Arc<Release>| r.spec == item.spec && r.secrets == secrets;
         let fresh = current.is_some_and(|r| is_identical(r) || r.secrets_require_restart(&item.spec, &secrets));
-        let (spec, source) = (item.spec.clone(), item.source.clone());
+        let spec = item.spec.clone();
+        let source = item.source.clone();
         let release = Release {
             key: item.key.clone(),
             number,
@@ -194,7 +197,8 @@ impl Applier<'_> {
             |w| Workload::clone(&w),
         );
         if holds {
-            let (release, from_copies) = (number, workload.copies);
+            let release = number;
+            let from_copies = workload.copies;
             self.hold(workload, DeploymentParams { id: item.deployment, release, from: None, from_copies, trigger: "deploy" });
             return true;
         }
@@ -220,7 +224,8 @@ impl Applier<'_> {
             return ApplyResult::Refused(CommandError::NoSuchWorkload(key));
         };
         if current.held {
-            let (release, from_copies) = (current.number, workload.copies);
+            let release = current.number;
+            let from_copies = workload.copies;
             self.hold(workload, DeploymentParams { id: deployment, release, from: None, from_copies, trigger: "deploy" });
             return self.done();
         }
@@ -291,7 +296,8 @@ impl Applier<'_> {
             workload.revision = self.index;
         } else {
             // A scale has no rollback. If it does not fit, the replicas stay pending with a reason.
-            let (release, from_copies) = (workload.release, workload.copies);
+            let release = workload.release;
+            let from_copies = workload.copies;
             let trigger = if self.is_release_unproven(&workload) { "deploy" } else { "scale" };
             self.start_deployment(&mut workload, DeploymentParams { id: deployment, release, from: None, from_copies, trigger });
         }
@@ -338,7 +344,8 @@ impl Applier<'_> {
         let spec = Arc::new(optimus_common::spec::WorkloadSpec { copies: copies.or(current.spec.copies), ..resized });
         let release = Release { number, spec, created_at: self.at, fresh: false, ..Release::clone(&current) };
         self.state.releases.insert((key.clone(), number), Arc::new(release));
-        let (from, from_copies) = (workload.stable, workload.copies);
+        let from = workload.stable;
+        let from_copies = workload.copies;
         let trigger = if self.is_release_unproven(&workload) { "deploy" } else { "resize" };
         workload.copies = copies.unwrap_or(workload.copies);
         self.start_deployment(&mut workload, DeploymentParams { id: deployment, release: number, from, from_copies, trigger });
@@ -366,7 +373,8 @@ impl Applier<'_> {
         // Scheduled times that pass while the job is stopped do not count as missed.
         if let Some(row) = self.state.jobs.get_mut(&key) {
             let row = Arc::make_mut(row);
-            (row.armed_release, row.next) = (0, None);
+            row.armed_release = 0;
+            row.next = None;
         }
         workload.updated_at = self.at;
         workload.revision = self.index;

@@ -25,7 +25,9 @@ impl<'s> Capacity<'s> {
     /// Reserves capacity for up to `wanted` replicas in total. Returns the count that fits, which exceeds the current
     /// one, or the reason why nothing more fits. Other workloads are never preempted.
     pub fn grow(&mut self, workload: &Workload, wanted: u32) -> Result<u32, (ScaleHold, Option<Reason>)> {
-        let (state, now, key) = (self.state, self.now, &workload.key);
+        let state = self.state;
+        let now = self.now;
+        let key = &workload.key;
         let allowed = state.rules_of(key).and_then(|rules| rules.maximum.copies).map_or(wanted, |maximum| wanted.min(maximum));
         let release = state.release(key, workload.release).filter(|_| allowed > workload.copies).ok_or((ScaleHold::Maximum, None))?;
         // The service's own pending replicas come first.

@@ -48,7 +48,8 @@ pub(super) fn measure(state: &State, workload: &Workload, policy: &Autoscale, ob
             let reachable = replicas.iter().filter(|alloc| is_node_reachable(state, alloc));
             reachable.filter_map(|alloc| observation.replicas.get(&alloc.id)?.get(metric)).collect()
         };
-        let (of_warm, of_cold) = (measured(&warm), measured(&cold));
+        let of_warm = measured(&warm);
+        let of_cold = measured(&cold);
         let incomplete = if of_warm.len() < warm.len() {
             Some(ScaleHold::MissingMetrics)
         } else {

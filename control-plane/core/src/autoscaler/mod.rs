@@ -76,7 +76,9 @@ impl Autoscaler {
         }
         let can_wake =
             state.nodes.values().all(|node| node.facts.proxy.is_none() || node.facts.attributes.contains_key(PROTOCOL_ATTRIBUTE));
-        let (pass, mut capacity, mut changes) = (Pass { state, observation, now, can_wake }, Capacity::new(state, now), Vec::new());
+        let pass = Pass { state, observation, now, can_wake };
+        let mut capacity = Capacity::new(state, now);
+        let mut changes = Vec::new();
         for workload in state.workloads.values().filter(|row| row.autoscaling.is_some() && !row.stopped && !state.is_rolling_out(row)) {
             let Some(policy) = state.autoscale_policy(workload) else { continue };
             let is_current = |watch: &Watch| {
@@ -106,7 +108,8 @@ impl Autoscaler {
 
 impl Watch {
     fn goal(&mut self, pass: &Pass<'_>, workload: &Workload, policy: &Autoscale) -> Goal {
-        let (current, minimum) = (workload.copies, policy.min_at(pass.now));
+        let current = workload.copies;
+        let minimum = policy.min_at(pass.now);
         if current == 0 {
             *self = Watch { revision: self.revision, hold: self.hold, ..Watch::default() };
             return if minimum > 0 { Goal::Scale(minimum, ScaleCause::Schedule, None) } else { Goal::Keep(None) };
@@ -179,7 +182,8 @@ fn are_slots_ready(state: &State, workload: &Workload, count: u32) -> bool {
 /// service, and otherwise keeps the service from becoming idle. Any server may propose it.
 pub fn on_use(state: &State, key: &WorkloadKey, now: Timestamp) -> Option<AutoscaleChange> {
     let workload = state.workload(key).filter(|workload| !workload.stopped && !state.is_in_recovery_hold())?;
-    let (row, policy) = (workload.autoscaling.as_deref()?, state.autoscale_policy(workload).filter(|policy| policy.min == 0)?);
+    let row = workload.autoscaling.as_deref()?;
+    let policy = state.autoscale_policy(workload).filter(|policy| policy.min == 0)?;
     let step = match workload.copies {
         0 => AutoscaleStep::Scale { to: 1, cause: ScaleCause::Request, load: None },
         _ => row.is_use_record_due(policy, now).then_some(AutoscaleStep::Used)?,

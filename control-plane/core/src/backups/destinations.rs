@@ -100,7 +100,8 @@ pub(super) fn select_node(state: &State, key: &WorkloadKey, row: &BackupRow, tas
             return running_replica_node(state, key)
                 .ok_or_else(|| format!("the dump command of {key} needs a running replica, and none is running"));
         }
-        let (mut node, (volumes, directories)) = (None, backup_sources(state, key, task));
+        let mut node = None;
+        let (volumes, directories) = backup_sources(state, key, task);
         for name in volumes {
             match (locate_volume(state, key, &name), node) {
                 ((None, volume), _) => return Err(format!("there is no volume {volume}")),

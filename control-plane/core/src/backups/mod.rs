@@ -147,7 +147,8 @@ fn schedule(
         } else if backup_schedule.window_opens_at.is_none() {
             // If several times were missed, at most the newest is caught up.
             let (at, is_missed) = backup_schedule.due(key, decided, next, now);
-            let (id, start) = (scheduled_run_id(key, at), !is_missed && !row.live().any(|run| run.task == BackupTask::Backup));
+            let id = scheduled_run_id(key, at);
+            let start = !is_missed && !row.live().any(|run| run.task == BackupTask::Backup);
             if !is_ahead {
                 decision.steps.push((key.clone(), BackupStep::Due { at, id, start, next: backup_schedule.next(at) }));
                 return;
@@ -225,7 +226,8 @@ fn advance_run(
     busy: &mut BTreeSet<(String, SecretScope)>,
     decision: &mut BackupDecision,
 ) {
-    let (number, until) = (run.number, zero_if_future(run.since, now) + START_TIMEOUT);
+    let number = run.number;
+    let until = zero_if_future(run.since, now) + START_TIMEOUT;
     // A workload that was stopped for the run is started again.
     let mut fail = |error: String| (key.clone(), BackupStep::End { number, outcome: Err(error), start: run.stopped.then(&mut *new_id) });
     match run.phase {

@@ -45,11 +45,14 @@ pub fn expired_snapshots(points: &[Arc<RecoveryPoint>], keep: &RetentionPolicy, 
         kept.iter_mut().zip(&candidates).for_each(|(kept, point)| *kept |= now.since(point.known_at) <= within);
     }
     for (limit, bucket) in rules {
-        let (mut remaining, mut previous_bucket) = (limit, None);
+        let mut remaining = limit;
+        let mut previous_bucket = None;
         for (kept, point) in kept.iter_mut().zip(&candidates).rev() {
             let bucket = Some(bucket(point.known_at));
             if remaining > 0 && bucket != previous_bucket {
-                (*kept, remaining, previous_bucket) = (true, remaining - 1, bucket);
+                *kept = true;
+                remaining -= 1;
+                previous_bucket = bucket;
             }
         }
     }

@@ -106,7 +106,8 @@ fn last_run(row: &BackupRow, is_match: impl Fn(&BackupTask) -> bool) -> Option<&
 
 /// Returns the most serious problem with a workload's backups, if any.
 pub fn backup_problem(state: &State, key: &WorkloadKey) -> Option<Reason> {
-    let (row, (_, policy)) = (state.backups.get(key)?, policy(state, key)?);
+    let row = state.backups.get(key)?;
+    let (_, policy) = policy(state, key)?;
     let failed = |what: &str, is_match: fn(&BackupTask) -> bool| {
         let run = last_run(row, is_match).filter(|run| run.phase == BackupPhase::Failed)?;
         Some(format!("the last {what} failed: {}", run.said))
@@ -121,7 +122,8 @@ pub fn backup_problem(state: &State, key: &WorkloadKey) -> Option<Reason> {
         Some(format!("changes since {since} may be lost: {why}"))
     };
     let slow = || {
-        let (drill, max_duration) = (row.proof.as_ref()?, policy.rto?);
+        let drill = row.proof.as_ref()?;
+        let max_duration = policy.rto?;
         (drill.took > max_duration).then(|| format!("a restore takes {}, which exceeds the RTO of {max_duration}", drill.took))
     };
     let partial = || {

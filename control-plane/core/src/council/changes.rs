@@ -29,7 +29,8 @@ impl Changes {
     /// Deliberates on a snapshot, and compares the result with the subject's stored recommendations.
     pub fn add(&mut self, state: &State, snapshot: CouncilSnapshot) {
         self.subjects += 1;
-        let (snapshot, council) = (Arc::new(snapshot), &state.council);
+        let snapshot = Arc::new(snapshot);
+        let council = &state.council;
         let key = snapshot.subject.workload();
         // The evidence for an action is about two releases at once during a deployment, so actions wait for its end.
         let is_deploying = key.and_then(|key| state.workload(key)).is_some_and(|row| healing::is_deploying(state, row));

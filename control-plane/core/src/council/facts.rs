@@ -26,7 +26,8 @@ const SECRET_LENGTH_MIN: usize = 6;
 pub(super) fn of_workload(state: &State, key: &WorkloadKey, findings: Vec<Finding>, now: Timestamp) -> Option<WorkloadFacts> {
     let workload = state.workload(key).filter(|row| !row.stopped)?;
     let release = state.release(key, workload.release)?;
-    let (spec, rules) = (&release.spec, state.rules_of(key));
+    let spec = &release.spec;
+    let rules = state.rules_of(key);
     let is_usable = |finding: &Finding| finding.confidence > Confidence::Low;
     let findings: Vec<Finding> = findings.into_iter().filter(is_usable).take(FINDINGS_MAX).map(truncated).collect();
     let secret_variables =
@@ -130,7 +131,8 @@ pub(super) fn quota_headroom(state: &State, key: &WorkloadKey) -> Headroom {
     let count = replicas(state, key).count().max(1) as u64;
     let scopes = [None, Some(key.environment.clone())].map(|environment| QuotaKey { project: key.project.clone(), environment });
     let left = scopes.iter().filter_map(|scope| {
-        let (quota, used) = (state.quotas.get(scope)?, scheduler::usage(state, scope));
+        let quota = state.quotas.get(scope)?;
+        let used = scheduler::usage(state, scope);
         let cpu = quota.cpu.map(|limit| u64::from(limit.0).saturating_sub(used.cpu) / count);
         Some((cpu, quota.memory.map(|limit| limit.0.saturating_sub(used.memory) / count)))
     });
@@ -142,7 +144,8 @@ fn node_headroom(state: &State, key: &WorkloadKey) -> Headroom {
     let mut counts = BTreeMap::<NodeId, u64>::new();
     replicas(state, key).for_each(|alloc| *counts.entry(alloc.node).or_default() += 1);
     tightest(counts.iter().filter_map(|(node, count)| {
-        let ((cpu, memory, _), used) = (scheduler::capacity(state.nodes.get(node)?), state.allocated_on(*node)?);
+        let (cpu, memory, _) = scheduler::capacity(state.nodes.get(node)?);
+        let used = state.allocated_on(*node)?;
         Some((Some(cpu.saturating_sub(used.cpu) / count), Some(memory.saturating_sub(used.memory) / count)))
     }))
 }

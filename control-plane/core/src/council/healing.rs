@@ -61,7 +61,9 @@ pub fn check_automatic(state: &State, row: &RecommendationRow, now: Timestamp) -
 }
 
 fn check_safeguards(state: &State, row: &RecommendationRow, workload: &Workload, now: Timestamp) -> Result<(), CouncilError> {
-    let (council, key, topic) = (&state.council, &workload.key, row.deliberation.topic);
+    let council = &state.council;
+    let key = &workload.key;
+    let topic = row.deliberation.topic;
     require(council.paused_since.is_none() && !state.is_in_recovery_hold(), CouncilError::Paused)?;
     require(!row.is_snoozed(now), CouncilError::Snoozed)?;
     require(row.deliberation.verdict == CouncilVerdict::Recommended, CouncilError::Contested)?;

@@ -30,7 +30,8 @@ const MEMORY_SIZES: (u64, u64) = (32 << 20, 8 << 20);
 pub fn of_workload(sources: Sources<'_>, key: &WorkloadKey) -> Outlook {
     let Sources { state, now, .. } = sources;
     let Some(release) = state.workload(key).and_then(|row| state.release(key, row.release)) else { return Outlook::default() };
-    let (resources, subject) = (release.spec.resources, Measured::Workload(key.clone()));
+    let resources = release.spec.resources;
+    let subject = Measured::Workload(key.clone());
     let has_requests = sources.observation.and_then(|seen| seen.workloads.get(key)?.get(Gauge::RequestRate)).is_some();
     // A smaller difference from the usual load is not worth reporting.
     let (load_gauge, difference_min) = if has_requests { (Gauge::RequestRate, 1.0) } else { (Gauge::Cpu, 100.0) };

@@ -57,7 +57,8 @@ pub fn find_regression(traffic: &Traffic) -> Option<String> {
 }
 
 fn error_regression(traffic: &Traffic) -> Option<String> {
-    let (new, old) = (Proportion::failed(&traffic.new), Proportion::failed(&traffic.old));
+    let new = Proportion::failed(&traffic.new);
+    let old = Proportion::failed(&traffic.old);
     is_worse(new, old, MIN_ERROR_RATE_EFFECT).then(|| {
         format!(
             "{:.1}% of {} requests to the new replicas failed, compared with {:.1}% of {} to the old replicas",
@@ -71,7 +72,8 @@ fn error_regression(traffic: &Traffic) -> Option<String> {
 
 fn latency_regression(traffic: &Traffic) -> Option<String> {
     let p95 = percentile_bucket(&traffic.old, 95)?.max(FAST_BUCKET);
-    let (new, old) = (Proportion::slower_than(p95, &traffic.new), Proportion::slower_than(p95, &traffic.old));
+    let new = Proportion::slower_than(p95, &traffic.new);
+    let old = Proportion::slower_than(p95, &traffic.old);
     let has_enough_requests = traffic.new.requests.min(traffic.old.requests) >= LATENCY_REQUESTS_MIN;
     (has_enough_requests && is_worse(new, old, MIN_LATENCY_EFFECT)).then(|| {
         format!(
@@ -95,7 +97,9 @@ fn is_worse(new: Proportion, old: Proportion, min_effect: f64) -> bool {
 /// Returns the log likelihood ratio of how the bad requests are split between the sides: a uniform Beta(1, 1) mixture
 /// over all splits, against the split of all requests.
 fn ln_likelihood_ratio(new: Proportion, old: Proportion) -> f64 {
-    let (new_bad, old_bad, total) = (new.bad as f64, old.bad as f64, new.total as f64 + old.total as f64);
+    let new_bad = new.bad as f64;
+    let old_bad = old.bad as f64;
+    let total = new.total as f64 + old.total as f64;
     let mixture = ln_factorial(new_bad) + ln_factorial(old_bad) - ln_factorial(new_bad + old_bad + 1.0);
     let unchanged = new_bad * (new.total as f64 / total).ln() + old_bad * (old.total as f64 / total).ln();
     mixture - unchanged
@@ -221,7 +225,8 @@ mod tests {
     #[test]
     fn at_most_one_percent_of_unchanged_releases_are_rolled_back() {
         let false_alarms = (0..1000_usize).filter(|run| {
-            let (share, errors) = ([10, 25, 50, 90][run % 4], [1, 5, 20][run % 3]);
+            let share = [10, 25, 50, 90][run % 4];
+            let errors = [1, 5, 20][run % 3];
             is_rolled_back(*run as u64, share, errors, errors)
         });
         let false_alarms = false_alarms.count();

@@ -33,7 +33,8 @@ pub(crate) fn failed_dependency(state: &State, release: &Release) -> Option<Reas
 
 /// Describes the failure of a job's current release, or of a deployment of the job that began at `since` or later.
 fn job_failure(state: &State, key: &WorkloadKey, since: Timestamp) -> Option<String> {
-    let (job, name) = (one_off_job(state, key)?, &key.workload);
+    let job = one_off_job(state, key)?;
+    let name = &key.workload;
     let cause = |reason: &Option<Reason>| reason.as_ref().map(|reason| format!(": {reason}")).unwrap_or_default();
     let deployment = state.deployments_of(key).next_back()?;
     let runs = || state.runs_of(key).filter(|run| run.release == job.number);

@@ -64,7 +64,9 @@ pub(crate) fn prefetch_status(
     let can_fetch = |id: &NodeId| state.nodes.get(id).is_some_and(|n| n.up && scheduler::check_disk(state, n).is_ok());
     let runs = state.allocs_of(&release.key).filter(|a| a.run && a.is_ready());
     let nodes: BTreeSet<NodeId> = runs.map(|a| a.node).filter(can_fetch).collect();
-    let (mut pending, mut blocker, mut any_done) = (Vec::new(), None, false);
+    let mut pending = Vec::new();
+    let mut blocker = None;
+    let mut any_done = false;
     for node in nodes {
         let name = || state.nodes.get(&node).map_or_else(|| node.to_string(), |n| n.facts.name.clone());
         let fetch_error = |error: &String| Some(Reason::Missing { what: format!("{}: {error}", name()) });

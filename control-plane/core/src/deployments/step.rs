@@ -66,7 +66,8 @@ struct StepEvaluator<'a> {
 
 impl StepEvaluator<'_> {
     fn decide(&self) -> StepDecision {
-        let (d, s) = (self.deployment, self.observation);
+        let d = self.deployment;
+        let s = self.observation;
         let id = d.id;
         let rolling_back = d.phase == DeploymentPhase::RollingBack;
         if d.paused.is_some() {
@@ -115,7 +116,8 @@ impl StepEvaluator<'_> {
     /// Decides the step while the replicas are still converging on the step's target.
     fn step_while_converging(&self, mut steps: Vec<DeploymentStep>) -> StepDecision {
         use DeploymentPhase::*;
-        let (d, s) = (self.deployment, self.observation);
+        let d = self.deployment;
+        let s = self.observation;
         let phase = match d.phase {
             // A promoted deployment stays in `Promoting`.
             Promoting if d.promoted || !d.keeps_old() => Promoting,
@@ -138,7 +140,8 @@ impl StepEvaluator<'_> {
     /// Decides the step once all required replicas are healthy and the old ones still exist.
     fn step_when_healthy(&self, mut steps: Vec<DeploymentStep>) -> StepDecision {
         use DeploymentPhase::*;
-        let (d, now) = (self.deployment, self.now);
+        let d = self.deployment;
+        let now = self.now;
         let since = d.since.unwrap_or(d.created_at);
         let canary = d.strategy == Strategy::Canary;
         let bake = if canary { self.canary_step(d.step).bake } else { self.update.hold };

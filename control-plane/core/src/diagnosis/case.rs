@@ -146,7 +146,8 @@ impl<'s> Case<'s> {
 
     /// Describes the outage of a workload in the same environment. A workload that is starting normally has none.
     pub(super) fn outage(&self, name: Name) -> Option<&'static str> {
-        let (state, key) = (self.state, WorkloadKey { workload: name, ..self.workload.key.clone() });
+        let state = self.state;
+        let key = WorkloadKey { workload: name, ..self.workload.key.clone() };
         let other = state.workload(&key)?;
         if state.release(&key, other.release)?.spec.kind == Kind::Job {
             return state.runs_of(&key).next_back().filter(|run| run.phase == RunPhase::Failed).map(|_| "failed in its last run");
@@ -202,7 +203,8 @@ fn examined_run(alloc: &Alloc, failure: Option<&Reason>, now: Timestamp) -> Rang
 
 /// Finds the reason why the agent ended an allocation's previous run in the event log.
 fn kill_reason<'s>(state: &'s State, alloc: &Alloc, now: Timestamp) -> Option<&'s Reason> {
-    let (exit, subject) = (alloc.status.as_ref()?.last_exit.as_ref().filter(|exit| exit.oom.is_none())?, alloc.subject());
+    let exit = alloc.status.as_ref()?.last_exit.as_ref().filter(|exit| exit.oom.is_none())?;
+    let subject = alloc.subject();
     let mut events = state.events.values().rev().take_while(|event| event.at >= alloc.created_at && now.since(event.at) < OOM_RECENT);
     let event = events.find(|event| event.kind == EventKind::CopyExited && event.subject == subject)?;
     // Repeated events are summarized, so an older event may stand for this exit, unless the process crashed.

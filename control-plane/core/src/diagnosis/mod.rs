@@ -18,7 +18,8 @@ use optimus_common::model::diagnosis::Finding;
 
 /// Applies the rules. The result has one finding for each cause, and the log lines that support them.
 pub fn diagnose(case: &Case<'_>) -> Diagnosis {
-    let (mut findings, mut log_lines) = (Vec::<Finding>::new(), Vec::new());
+    let mut findings = Vec::<Finding>::new();
+    let mut log_lines = Vec::new();
     for proof in rules::apply(case) {
         if findings.iter().all(|known| known.cause != proof.finding.cause) {
             findings.push(proof.finding);

@@ -110,7 +110,8 @@ pub(super) fn failure(state: &State, alloc: &Alloc, spec: &WorkloadSpec, killed_
     if let Some(node) = state.nodes.get(&alloc.node).filter(|node| !node.up) {
         return Some(Reason::NodeDown { node: node.facts.name.clone(), since: node.changed_at });
     }
-    let (status, now) = (alloc.status.as_ref()?, node_time(state, alloc, now));
+    let status = alloc.status.as_ref()?;
+    let now = node_time(state, alloc, now);
     let is_starting =
         || spec.health.readiness.as_ref().zip(status.started_at).is_some_and(|(probe, at)| now.since(at) < time_to_verdict(probe));
     let may_finish = spec.kind == Kind::Job || alloc.is_release_step();

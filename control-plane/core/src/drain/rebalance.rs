@@ -85,7 +85,8 @@ impl<'a> Simulation<'a> {
             let release = alloc.and_then(|a| self.state.release(&a.key, a.release));
             release.map_or((0, 0), |r| (u64::from(r.spec.resources.cpu.0), r.spec.resources.memory_request.0))
         };
-        let ((added_cpu, added_memory), (removed_cpu, removed_memory)) = (requested(added), requested(removed));
+        let (added_cpu, added_memory) = requested(added);
+        let (removed_cpu, removed_memory) = requested(removed);
         let share = |used: u64, capacity: u64| (used * 1000).checked_div(capacity).unwrap_or(1000);
         let cpu = share((allocated.cpu + added_cpu).saturating_sub(removed_cpu), u64::from(row.facts.cpu.0));
         cpu.max(share((allocated.memory + added_memory).saturating_sub(removed_memory), row.facts.memory.0))

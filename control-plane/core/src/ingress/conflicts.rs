@@ -60,7 +60,8 @@ fn check_reserved(settings: &IngressSettings, key: &WorkloadKey, host: &str) -> 
 }
 
 fn overlaps(one: &str, other: &str) -> bool {
-    let ((one_label, one_parent), (other_label, other_parent)) = (split_host(one), split_host(other));
+    let (one_label, one_parent) = split_host(one);
+    let (other_label, other_parent) = split_host(other);
     one_parent == other_parent && (one_label == other_label || one_label == "*" || other_label == "*")
 }
 

@@ -65,7 +65,8 @@ pub fn plan(state: &State, running: &BTreeSet<String>, now: Timestamp) -> OrderP
 }
 
 fn plan_for(state: &State, hosts: &BTreeSet<String>, available: &[Validation], running: &BTreeSet<String>, now: Timestamp) -> OrderPlan {
-    let (ingress, settings) = (&*state.ingress, &state.ingress.settings.acme);
+    let ingress = &*state.ingress;
+    let settings = &state.ingress.settings.acme;
     let lookup = CertificateLookup::new(state, now);
     let can_order = |host: &str| settings.enabled && is_orderable(host) && !is_reserved(settings, host);
     let needs_certificate = |host: &str| hosts.contains(host) && can_order(host) && lookup.valid_supplied(host).is_none();
@@ -73,7 +74,8 @@ fn plan_for(state: &State, hosts: &BTreeSet<String>, available: &[Validation], r
     let mut plan = OrderPlan::default();
     let mut due = Vec::new();
     for host in hosts.iter().filter(|host| needs_certificate(host) && !running.contains(*host)) {
-        let (order, certificate) = (ingress.orders.get(host), ingress.acme_certificates.get(host));
+        let order = ingress.orders.get(host);
+        let certificate = ingress.acme_certificates.get(host);
         let failures = order.map_or(0, |order| order.failures);
         let at = due_at(settings, order, certificate.map(|certificate| &**certificate), now);
         if at > now {
@@ -194,7 +196,9 @@ mod tests {
 
     /// Returns a 90-day certificate from the default directory.
     fn certificate(host: &str, age: Span) -> Arc<StoredCertificate> {
-        let (hosts, not_before, directory) = (vec![host.to_owned()], NOW - age, Some(AcmeSettings::default().directory));
+        let hosts = vec![host.to_owned()];
+        let not_before = NOW - age;
+        let directory = Some(AcmeSettings::default().directory);
         let not_after = not_before + days(90);
         Arc::new(StoredCertificate { chain: vec![], key_sealed: vec![], hosts, issuer: String::new(), not_before, not_after, directory })
     }

@@ -101,6 +101,8 @@ fn default_host(settings: &IngressSettings, key: &WorkloadKey) -> Option<String>
 pub(super) fn default_host_owner(settings: &IngressSettings, host: &str) -> Option<WorkloadKey> {
     let labels = host.strip_suffix(settings.base_domain.as_deref()?)?.strip_suffix('.')?;
     let mut names = labels.splitn(3, '.').map(|label| Name::new(label).ok());
-    let (workload, environment, project) = (names.next()??, names.next()??, names.next()??);
+    let workload = names.next()??;
+    let environment = names.next()??;
+    let project = names.next()??;
     Some(WorkloadKey { project, environment, workload })
 }

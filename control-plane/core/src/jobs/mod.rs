@@ -44,7 +44,8 @@ pub(crate) fn decide(state: &State, workload: &Workload, release: &Release, now:
     let key = &workload.key;
     if workload.stopped {
         for run in state.live_runs(key) {
-            let (number, reason) = (run.number, Some(Reason::StopRequested));
+            let number = run.number;
+            let reason = Some(Reason::StopRequested);
             decision.steps.push(RunStep::End { key: key.clone(), number, phase: RunPhase::Cancelled, reason });
         }
         return decision;
@@ -88,7 +89,8 @@ fn deploy_run_id(workload: &Workload, release: u64) -> RunId {
 
 /// Records the results of an active run's allocations, and enforces its start timeout.
 fn advance_active_run(state: &State, run: &Arc<JobRun>, rules: &RunPolicy, release: &Release, now: Timestamp, decision: &mut JobDecision) {
-    let (key, number) = (&run.job, run.number);
+    let key = &run.job;
+    let number = run.number;
     let mut failures = run.failures;
     for slot in run.open_slots() {
         let ended: Vec<&Arc<Alloc>> = state.allocs_in_slot(key, slot).filter(|a| a.phase().is_terminal()).collect();

@@ -38,7 +38,8 @@ pub(crate) fn decided_until(row: &JobRow, now: Timestamp) -> Timestamp {
 }
 
 pub(super) fn decide(state: &State, workload: &Workload, release: &Release, row: &JobRow, now: Timestamp, decision: &mut JobDecision) {
-    let (key, schedule) = (&workload.key, release.spec.schedule.as_ref());
+    let key = &workload.key;
+    let schedule = release.spec.schedule.as_ref();
     let decided = decided_until(row, now);
     // After a clock error, the stored `next` may not be the next scheduled time.
     let in_doubt = decided != row.decided || row.next.as_ref().is_some_and(|next| next.at <= decided);
@@ -69,7 +70,8 @@ pub(super) fn decide(state: &State, workload: &Workload, release: &Release, row:
             }
             (Ok(()), OverlapPolicy::Replace, Some(_)) => {
                 for run in state.live_runs(key) {
-                    let (number, reason) = (run.number, Some(Reason::Superseded { by: release.number }));
+                    let number = run.number;
+                    let reason = Some(Reason::Superseded { by: release.number });
                     steps.push(RunStep::End { key: key.clone(), number, phase: RunPhase::Cancelled, reason });
                 }
                 Ok(())

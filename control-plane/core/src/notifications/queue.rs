@@ -111,7 +111,8 @@ impl Queue {
             let alert = &transition.alert;
             if route.matches(alert) && self.handled.get(&alert.id).is_none_or(|handled| *handled < number) {
                 let entry = entries.entry(&alert.id).or_insert(Entry { first: number, last: number, since: transition.at, alert });
-                (entry.last, entry.alert) = (number, alert);
+                entry.last = number;
+                entry.alert = alert;
             }
         }
         if needs_sync(state, receiver) {

@@ -224,7 +224,8 @@ fn user_text_cannot_add_mentions_or_headers() {
 
 #[test]
 fn console_url_prefers_the_override_to_the_api_domain() {
-    let (mut state, mut settings) = (State::default(), settings(ReceiverKind::Slack));
+    let mut state = State::default();
+    let mut settings = settings(ReceiverKind::Slack);
     Arc::make_mut(&mut state.ingress).settings.api_domain = Some("optimus.localhost".into());
     assert_eq!(console_url(&state, &settings, 1), "http://optimus.localhost");
     settings.console_url = Some(format!("{CONSOLE}/"));

@@ -36,7 +36,8 @@ pub fn one_line(text: &str, max: usize) -> String {
 pub fn defuse_mentions(text: &str) -> String {
     let mut defused = String::with_capacity(text.len());
     for (at, character) in text.char_indices() {
-        let (before, after) = (&text[..at], &text[at + character.len_utf8()..]);
+        let before = &text[..at];
+        let after = &text[at + character.len_utf8()..];
         let is_mention = match character {
             '@' => !before.ends_with(|c: char| c.is_ascii_alphanumeric()) || after.starts_with("everyone") || after.starts_with("here"),
             '<' => after.starts_with(['!', '@']) || after.starts_with("users/"),

@@ -24,8 +24,10 @@ pub fn pending_stage(spec: StageSpec) -> PipelineStage {
 }
 
 pub fn begin_stage(stage: &mut PipelineStage, at: Timestamp) {
-    (stage.status, stage.reason) = (StageStatus::Running, None);
-    (stage.started_at, stage.deadline_at) = (Some(at), Some(at + stage.spec.timeout));
+    stage.status = StageStatus::Running;
+    stage.reason = None;
+    stage.started_at = Some(at);
+    stage.deadline_at = Some(at + stage.spec.timeout);
 }
 
 /// Makes a stage wait for a reason, or resumes it. It may wait as long as an approval, and then has its full timeout.
@@ -37,11 +39,15 @@ pub fn hold_stage(stage: &mut PipelineStage, at: Timestamp, reason: Option<Strin
     if stage.status != status {
         stage.deadline_at = Some(at + timeout);
     }
-    (stage.status, stage.reason) = (status, reason);
+    stage.status = status;
+    stage.reason = reason;
 }
 
 pub fn end_stage(stage: &mut PipelineStage, at: Timestamp, status: StageStatus, reason: Option<String>) {
-    (stage.status, stage.reason, stage.ended_at, stage.deadline_at) = (status, reason, Some(at), None);
+    stage.status = status;
+    stage.reason = reason;
+    stage.ended_at = Some(at);
+    stage.deadline_at = None;
 }
 
 /// Appends a line to a stage's log, unless it repeats the last one. The oldest line is dropped when the log is full.
@@ -69,7 +75,10 @@ pub fn end_run(run: &mut PipelineRun, at: Timestamp, status: PipelineStatus, rea
         _ => StageStatus::Skipped,
     };
     end_stage(stage, at, stage_status, Some(reason.clone()));
-    (run.status, run.reason, run.ended_at, run.aborting) = (status, Some(reason), Some(at), has_work.then_some(position));
+    run.status = status;
+    run.reason = Some(reason);
+    run.ended_at = Some(at);
+    run.aborting = has_work.then_some(position);
 }
 
 /// Derives an unfinished run's status from its stages, and starts an `approve` stage that is next.
@@ -78,13 +87,16 @@ pub fn advance(run: &mut PipelineRun, at: Timestamp) {
         return;
     }
     let Some((position, _)) = run.current_stage() else {
-        (run.status, run.reason, run.ended_at) = (PipelineStatus::Succeeded, None, Some(at));
+        run.status = PipelineStatus::Succeeded;
+        run.reason = None;
+        run.ended_at = Some(at);
         return;
     };
     let stage = &mut run.stages[position as usize];
     if stage.spec.kind == StageKind::Approve && stage.status == StageStatus::Pending {
         begin_stage(stage, at);
-        (stage.status, stage.reason) = (StageStatus::Waiting, Some("waiting for approval".to_owned()));
+        stage.status = StageStatus::Waiting;
+        stage.reason = Some("waiting for approval".to_owned());
     }
     run.reason = stage.reason.clone();
     run.status = match stage.status {

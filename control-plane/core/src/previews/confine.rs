@@ -52,10 +52,12 @@ pub fn confine(spec: &mut ProjectSpec, preview: &PreviewTarget) -> Result<Vec<St
     if count > PREVIEW_WORKLOADS_MAX {
         return Err(format!("the project file has {count} workloads; a preview can have at most {PREVIEW_WORKLOADS_MAX}"));
     }
-    (spec.project, spec.environment) = (preview.project.clone(), preview.environment.clone());
+    spec.project = preview.project.clone();
+    spec.environment = preview.environment.clone();
     let mut warnings = Vec::new();
     for (name, workload) in &mut spec.workloads {
-        let (was_web_service, http_port) = (workload.is_web_service(), workload.http_port());
+        let was_web_service = workload.is_web_service();
+        let http_port = workload.http_port();
         let mut removed = Removed::default();
         release_fixed_ports(workload, &mut removed);
         confine_workload(workload, preview, &mut removed);
@@ -146,7 +148,8 @@ fn release_fixed_ports(workload: &mut WorkloadSpec, removed: &mut Removed) {
         Driver::Process if workload.kind == Kind::Job => workload.ports.iter_mut().for_each(|port| port.fixed = None),
         // The program may ignore `PORT`, so it gets a private network. All ports move, so that the first stays first.
         Driver::Process => {
-            let (host, exposed) = (take(&mut workload.ports), take(&mut workload.network.expose));
+            let host = take(&mut workload.ports);
+            let exposed = take(&mut workload.network.expose);
             let used: BTreeSet<u16> = host.iter().filter_map(|port| port.fixed).chain(exposed.iter().map(|port| port.port)).collect();
             let mut unused = (PRIVATE_PORT_MIN..=u16::MAX).filter(|number| !used.contains(number));
             let moved =
@@ -179,7 +182,8 @@ fn confine_container(container: &mut Container, removed: &mut Removed) {
         *network = ContainerNetwork::Bridge;
         removed.note("`container.network`", true);
     }
-    let (mount_count, capability_count) = (mounts.len(), capabilities.len());
+    let mount_count = mounts.len();
+    let capability_count = capabilities.len();
     mounts.retain(|mount| matches!(mount.source, MountSource::Volume(_) | MountSource::Upload(_)));
     removed.note("mounts of host paths", mounts.len() < mount_count);
     capabilities.retain(|name| CAPABILITIES.split_whitespace().any(|allowed| allowed == name));

@@ -25,7 +25,8 @@ fn parse(text: &str) -> ProjectSpec {
     let mut project = spec::parse_toml("optimus.toml", text, &context).unwrap().spec;
     // The upload replaces the directory of the project file.
     for workload in project.workloads.values_mut().filter(|workload| workload.dir.as_deref() == Some("/shop")) {
-        (workload.dir, workload.artifact) = (None, Some(Digest([1; 32])));
+        workload.dir = None;
+        workload.artifact = Some(Digest([1; 32]));
     }
     project
 }
@@ -132,7 +133,9 @@ fn previews_are_admitted_only_by_grants_that_name_them() {
     // `pr-3` is a user's own environment.
     for (number, fork) in [(1, false), (2, true)] {
         let pull_request = PullRequestInfo { number, title: String::new(), author: String::new(), branch: String::new(), fork };
-        let (project, environment, at) = (name("shop"), preview_environment(number), Timestamp(0));
+        let project = name("shop");
+        let environment = preview_environment(number);
+        let at = Timestamp(0);
         let row = Preview { project, environment, pull_request, url: None, run: 1, created_at: at, expires_at: at, removing: None };
         state.pipelines.previews.insert((name("shop"), number), Arc::new(row));
     }

@@ -78,7 +78,8 @@ struct NodeSlots {
 
 impl NodeSlots {
     fn new(state: &State, workload: &Workload) -> Self {
-        let (mut newest, mut used): (BTreeMap<NodeId, (AllocId, u32)>, _) = (BTreeMap::new(), BTreeSet::new());
+        let mut newest: BTreeMap<NodeId, (AllocId, u32)> = BTreeMap::new();
+        let mut used = BTreeSet::new();
         for alloc in state.allocs_of(&workload.key) {
             used.insert(alloc.index);
             let latest = newest.entry(alloc.node).or_insert((alloc.id, alloc.index));
@@ -147,7 +148,8 @@ impl<'a> ReconcilePass<'a> {
         }
         let release_to_place = previous.unwrap_or(release);
         let rolling_back = deployment.is_some_and(|d| d.phase == DeploymentPhase::RollingBack);
-        let (mut node_states, mut old) = (Vec::new(), Vec::new());
+        let mut node_states = Vec::new();
+        let mut old = Vec::new();
         for node in daemon_nodes(state, workload, release_to_place) {
             if self.is_full() {
                 return self.wake(self.now);
@@ -187,7 +189,9 @@ impl<'a> ReconcilePass<'a> {
     /// Determines one node's progress and stops surplus allocations. If `is_held` is set, no replica is updated in
     /// place.
     fn node_progress(&mut self, release: &Release, node_allocs: &[&Arc<Alloc>], is_held: bool) -> NodeProgress {
-        let (mut on_target, mut old, mut leaving) = (Vec::new(), Vec::new(), false);
+        let mut on_target = Vec::new();
+        let mut old = Vec::new();
+        let mut leaving = false;
         for &alloc in node_allocs {
             if !alloc.run || alloc.migrate {
                 leaving = true;

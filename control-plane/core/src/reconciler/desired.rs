@@ -92,7 +92,9 @@ pub fn encode_desired<'s>(
             None if spec.kind == Kind::Job => spec_for(state, a, spec),
             None => blob.get_or_insert_with(|| Blob::encode(&**spec)).clone(),
         };
-        let (id, key, ports) = (a.id, a.key.clone(), a.ports.clone());
+        let id = a.id;
+        let key = a.key.clone();
+        let ports = a.ports.clone();
         desired.push(DesiredAlloc { id, key, index: a.index, release: a.release, run: a.run, ports, spec });
     }
     Some(desired)

@@ -8,7 +8,8 @@ const FLUSHES_MAX: usize = 256;
 
 impl ReconcilePass<'_> {
     pub(super) fn flush_due_events(&mut self) {
-        let (state, mut allocs) = (self.state, Vec::new());
+        let state = self.state;
+        let mut allocs = Vec::new();
         for (id, series) in &state.event_series {
             match series.due_at(self.now) {
                 Some(at) if at <= self.now && allocs.len() < FLUSHES_MAX => allocs.push(*id),

@@ -252,7 +252,8 @@ impl<'a> ReconcilePass<'a> {
     /// Reconciles one workload. Returns `Some(until)` if nothing is to be done before `until`, unless the workload's
     /// rows, the nodes or the routers change.
     fn reconcile_and_check_idle(&mut self, workload: &'a Workload) -> Option<Option<Timestamp>> {
-        let (before, earlier_wake_at) = (self.output_len(), self.outcome.wake_at.take());
+        let before = self.output_len();
+        let earlier_wake_at = self.outcome.wake_at.take();
         self.uncacheable = false;
         self.reconcile_workload(workload);
         let wake_at = self.outcome.wake_at;
@@ -263,7 +264,8 @@ impl<'a> ReconcilePass<'a> {
     /// Returns the scheduler's view of the nodes, including this pass's placements.
     fn view(&mut self) -> &mut SchedulerView<'a> {
         self.uncacheable = true;
-        let (state, now) = (self.state, self.now);
+        let state = self.state;
+        let now = self.now;
         self.view.get_or_insert_with(|| SchedulerView::new(state, now))
     }
 
@@ -276,7 +278,8 @@ impl<'a> ReconcilePass<'a> {
         }
         let newest = workload.deployment.and_then(|id| self.state.deployments.get(&id)).filter(|d| !d.phase.is_final());
         if let Some(deployment) = newest.filter(|d| is_far_future(d.progress_at, self.now)) {
-            let (id, ready) = (deployment.id, deployment.progress);
+            let id = deployment.id;
+            let ready = deployment.progress;
             self.outcome.plan.deployments.push(DeploymentStep::Progress { id, ready }); // Reset the progress time, or the deadline would never be reached.
         }
         match self.state.release(&workload.key, workload.release).map(|r| (r, r.spec.kind)) {
@@ -348,7 +351,8 @@ impl<'a> ReconcilePass<'a> {
         };
         let placed = slot_reconciler.reconcile_slots(&slots, &beyond);
         let Some(deployment) = deployment else { return };
-        let (state, now) = (self.state, self.now);
+        let state = self.state;
+        let now = self.now;
         let rollout = Rollout {
             state,
             workload,
@@ -391,7 +395,8 @@ impl<'a> ReconcilePass<'a> {
 
     /// Keeps a blocked deployment waiting, and fails it at its deadline.
     fn wait_for_precondition(&mut self, deployment: &Deployment, blocked_by: Reason, is_fatal: bool) {
-        let (id, deadline) = (deployment.id, deployment.deadline);
+        let id = deployment.id;
+        let deadline = deployment.deadline;
         match deployments::deadline_at(self.state, deployment) {
             _ if deployment.paused.is_some() => {}
             until if self.now < until && !is_fatal => self.wake(until),
@@ -414,7 +419,8 @@ impl<'a> ReconcilePass<'a> {
         let alloc = (self.new_id)();
         let request = PlacementRequest { key: &workload.key, spec: &spec, alloc, avoid_nodes: &[] };
         if let Some((node, ports)) = self.view().place(request) {
-            let (key, release) = (workload.key.clone(), deployment.release);
+            let key = workload.key.clone();
+            let release = deployment.release;
             self.outcome.plan.place.push(Placement { alloc, key, index: RELEASE_SLOT, release, node, ports });
         }
     }
@@ -459,7 +465,8 @@ impl<'a> ReconcilePass<'a> {
         let drain::DrainDecision { migrate, stop, commands, wake_at } = drain::decide(self.state, self.now);
         self.outcome.plan.migrate.extend(migrate);
         // The first reason given is kept, so put the drain's stops before all others.
-        let (state, other_stops) = (self.state, std::mem::take(&mut self.outcome.plan.stop));
+        let state = self.state;
+        let other_stops = std::mem::take(&mut self.outcome.plan.stop);
         for (id, reason) in stop {
             if let Some(alloc) = state.allocs.get(&id) {
                 self.stop(alloc, reason);

@@ -54,7 +54,9 @@ impl SlotReconciler<'_, '_> {
     }
 
     fn has_node_to_try(&mut self, alloc: &Alloc) -> bool {
-        let (state, now, target) = (self.pass.state, self.pass.now, self.goal.target);
+        let state = self.pass.state;
+        let now = self.pass.now;
+        let target = self.goal.target;
         let mut excluded = vec![alloc.node];
         if let Some(failures) = state.failures.get(&(alloc.key.clone(), alloc.index)).and_then(|f| f.for_release(alloc.release)) {
             let next_slow_move = wait_ends_at(failures.last_at, SLOW_MOVE_INTERVAL, now);

@@ -35,7 +35,9 @@ pub(super) struct Rollout<'a> {
 
 impl Rollout<'_> {
     pub fn next_step(&self) -> StepDecision {
-        let (mut placed, mut running, mut settled) = (self.placed, 0, 0);
+        let mut placed = self.placed;
+        let mut running = 0;
+        let mut settled = 0;
         for (slot, stage) in self.target_slots() {
             let best = match stage {
                 SlotStage::Settled { keep } => Some(keep),

@@ -189,7 +189,8 @@ impl SlotReconciler<'_, '_> {
 
     /// Counts allocations that keep running until routers acknowledge their removal. They count toward the surge.
     fn count_draining(&self, slots: &[(Slot, SlotStage)], beyond: &[Arc<Alloc>]) -> u32 {
-        let (state, now) = (self.pass.state, self.pass.now);
+        let state = self.pass.state;
+        let now = self.pass.now;
         let drains = slots.iter().flat_map(|(slot, _)| &slot.draining).filter(|a| is_node_reachable(state, a)).count();
         let next = slots.iter().map(|(slot, stage)| match stage {
             SlotStage::Settled { keep } => {
@@ -215,7 +216,8 @@ impl SlotReconciler<'_, '_> {
 
     /// Reconciles a slot while both releases are kept. Each release replaces its own missing replica.
     fn reconcile_both_releases(&mut self, slot: &Slot, stage: &SlotStage) {
-        let (state, rollout) = (self.pass.state, self.goal);
+        let state = self.pass.state;
+        let rollout = self.goal;
         if let SlotStage::Starting { settles_at: Some(at) } = stage {
             self.pass.wake(*at);
         }
@@ -372,7 +374,8 @@ impl SlotReconciler<'_, '_> {
 
     /// Updates the slot's allocation to the target in place, if that needs no restart.
     fn adopt(&mut self, slot: &Slot) -> bool {
-        let (state, target) = (self.pass.state, self.goal.target);
+        let state = self.pass.state;
+        let target = self.goal.target;
         self.pass.uncacheable = true; // Whether it fits depends on the other allocations on its node.
         let can_adopt = |a: &&Arc<Alloc>| {
             let release = state.release(&a.key, a.release).filter(|r| can_update_in_place(state, r, target));
@@ -506,7 +509,8 @@ impl SlotReconciler<'_, '_> {
         if running < self.goal.max_running {
             return false;
         }
-        let (state, key) = (self.pass.state, &self.workload.key);
+        let state = self.pass.state;
+        let key = &self.workload.key;
         let is_own_replica = |a: &&Arc<Alloc>| a.key == *key && !a.is_release_step() && is_node_reachable(state, a);
         let stops = &self.pass.outcome.plan.stop;
         self.stopped
@@ -528,7 +532,8 @@ impl SlotReconciler<'_, '_> {
     /// Returns the nodes to avoid: those where the slot has failed since it was last ready, and those it is migrating
     /// from.
     fn nodes_to_avoid(&self, slot: &Slot, release: &Release) -> Vec<NodeId> {
-        let (state, key) = (self.pass.state, &self.workload.key);
+        let state = self.pass.state;
+        let key = &self.workload.key;
         let mut nodes: Vec<NodeId> = slot.current.iter().filter(|a| a.migrate).map(|a| a.node).collect();
         let failures = state.failures.get(&(key.clone(), slot.index)).and_then(|f| f.for_release(release.number));
         nodes.extend(failures.iter().flat_map(|f| &f.nodes));
@@ -537,7 +542,8 @@ impl SlotReconciler<'_, '_> {
 
     /// Returns whether the new replica would fit once the old one has stopped.
     fn fits_after_stop(&mut self, slot: &Slot) -> bool {
-        let (state, release) = (self.pass.state, self.goal.target);
+        let state = self.pass.state;
+        let release = self.goal.target;
         let view = self.pass.view();
         slot.current.iter().any(|old| {
             let old_release = state.release(&old.key, old.release);

@@ -118,7 +118,8 @@ pub(super) fn is_steady(state: &State, workload: &Workload) -> bool {
     if state.release(&workload.key, workload.release).is_none_or(|r| r.spec.kind != Kind::Service) {
         return false;
     }
-    let (mut next_slot, mut ended) = (0, (0, 0));
+    let mut next_slot = 0;
+    let mut ended = (0, 0);
     for alloc in state.allocs_of(&workload.key) {
         if alloc.has_ended() {
             ended = if ended.0 == alloc.index { (alloc.index, ended.1 + 1) } else { (alloc.index, 1) };

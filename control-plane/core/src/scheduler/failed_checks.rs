@@ -18,7 +18,8 @@ pub struct FailedCheck {
 
 /// Returns the checks that one more replica fails on a node.
 pub fn failed_node_checks(state: &State, node: &Node, key: &WorkloadKey, spec: &WorkloadSpec, now: Timestamp) -> Vec<FailedCheck> {
-    let (mut failed, mut when_empty) = (vec![], vec![]);
+    let mut failed = vec![];
+    let mut when_empty = vec![];
     // The results are always `Ok`, because `collect_into` never ends the checks.
     let _ = fit::report_node(state, node, key, spec, None, now, &mut collect_into(&mut failed));
     let _ = fit::report_resources(node, &AllocatedResources::default(), spec, None, now, &mut collect_into(&mut when_empty));
@@ -27,7 +28,8 @@ pub fn failed_node_checks(state: &State, node: &Node, key: &WorkloadKey, spec: &
 
 /// Returns the quota limits that one more replica would exceed, on any node.
 pub fn failed_quota_checks(state: &State, key: &WorkloadKey, spec: &WorkloadSpec) -> Vec<FailedCheck> {
-    let (mut failed, mut when_empty) = (vec![], vec![]);
+    let mut failed = vec![];
+    let mut when_empty = vec![];
     let _ = quota::report_quotas(state, key, spec, |scope| quota::usage(state, scope), &mut collect_into(&mut failed));
     let _ = quota::report_quotas(state, key, spec, |_| ReservedResources::default(), &mut collect_into(&mut when_empty));
     classify(failed, &when_empty)

@@ -19,7 +19,8 @@ pub fn allocated_resources(state: &State, node: NodeId) -> AllocatedResources {
 
 /// Returns a node's allocatable CPU, memory and disk, excluding what is reserved for the host.
 pub(crate) fn capacity(node: &Node) -> (u64, u64, u64) {
-    let (facts, host_reserved) = (&node.facts, &node.facts.reserved);
+    let facts = &node.facts;
+    let host_reserved = &node.facts.reserved;
     (
         u64::from(facts.cpu.0).saturating_sub(u64::from(host_reserved.cpu.0)),
         facts.memory.0.saturating_sub(host_reserved.memory.0),

@@ -68,7 +68,8 @@ impl SchedulerView<'_> {
     }
 
     fn plan_preemption_among(&mut self, request: PlacementRequest<'_>, only: Option<NodeId>) -> PreemptionDecision {
-        let (state, now) = (self.state, self.now);
+        let state = self.state;
+        let now = self.now;
         if state.lowest_priority().is_none_or(|low| low.saturating_add(PREEMPTION_DISTANCE) > request.spec.placement.priority) {
             return PreemptionDecision::None; // The common case: no priority in the cluster is low enough.
         }
@@ -92,7 +93,8 @@ impl SchedulerView<'_> {
                 continue;
             }
             *examined += 1;
-            let (totals, has_reservation) = (row.after_preemption.as_deref().unwrap_or(&row.allocated), row.after_preemption.is_some());
+            let totals = row.after_preemption.as_deref().unwrap_or(&row.allocated);
+            let has_reservation = row.after_preemption.is_some();
             let Some(option) = cheapest_option(state, now, row.node, totals, has_reservation, &request) else { continue };
             if best.as_ref().is_none_or(|(_, cheapest)| option.cost < cheapest.cost) {
                 let has_no_victims = option.victims.is_empty();

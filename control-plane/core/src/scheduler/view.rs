@@ -75,7 +75,9 @@ impl<'a> SchedulerView<'a> {
                 NodeEntry { id: *id, node, allocated: state.allocated_on(*id).unwrap_or(&empty).clone(), class, after_preemption: None }
             })
             .collect();
-        let (placed, reserved, volumes) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
+        let placed = BTreeMap::new();
+        let reserved = BTreeMap::new();
+        let volumes = BTreeMap::new();
         SchedulerView {
             state,
             now,
@@ -166,7 +168,8 @@ impl<'a> SchedulerView<'a> {
     pub fn place_on(&mut self, node: NodeId, request: PlacementRequest<'_>) -> Result<Vec<(String, u16)>, InfeasibleReason> {
         self.check_quota_and_volumes(request.key, request.spec)?;
         let index = self.rows.binary_search_by_key(&node, |row| row.id).map_err(|_| InfeasibleReason::NodeDown)?;
-        let (state, now) = (self.state, self.now);
+        let state = self.state;
+        let now = self.now;
         self.batch(request.key, request.spec);
         if let Some(batch) = &self.batch {
             batch.check(state, now, &self.rows[index], index)?;
@@ -241,7 +244,8 @@ impl<'a> SchedulerView<'a> {
     /// Returns every node with its score or the reason why it is infeasible, best first.
     pub fn evaluate_nodes(&mut self, request: PlacementRequest<'_>) -> Vec<NodeEvaluation> {
         let allowed = self.check_quota_and_volumes(request.key, request.spec);
-        let (state, now) = (self.state, self.now);
+        let state = self.state;
+        let now = self.now;
         self.batch(request.key, request.spec);
         let Some(batch) = &self.batch else { return vec![] };
         let verdict = |index: usize, row: &NodeEntry<'_>| {

@@ -187,7 +187,8 @@ mod tests {
         assert_eq!(edit(&|a| Arc::make_mut(a.rows.get_mut(&100).unwrap()).entry.actor.who = "user eve".into()), Some(100));
         assert_eq!(edit(&|a| drop(a.rows.remove(&a.newest.clone()))), Some(audit.newest));
         let swapped = |a: &mut Audit| {
-            let (one, two) = (a.rows[&100].clone(), a.rows[&101].clone());
+            let one = a.rows[&100].clone();
+            let two = a.rows[&101].clone();
             a.rows.insert(100, two);
             a.rows.insert(101, one);
         };

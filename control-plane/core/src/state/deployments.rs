@@ -112,7 +112,8 @@ impl Deployment {
 
     /// Stores the measured traffic share in the history and resets the counts, before the weight changes.
     pub(crate) fn finish_traffic_sample(&mut self) {
-        let (new, old) = (u128::from(self.traffic.new.requests), u128::from(self.traffic.old.requests));
+        let new = u128::from(self.traffic.new.requests);
+        let old = u128::from(self.traffic.old.requests);
         let weight = self.weight;
         if let Some(last) = self.way.last_mut().filter(|last| last.weight == weight && new + old > 0) {
             last.counted = Some((new * 1000 / (new + old)) as u32);

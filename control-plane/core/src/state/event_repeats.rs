@@ -69,7 +69,9 @@ impl EventSeries {
 
     /// Adds an event to the series. Returns the event if it must be recorded individually.
     pub fn add(&mut self, index: u64, mut event: RepeatedEvent) -> Option<RepeatedEvent> {
-        (self.last_index, self.last_at, self.events) = (index, event.at, self.events.saturating_add(1));
+        self.last_index = index;
+        self.last_at = event.at;
+        self.events = self.events.saturating_add(1);
         if self.events <= EVENT_BURST {
             return Some(event);
         }

@@ -101,7 +101,8 @@ impl Indexes {
 
     /// Adds an allocation to the quota usage if `counts` is set, and removes it otherwise.
     fn update_usage(&mut self, alloc: &Alloc, spec: Option<&WorkloadSpec>, counts: bool) {
-        let (project, environment) = (&alloc.key.project, &alloc.key.environment);
+        let project = &alloc.key.project;
+        let environment = &alloc.key.environment;
         if counts {
             let project_usage = self.usage.entry(project.clone()).or_default();
             return project_usage.entry(environment.clone()).or_default().add(&ReservedResources::for_replica(spec));
@@ -259,7 +260,8 @@ impl State {
     }
 
     pub(crate) fn insert_node(&mut self, node: Node) {
-        let (id, was_up) = (node.id, self.is_node_up(node.id));
+        let id = node.id;
+        let was_up = self.is_node_up(node.id);
         self.nodes.insert(id, Arc::new(node));
         self.update_node_usage(id, was_up);
         self.update_node_class(id);

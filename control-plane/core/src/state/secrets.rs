@@ -124,7 +124,8 @@ impl State {
 
     /// Returns the version of a secret that a release's replicas receive.
     pub fn secret_of(&self, release: &Release, name: &str) -> Option<(SecretKey, &Arc<SecretVersion>)> {
-        let (key, number) = (SecretKey::for_workload(&release.key, name), release.secrets.get(name)?);
+        let key = SecretKey::for_workload(&release.key, name);
+        let number = release.secrets.get(name)?;
         let version = self.secrets.get(&key)?.versions.iter().find(|v| v.number == *number)?;
         Some((key, version))
     }

@@ -33,7 +33,8 @@ impl State {
     /// Returns `key` and the volumes that must be on the same node, because workloads use them together. Some may not
     /// exist yet.
     pub fn volume_group(&self, key: &VolumeKey) -> Vec<VolumeKey> {
-        let (mut group, mut next) = (vec![key.clone()], 0);
+        let mut group = vec![key.clone()];
+        let mut next = 0;
         while let Some(member) = group.get(next).cloned() {
             for release in self.volume_workloads(&member).filter_map(|row| self.release(&row.key, row.release)) {
                 for other in VolumeKey::all_of(&release.key, &release.spec) {

@@ -72,11 +72,15 @@ fn dead_node_fires_its_alerts_together_in_one_group() {
 
 #[test]
 fn quorum_is_at_risk_when_one_more_failure_would_lose_it() {
-    let (mut world, mut monitor) = (World::new(0), Monitor::new());
-    let (token, expires_at) = (TokenId(id(3)), world.now + Span::secs(60));
+    let mut world = World::new(0);
+    let mut monitor = Monitor::new();
+    let token = TokenId(id(3));
+    let expires_at = world.now + Span::secs(60);
     world.apply(Command::CreateToken { id: token, secret_hash: vec![], expires_at, uses: 4, role: Role::Server });
     for n in 2..=5 {
-        let (name, address, api) = (format!("s{n}"), format!("h{n}:1"), format!("h{n}:2"));
+        let name = format!("s{n}");
+        let address = format!("h{n}:1");
+        let api = format!("h{n}:2");
         let server = ServerFacts { name, address, api, version: "1".into(), level: LEVEL };
         world.apply(Command::AdmitServer { token: Some(token), server, key_fingerprint: vec![n] });
     }
@@ -95,7 +99,10 @@ fn crash_loop_fires_even_if_the_replica_is_ready_between_crashes() {
     let mut transitions = vec![];
     for _ in 0..10 {
         let exit = Exit { code: Some(1), signal: None, oom: None, at: world.now, ran_for: Span::secs(30) };
-        report(&mut world, |status| (status.restarts, status.last_exit) = (status.restarts + 1, Some(exit)));
+        report(&mut world, |status| {
+            status.restarts += 1;
+            status.last_exit = Some(exit);
+        });
         transitions.extend(monitor.watch(&mut world, 30));
     }
     assert_eq!(transitions, ["firing crash-loop shop/dev/web"]);
@@ -110,7 +117,10 @@ fn oom_kill_of_a_replica_or_its_child_fires_for_ten_minutes() {
     let exit = Exit { code: None, signal: Some(9), oom, at: world.now, ran_for: Span::secs(300) };
     for is_child in [false, true] {
         report(&mut world, |status| match is_child {
-            false => (status.restarts, status.last_exit) = (1, Some(exit.clone())),
+            false => {
+                status.restarts = 1;
+                status.last_exit = Some(exit.clone());
+            }
             true => status.child_oom_kills = Some(1),
         });
         assert_eq!(monitor.watch(&mut world, 590), ["firing out-of-memory shop/dev/web"]);
@@ -125,7 +135,8 @@ fn summary_of_repeated_oom_kills_counts_from_the_last_kill() {
     let log_summary = |world: &mut World, n: u32, last_at: Timestamp| {
         let last = Box::new(EventDetail::ChildOomKill { kills: 1, limit: None });
         let what = Some(EventDetail::Repeated { count: 2, last_at, last });
-        let (index, subject) = (world.state.index, "shop/dev/web-0".to_owned());
+        let index = world.state.index;
+        let subject = "shop/dev/web-0".to_owned();
         let event = Event { index, n, at: world.now, kind: EventKind::CopyOomKill, subject, message: String::new(), reason: None, what };
         world.state.events.insert((index, n), Arc::new(event));
     };
@@ -142,7 +153,10 @@ fn crash_loop_names_an_oom_kill_while_the_replica_runs_again() {
     let oom = Some(Oom { limit: Bytes::mib(64), peak: Bytes::mib(64), kills: 1 });
     for _ in 0..10 {
         let exit = Exit { code: None, signal: Some(9), oom, at: world.now, ran_for: Span::secs(30) };
-        report(&mut world, |status| (status.restarts, status.last_exit) = (status.restarts + 1, Some(exit)));
+        report(&mut world, |status| {
+            status.restarts += 1;
+            status.last_exit = Some(exit);
+        });
         monitor.watch(&mut world, 30);
     }
     let summary = active(&world, "crash-loop").summary;
@@ -176,7 +190,8 @@ fn backup_is_overdue_after_its_rpo_or_a_failed_scheduled_run() {
     let with_rpo = BackupPolicy { rpo: Some(Span::secs(2 * 3600)), ..policy() };
     let scheduled = BackupPolicy { schedule: Some(Schedule::from_cron("0 * * * *")), ..policy() };
     for policy in [with_rpo, scheduled] {
-        let (mut harness, mut monitor) = (BackupHarness::new(policy), Monitor::new());
+        let mut harness = BackupHarness::new(policy);
+        let mut monitor = Monitor::new();
         harness.request(BackupTask::Backup);
         monitor.assert_quiet(&mut harness.world, 1000);
         harness.fails = true;
@@ -192,7 +207,8 @@ fn backup_is_overdue_after_its_rpo_or_a_failed_scheduled_run() {
 #[test]
 fn failed_restore_test_fires_until_one_passes() {
     let drill = DrillPolicy { every: Span::secs(48 * 3600), ..DrillPolicy::default() };
-    let (mut harness, mut monitor) = (BackupHarness::new(BackupPolicy { drill: Some(drill), ..policy() }), Monitor::new());
+    let mut harness = BackupHarness::new(BackupPolicy { drill: Some(drill), ..policy() });
+    let mut monitor = Monitor::new();
     harness.request(BackupTask::Backup);
     monitor.assert_quiet(&mut harness.world, 60);
     harness.fails = true;
@@ -207,13 +223,16 @@ fn failed_restore_test_fires_until_one_passes() {
 #[test]
 fn certificate_in_use_fires_two_weeks_before_it_expires() {
     const DAY: u64 = 24 * 3600;
-    let (mut world, mut monitor) = (World::new(1), Monitor::new());
+    let mut world = World::new(1);
+    let mut monitor = Monitor::new();
     let network = NetworkSpec { domains: vec!["shop.test".parse().unwrap()], ..NetworkSpec::default() };
     world.deploy("web", WorkloadSpec { network, ..spec() });
     world.run(20);
     let supply = |world: &mut World, name: &str, host: &str| {
-        let (not_before, not_after) = (world.now, world.now + Span::secs(90 * DAY));
-        let (hosts, issuer) = (vec![host.to_owned()], "Test CA".to_owned());
+        let not_before = world.now;
+        let not_after = world.now + Span::secs(90 * DAY);
+        let hosts = vec![host.to_owned()];
+        let issuer = "Test CA".to_owned();
         let certificate =
             StoredCertificate { chain: vec![vec![1]], key_sealed: vec![2], hosts, issuer, not_before, not_after, directory: None };
         let vault = WrappedDataKey { id: vec![1], key_sealed: vec![2], root_key: vec![] };

@@ -145,7 +145,8 @@ fn new_leader_neither_repeats_nor_loses_a_transition() {
     let (mut world, mut monitor) = busy();
     let fail_over = |world: &mut World, monitor: &mut Monitor| {
         world.state = State::from_bytes(&world.state.to_bytes()).unwrap();
-        (monitor.evaluator, monitor.has_observation) = (AlertEvaluator::default(), false);
+        monitor.evaluator = AlertEvaluator::default();
+        monitor.has_observation = false;
         monitor.assert_quiet(world, 300);
         monitor.has_observation = true;
     };
@@ -210,7 +211,8 @@ fn silence_defers_notification_and_acknowledgement_is_kept() {
 
 #[test]
 fn rules_and_commands_are_bounded() {
-    let (mut world, mut monitor) = (World::new(11), Monitor::new());
+    let mut world = World::new(11);
+    let mut monitor = Monitor::new();
     let immediate = AlertRuleSpec { duration: Span(0), ..cpu_above(80.0) };
     for n in 0..ALERT_RULES_PER_SCOPE_MAX {
         set_rule(&mut world, AlertScope::NODES, &format!("busy-{n}"), immediate.clone());

@@ -16,7 +16,8 @@ fn register_holder(n: u8, server: u64, size: Bytes) -> Command {
 #[test]
 fn artifact_is_deployable_once_majority_holds_it() {
     let mut world = World::new(1);
-    let (token, expires_at) = (TokenId(id(3)), world.now + Span::secs(60));
+    let token = TokenId(id(3));
+    let expires_at = world.now + Span::secs(60);
     world.apply(Command::CreateToken { id: token, secret_hash: vec![], expires_at, uses: 2, role: Role::Server });
     for n in 2..4 {
         let server = ServerFacts { name: format!("s{n}"), address: "h:1".into(), api: "h:2".into(), version: "1".into(), level: LEVEL };
@@ -64,7 +65,8 @@ fn unreferenced_artifacts_expire_least_recently_used_first() {
 fn future_dated_artifact_is_evicted_first_when_over_budget() {
     let mut world = World::new(1);
     let server = *world.state.servers.keys().next().unwrap();
-    let (correct_time, half) = (world.now, Bytes(UNREFERENCED_BYTES_MAX.0 / 2 + 1));
+    let correct_time = world.now;
+    let half = Bytes(UNREFERENCED_BYTES_MAX.0 / 2 + 1);
     world.now = correct_time + Span::secs(10 * 365 * 86_400);
     world.apply(register_holder(1, server, half));
     assert_eq!(collectable_artifacts(&world.state, correct_time), [], "nothing must be evicted within the budget");

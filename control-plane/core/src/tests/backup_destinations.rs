@@ -92,7 +92,8 @@ impl World {
             BackupTask::Backup => {
                 let snapshot = snapshot();
                 let (_, policy) = backups::policy(&self.state, &key("db")).unwrap();
-                let (policy, to) = (policy.clone(), policy.to.clone());
+                let to = policy.to.clone();
+                let policy = policy.clone();
                 let usage = RepositoryUsage { stored_bytes: 7, ..RepositoryUsage::default() };
                 let point = RecoveryPoint {
                     snapshot,
@@ -195,7 +196,8 @@ fn future_dated_backup_does_not_block_replication() {
         world.now = world.now + DAY;
         world.request_backup();
         world.settle_backups(|_| false);
-        let (row, newest) = (world.row(), world.row().originals().next_back().unwrap().snapshot.clone());
+        let row = world.row();
+        let newest = world.row().originals().next_back().unwrap().snapshot.clone();
         assert!(row.points.iter().any(|point| point.copy_of.as_ref() == Some(&newest)), "{newest} has no copy");
         assert_eq!(replication_status(&row, BUCKET).missing, 0);
     }
@@ -299,7 +301,8 @@ fn wal_gap_triggers_base_backup() {
     assert_eq!(step(&world, world.now), None, "no base backup must be requested before the first backup");
     world.request_backup();
     world.settle_backups(|_| false);
-    let (backup_at, gap) = (world.row().points[0].at, world.now + Span::secs(60));
+    let backup_at = world.row().points[0].at;
+    let gap = world.now + Span::secs(60);
     assert_eq!(step(&world, backup_at), None);
     assert_eq!(step(&world, gap), None, "no base backup must be requested right after a backup");
     world.now = world.now + Span::secs(600);
@@ -443,7 +446,10 @@ fn removed_workload_leaves_no_state_and_run_ids_are_not_reused() {
 
 #[test]
 fn deletion_warns_about_lost_recovery_options() {
-    let mut world = world_with(None, &[], |policy| (policy.continuous, policy.keep.last) = (Some(ContinuousDatabase::Sqlite), 9));
+    let mut world = world_with(None, &[], |policy| {
+        policy.continuous = Some(ContinuousDatabase::Sqlite);
+        policy.keep.last = 9;
+    });
     let mut snapshots = Vec::new();
     for _ in 0..3 {
         world.request_backup();
@@ -455,7 +461,8 @@ fn deletion_warns_about_lost_recovery_options() {
         let named = indexes.iter().map(|n| snapshots[*n].clone()).collect();
         backups::deletion_warnings(&world.state, &key("db"), &world.row(), &named).join("; ")
     };
-    let (first, second) = (world.row().points[0].at, world.row().points[1].at);
+    let first = world.row().points[0].at;
+    let second = world.row().points[1].at;
     assert_eq!(
         (warnings(&world, &[1]), warnings(&world, &[2])),
         (String::new(), String::new()),

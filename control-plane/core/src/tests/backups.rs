@@ -76,7 +76,8 @@ impl BackupHarness {
         if let Some(why) = &run.undo {
             return Err(format!("it did not start: {why}"));
         }
-        let (at, node) = (self.world.now + self.clock_ahead, run.node.unwrap());
+        let at = self.world.now + self.clock_ahead;
+        let node = run.node.unwrap();
         let point = RecoveryPoint {
             snapshot: format!("{:064x}", run.number),
             at,
@@ -148,7 +149,8 @@ fn drills_follow_interval_and_retry_sooner_after_failure() {
     harness.fails = true;
     harness.advance_hours(48);
     assert!(harness.problem().unwrap().contains("failed"));
-    (harness.fails, harness.restore_duration) = (false, Span::secs(1200));
+    harness.fails = false;
+    harness.restore_duration = Span::secs(1200);
     harness.advance_hours(7);
     assert_eq!(harness.count_tasks(is_drill), 4);
     harness.advance_hours(25); // Wait until the next check has succeeded.

@@ -79,7 +79,8 @@ fn deployment_waits_for_build_and_reuses_its_output() {
     let shown = view::deployment(&world.state, &world.newest("web"));
     assert!(shown.reason.unwrap().message.starts_with("building on host-"), "the deployment's reason must show the build");
 
-    let (id, node) = (build.id, *node);
+    let id = build.id;
+    let node = *node;
     world.apply(Command::Build { id, step: BuildStep::Succeed { node, artifact: BUILD_OUTPUT, image: None, tools: BTreeMap::new() } });
     world.run(5);
     for name in ["web", "worker"] {
@@ -134,7 +135,8 @@ fn a_failed_build_fails_its_deployment_and_touches_nothing() {
     world.run(3);
     world.deploy("web", unbuilt_spec(SOURCE));
     world.schedule_builds();
-    let (id, last_lines) = (world.newest_build().id, vec!["no such module".to_owned()]);
+    let id = world.newest_build().id;
+    let last_lines = vec!["no such module".to_owned()];
     world.apply(Command::Build { id, step: BuildStep::Fail { reason: Reason::BuildFailed { why: "step 1 failed".into(), last_lines } } });
     world.run(3);
     assert_eq!(world.newest("web").phase, DeploymentPhase::Succeeded, "the newest deployment must still be that of the running release");

@@ -60,7 +60,8 @@ impl World {
         world.servers = world.state.servers.keys().map(|id| (*id, cluster.clone())).collect();
         for n in 0..NODES {
             let node = NodeId(id(100 + n as u128));
-            let (token, name) = (TokenId(id(3)), format!("host-{n}"));
+            let token = TokenId(id(3));
+            let name = format!("host-{n}");
             world.apply(Command::AdmitNode { token, node, name, key_fingerprint: vec![n as u8], certificate_expires_at: expires_at });
             world.nodes.push(Node { id: node, roots: [0].into(), signer: 0, progress: 0 });
             world.up(n, true);
@@ -91,7 +92,8 @@ impl World {
         if cluster.ca_progress() > applied.ca_progress() {
             *applied = cluster;
         }
-        let (trusted, signer) = (applied.trusted().1, applied.authorities.signing);
+        let trusted = applied.trusted().1;
+        let signer = applied.authorities.signing;
         if reports {
             self.apply(Command::MemberCa { member: ClusterMember::Server(id), trusted, signer });
         }
@@ -112,7 +114,9 @@ impl World {
                 node.signer = cluster.authorities.signing;
             }
         }
-        let (member, trusted, signer) = (ClusterMember::Node(node.id), *node.roots.last().unwrap(), node.signer);
+        let member = ClusterMember::Node(node.id);
+        let trusted = *node.roots.last().unwrap();
+        let signer = node.signer;
         if reports {
             self.apply(Command::MemberCa { member, trusted, signer });
         }

@@ -99,7 +99,8 @@ fn kill(fleet: &mut Fleet) {
 fn run_out_of_memory(fleet: &mut Fleet) {
     kill(fleet);
     let remedy = Some(Remedy::RaiseMemory { limit: Bytes(limit(fleet).0 * 2) });
-    let (summary, fix) = ("killed".to_owned(), "raise it".to_owned());
+    let summary = "killed".to_owned();
+    let fix = "raise it".to_owned();
     round_on(
         fleet,
         web(),
@@ -118,7 +119,8 @@ fn new_deployment(fleet: &Fleet) -> DeploymentId {
 
 /// Applies the newest recommendation.
 fn apply(fleet: &mut Fleet, by: Applicant) -> Result<(), CouncilError> {
-    let ((key, row), deployment) = (newest(fleet), new_deployment(fleet));
+    let (key, row) = newest(fleet);
+    let deployment = new_deployment(fleet);
     match fleet.apply(Command::Council(CouncilChange::Apply { key, revision: row.revision, by, deployment })) {
         ApplyResult::Done { .. } => Ok(()),
         ApplyResult::Refused(CommandError::Council(error)) => Err(error),
@@ -128,7 +130,8 @@ fn apply(fleet: &mut Fleet, by: Applicant) -> Result<(), CouncilError> {
 
 /// Records the outcome of the newest recommendation if it is known, and returns its status.
 fn conclude(fleet: &mut Fleet) -> Status {
-    let ((key, row), deployment) = (newest(fleet), new_deployment(fleet));
+    let (key, row) = newest(fleet);
+    let deployment = new_deployment(fleet);
     if let Some((outcome, detail)) = with_history(fleet, |_, _| None, |sources| council::measure(sources, &row)) {
         fleet.apply(Command::Council(CouncilChange::Conclude { key, outcome, detail, deployment }));
     }
@@ -272,11 +275,13 @@ proptest! {
             }
             if step == 4 {
                 // A veto must count even if the stored verdict contradicts it.
-                let (snapshot, mut deliberation) = (newest(&fleet).1.snapshot.clone(), newest(&fleet).1.deliberation.clone());
+                let snapshot = newest(&fleet).1.snapshot.clone();
+                let mut deliberation = newest(&fleet).1.deliberation.clone();
                 (deliberation.votes[usize::from(value) % 6].stance, deliberation.verdict) = (Stance::Veto, CouncilVerdict::Recommended);
                 fleet.apply(Command::Council(CouncilChange::Record { found: vec![(snapshot, deliberation)], withdrawn: vec![] }));
             }
-            let (is_vetoed, before) = (newest(&fleet).1.is_vetoed(), fleet.state.workloads.clone());
+            let is_vetoed = newest(&fleet).1.is_vetoed();
+            let before = fleet.state.workloads.clone();
             let result = apply(&mut fleet, Applicant::Council);
             prop_assert!(!is_vetoed || (result.is_err() && fleet.state.workloads == before));
             prop_assert!(fleet.state.council.recommendations.values().all(|row| row.applied.is_none() || !row.is_vetoed()));

@@ -462,7 +462,8 @@ fn canary_steps_and_node_flaps_are_not_relapses() {
 
 #[test]
 fn downgraded_plan_keeps_step_without_excused_flag() {
-    let (from, to) = (DeploymentPhase::Baking, DeploymentPhase::Health);
+    let from = DeploymentPhase::Baking;
+    let to = DeploymentPhase::Health;
     let step_back = |excused| DeploymentStep::Enter { id: DeploymentId(id(1)), from, to, step: 0, weight: Some(10), excused };
     let mut plan = Plan { deployments: vec![step_back(true)], ..Plan::default() };
     plan.downgrade_to(4);

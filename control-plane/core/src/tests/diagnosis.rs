@@ -14,7 +14,9 @@ use crate::observation::Observation;
 const MIB: u64 = 1 << 20;
 
 fn web() -> WorkloadSpec {
-    let (interval, timeout, grace) = (Span::secs(2), Span::secs(1), Span::secs(10));
+    let interval = Span::secs(2);
+    let timeout = Span::secs(1);
+    let grace = Span::secs(10);
     let probe = Probe { check: Check::Tcp, port: None, host: None, interval, timeout, grace, healthy_after: 1, unhealthy_after: 3 };
     WorkloadSpec { copies: Some(1), health: Health { readiness: Some(probe.clone()), liveness: Some(probe) }, ..spec() }
 }
@@ -40,11 +42,18 @@ fn exit(world: &World, code: i32, seconds: u64) -> Exit {
 }
 
 fn end(world: &mut World, alloc: &Alloc, exit: Exit, reason: Reason) {
-    report(world, alloc, |s| (s.phase, s.ready, s.restarts, s.last_exit, s.reason) = (Phase::Backoff, false, 1, Some(exit), Some(reason)));
+    report(world, alloc, |s| {
+        s.phase = Phase::Backoff;
+        s.ready = false;
+        s.restarts = 1;
+        s.last_exit = Some(exit);
+        s.reason = Some(reason);
+    });
 }
 
 fn crash(world: &mut World, name: &str, code: i32) {
-    let (alloc, exit) = (world.replicas(name).remove(0), exit(world, code, 1));
+    let alloc = world.replicas(name).remove(0);
+    let exit = exit(world, code, 1);
     end(world, &alloc, exit.clone(), Reason::Exited { exit });
 }
 
@@ -57,7 +66,10 @@ fn crashed(code: i32) -> World {
 fn with_reason(ready: bool, reason: Reason) -> World {
     let mut world = healthy();
     let alloc = world.replicas("web").remove(0);
-    report(&mut world, &alloc, |status| (status.ready, status.reason) = (ready, Some(reason)));
+    report(&mut world, &alloc, |status| {
+        status.ready = ready;
+        status.reason = Some(reason);
+    });
     world
 }
 
@@ -66,8 +78,10 @@ fn not_ready(last: &str, listening: &[u16]) -> World {
 }
 
 fn oom_killed(peak_mib: u64) -> World {
-    let (mut world, oom) = (healthy(), Oom { limit: Bytes::mib(64), peak: Bytes::mib(peak_mib), kills: 1 });
-    let (alloc, exit) = (world.replicas("web").remove(0), Exit { oom: Some(oom), ..exit(&world, 137, 70) });
+    let mut world = healthy();
+    let oom = Oom { limit: Bytes::mib(64), peak: Bytes::mib(peak_mib), kills: 1 };
+    let alloc = world.replicas("web").remove(0);
+    let exit = Exit { oom: Some(oom), ..exit(&world, 137, 70) };
     end(&mut world, &alloc, exit.clone(), Reason::OutOfMemory { exit, oom });
     world
 }
@@ -208,10 +222,15 @@ fn failing_check_is_a_wrong_port_a_wrong_check_or_a_slow_start() {
 fn liveness_kill_is_a_slow_start_only_at_the_first_verdict_and_is_remembered_after_the_restart() {
     for (seconds, expected) in [(16, Cause::SlowStart), (100, Cause::Unknown)] {
         let mut world = healthy();
-        let (alloc, exit) = (world.replicas("web").remove(0), exit(&world, 143, seconds));
+        let alloc = world.replicas("web").remove(0);
+        let exit = exit(&world, 143, seconds);
         end(&mut world, &alloc, exit, Reason::LivenessFailed { probe: "GET /".into(), last: "connection refused".into() });
         let alloc = world.replicas("web").remove(0);
-        report(&mut world, &alloc, |status| (status.phase, status.ready, status.reason) = (Phase::Running, true, None));
+        report(&mut world, &alloc, |status| {
+            status.phase = Phase::Running;
+            status.ready = true;
+            status.reason = None;
+        });
         assert_eq!(cause(&world, logs(&["loading"])), Some(expected));
     }
 }
@@ -292,7 +311,8 @@ fn lost_node_is_blamed_until_the_replica_is_replaced() {
 #[test]
 fn neighbor_is_blamed_for_a_starved_replica_and_named_only_if_visible() {
     let mut world = not_ready("timed out after 1s", &[80]);
-    let (hog, deployment) = (WorkloadKey { project: Name::new("other").unwrap(), ..key("hog") }, DeploymentId(world.next_id()));
+    let hog = WorkloadKey { project: Name::new("other").unwrap(), ..key("hog") };
+    let deployment = DeploymentId(world.next_id());
     world.apply(Command::Deploy {
         items: vec![DeployItem { key: hog.clone(), spec: Arc::new(web()), source: None, file: None, deployment }],
     });

@@ -56,8 +56,10 @@ fn routes(world: &World, name: &str) -> Vec<String> {
 }
 
 fn certificate(world: &World, host: &str, lifetime: u64) -> StoredCertificate {
-    let (not_before, not_after) = (world.now, world.now + Span::secs(lifetime));
-    let (hosts, issuer) = (vec![host.to_owned()], "Test CA".to_owned());
+    let not_before = world.now;
+    let not_after = world.now + Span::secs(lifetime);
+    let hosts = vec![host.to_owned()];
+    let issuer = "Test CA".to_owned();
     StoredCertificate { chain: vec![vec![1]], key_sealed: vec![2], hosts, issuer, not_before, not_after, directory: None }
 }
 

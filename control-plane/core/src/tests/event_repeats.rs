@@ -36,7 +36,10 @@ fn crash(world: &mut World, times: u32) {
     for _ in 0..times {
         wait(world, Span::secs(10));
         let exit = Exit { code: Some(1), signal: None, oom: None, at: world.now, ran_for: Span::secs(10) };
-        report(world, |status| (status.started_at, status.last_exit) = (Some(exit.at), Some(exit)));
+        report(world, |status| {
+            status.started_at = Some(exit.at);
+            status.last_exit = Some(exit);
+        });
     }
 }
 
@@ -68,7 +71,10 @@ fn crash_loop_adds_few_events_whose_counts_add_up() {
 fn pending_repeats_are_recorded_before_the_replica_stops() {
     let mut world = deployed(6);
     crash(&mut world, EVENT_BURST);
-    report(&mut world, |status| (status.phase, status.ready) = (Phase::Stopped, false));
+    report(&mut world, |status| {
+        status.phase = Phase::Stopped;
+        status.ready = false;
+    });
     assert_eq!(occurrences(&events(&world, "copy_exited")), EVENT_BURST);
     assert_eq!(world.state.events.get_max().unwrap().1.kind, EventKind::CopyStopped);
     assert!(world.state.event_series.is_empty());
@@ -91,7 +97,10 @@ fn each_oom_kill_of_a_child_process_is_recorded_once() {
         report(&mut world, |status| status.child_oom_kills = Some(kills));
     }
     // The count of a restarted replica starts again.
-    report(&mut world, |status| (status.started_at, status.child_oom_kills) = (Some(Timestamp(7)), Some(1)));
+    report(&mut world, |status| {
+        status.started_at = Some(Timestamp(7));
+        status.child_oom_kills = Some(1);
+    });
     let messages: Vec<String> = events(&world, "copy_oom_kill").into_iter().map(|event| event.message).collect();
     let one = "out of memory: a child process was killed; the replica is still running";
     assert_eq!(messages, [one, "out of memory: 2 child processes were killed; the replica is still running", one]);

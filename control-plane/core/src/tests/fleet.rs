@@ -67,7 +67,8 @@ impl Fleet {
     }
 
     pub fn join(&mut self, n: usize) {
-        let (node, name) = (NodeId(id(100 + n as u128)), format!("host-{n}"));
+        let node = NodeId(id(100 + n as u128));
+        let name = format!("host-{n}");
         let certificate_expires_at = Timestamp(u64::MAX);
         self.apply(Command::AdmitNode {
             token: TokenId(id(2)),
@@ -183,7 +184,9 @@ impl Fleet {
             return None;
         }
         if !alloc.run {
-            (new.phase, new.ready, new.reason) = (Phase::Stopped, false, Some(Reason::StopRequested));
+            new.phase = Phase::Stopped;
+            new.ready = false;
+            new.reason = Some(Reason::StopRequested);
         } else if is_job && self.now >= end {
             let tries = self.attempts.entry(name).or_default();
             let code = script.exits.get(*tries).or(script.exits.last()).copied().unwrap_or(0);
@@ -193,13 +196,16 @@ impl Fleet {
             let succeeded = code == 0 && timed_out.is_none();
             new.phase = if succeeded { Phase::Stopped } else { Phase::Failed };
             new.reason = Some(timed_out.map_or(Reason::Exited { exit: exit.clone() }, |after| Reason::TimedOut { after }));
-            (new.ready, new.last_exit) = (false, Some(exit));
+            new.ready = false;
+            new.last_exit = Some(exit);
         } else {
             let ready = is_job || script.ready_after.is_some_and(|after| self.now >= began + after);
             if new.phase == Phase::Running && new.ready == ready {
                 return None;
             }
-            (new.phase, new.ready, new.started_at) = (Phase::Running, ready, Some(began));
+            new.phase = Phase::Running;
+            new.ready = ready;
+            new.started_at = Some(began);
             new.reason = (!ready).then_some(Reason::Starting);
         }
         self.seq += 1;

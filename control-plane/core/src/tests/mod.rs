@@ -643,19 +643,22 @@ fn results_are_kept_for_newest_requests() {
     world.deploy("web", spec());
     world.run(2);
     let restart = |world: &mut World| {
-        let (at, deployment) = (world.now, DeploymentId(world.next_id()));
+        let at = world.now;
+        let deployment = DeploymentId(world.next_id());
         let request = Some((RequestId(id(77)), vec![1]));
         world.propose(Proposal { at, request, command: Command::Restart { key: key("web"), deployment } })
     };
     let first = restart(&mut world);
     for n in 1..REQUESTS_KEPT {
-        let (at, request) = (world.now, Some((RequestId(id(100_000 + n as u128)), vec![])));
+        let at = world.now;
+        let request = Some((RequestId(id(100_000 + n as u128)), vec![]));
         world.propose(Proposal { at, request, command: Command::RevokeToken { id: TokenId(id(1)) } });
     }
     assert_eq!(world.state.requests.len(), REQUESTS_KEPT);
     world.state = State::from_bytes(&world.state.to_bytes()).unwrap();
     assert_eq!(restart(&mut world), first);
-    let (at, request) = (world.now, Some((RequestId(id(99)), vec![])));
+    let at = world.now;
+    let request = Some((RequestId(id(99)), vec![]));
     world.propose(Proposal { at, request, command: Command::RevokeToken { id: TokenId(id(1)) } });
     assert_eq!(world.state.requests.len(), REQUESTS_KEPT);
     assert_ne!(restart(&mut world), first, "the oldest result must be evicted");
@@ -685,10 +688,12 @@ fn idempotency_keys_last_a_day_and_are_limited_per_sender() {
 #[test]
 fn tokens_expire_and_are_used_up() {
     let mut world = World::new(0);
-    let (token, at) = (TokenId(id(5)), world.now);
+    let token = TokenId(id(5));
+    let at = world.now;
     world.apply(Command::CreateToken { id: token, secret_hash: vec![], expires_at: at + Span::secs(10), uses: 1, role: Role::Agent });
     let admit = |world: &mut World, node: u128| {
-        let (node, certificate_expires_at) = (NodeId(id(node)), world.now);
+        let node = NodeId(id(node));
+        let certificate_expires_at = world.now;
         world.apply(Command::AdmitNode { token, node, name: "h".into(), key_fingerprint: vec![], certificate_expires_at })
     };
     assert!(matches!(admit(&mut world, 1), ApplyResult::Done { .. }));
@@ -801,7 +806,8 @@ fn server_joins_once_per_token_and_ids_are_not_reused() {
         "only the first server may join without a token"
     );
 
-    let (servers, agents) = (TokenId(id(2)), TokenId(id(3)));
+    let servers = TokenId(id(2));
+    let agents = TokenId(id(3));
     for (id, role) in [(servers, Role::Server), (agents, Role::Agent)] {
         apply(&mut state, Command::CreateToken { id, secret_hash: vec![], expires_at: at + Span::secs(10), uses: 2, role });
     }

@@ -226,7 +226,8 @@ proptest! {
     #[test]
     fn property_no_overcommit_and_replay_agrees(acts in proptest::collection::vec(act(), 1..25)) {
         let mut world = World::new(3);
-        let (mut previous, mut summaries) = (world.state.clone(), SummaryCache::new(&world.state));
+        let mut previous = world.state.clone();
+        let mut summaries = SummaryCache::new(&world.state);
         for act in &acts {
             perform(&mut world, act);
             for _ in 0..6 {
@@ -261,7 +262,9 @@ proptest! {
             perform(&mut world, act);
         }
         let lost = lost.index(world.log.len());
-        let (mut one, mut other, mut comparator) = (State::default(), State::default(), StateComparator::default());
+        let mut one = State::default();
+        let mut other = State::default();
+        let mut comparator = StateComparator::default();
         for (n, (index, proposal)) in world.log.iter().enumerate() {
             one.apply(*index, proposal.clone());
             if n == lost {
@@ -359,7 +362,8 @@ proptest! {
         let mut spec = spec_version(7);
         spec.resources.cpu = Millicores(cpu);
         spec.ports[0].fixed = fixed.then_some(80);
-        let (state, now) = (&world.state, world.now);
+        let state = &world.state;
+        let now = world.now;
         let alloc = AllocId(id(77));
         let request = scheduler::PlacementRequest { key: &key("new"), spec: &spec, alloc, avoid_nodes: &[] };
         let anywhere = state.nodes.keys().any(|node| scheduler::fits(state, *node, &key("new"), &spec, None, now).is_ok());

@@ -69,13 +69,15 @@ fn check_plan(before: &State, after: &State, workload: &Workload, lost: &BTreeSe
     let key = &workload.key;
     let (slots, max_extra, min_serving) = bounds(before, workload);
     let returned = after.allocs_of(key).filter(|a| runs(after, a) && lost.contains(&a.id)).count() as u32;
-    let (count_before, count_after) = (running(before, key), running(after, key));
+    let count_before = running(before, key);
+    let count_after = running(after, key);
     assert!(
         count_after <= (slots + max_extra + returned).max(count_before),
         "{key}: {count_after} replicas run, but the limit is {slots} slots + {max_extra} extra + {returned} returned; {count_before} ran before"
     );
 
-    let (count_before, count_after) = (serving(before, key, workload.copies), serving(after, key, workload.copies));
+    let count_before = serving(before, key, workload.copies);
+    let count_after = serving(after, key, workload.copies);
     let update = update_of(before, key, workload.release);
     // Without `max_unavailable`, one replica may stop even if too few are serving, or the rollout would never finish.
     let min_serving = if update.max_unavailable.is_some() { min_serving } else { min_serving.min(count_before.saturating_sub(1)) };
@@ -93,7 +95,8 @@ fn check_plan(before: &State, after: &State, workload: &Workload, lost: &BTreeSe
 
 /// Replays the log and checks every plan. Each plan must be idempotent, and the replay must end in the same state.
 fn check_every_plan(world: &World) {
-    let (mut state, mut lost) = (State::default(), BTreeSet::new());
+    let mut state = State::default();
+    let mut lost = BTreeSet::new();
     for (index, proposal) in &world.log {
         let before = state.clone();
         state.apply(*index, proposal.clone());
@@ -139,7 +142,8 @@ fn unblock_deployments(world: &mut World) {
     let waits = |d: &&std::sync::Arc<Deployment>| d.paused.is_some() || d.phase == DeploymentPhase::Promoting && d.keeps_old();
     let waiting: Vec<_> = active_deployments(&world.state).filter(waits).map(|d| (d.key.clone(), d.paused.is_some())).collect();
     for (key, paused) in waiting {
-        let (act, deployment) = (if paused { DeploymentAction::Resume } else { DeploymentAction::Promote }, DeploymentId(world.next_id()));
+        let act = if paused { DeploymentAction::Resume } else { DeploymentAction::Promote };
+        let deployment = DeploymentId(world.next_id());
         world.apply(Command::Steer { key, act, why: None, deployment });
     }
 }

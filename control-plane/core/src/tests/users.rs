@@ -256,10 +256,12 @@ fn federated_sessions_expire_weekly_and_logins_are_single_use() {
         address: text("::1"),
         client: text("x"),
     };
-    let (hash, id) = (vec![3; 16], optimus_common::SessionId(id(1)));
+    let hash = vec![3; 16];
+    let id = optimus_common::SessionId(id(1));
     let open = |now| AccessChange::OpenAdmitted { hash: hash.clone(), id, session: session(now) };
     let not_admitted = |applied: ApplyResult| matches!(applied, ApplyResult::Refused(CommandError::Access(AccessChangeError::NotAdmitted)));
-    let (now, admit) = (world.now, AccessChange::Admit { hash: hash.clone(), user: olga.clone() });
+    let now = world.now;
+    let admit = AccessChange::Admit { hash: hash.clone(), user: olga.clone() };
     assert!(not_admitted(change(&mut world, open(now))), "a login that was not approved must be rejected");
     change(&mut world, admit.clone());
     world.now = world.now + access::PENDING_LOGIN_TTL;
@@ -280,9 +282,12 @@ fn federated_sessions_expire_weekly_and_logins_are_single_use() {
 #[test]
 fn etag_changes_only_with_user_settings() {
     let mut world = World::new(1);
-    let (ana, clerk, chat) = (optimus_common::UserName::new("ana").unwrap(), Name::new("clerk").unwrap(), Name::new("chat").unwrap());
+    let ana = optimus_common::UserName::new("ana").unwrap();
+    let clerk = Name::new("clerk").unwrap();
+    let chat = Name::new("chat").unwrap();
     let vouched = |group: &str| {
-        let (issuer, subject) = ("https://id.example".into(), "7".into());
+        let issuer = "https://id.example".into();
+        let subject = "7".into();
         Command::Access(AccessChange::Vouched { name: ana.clone(), issuer, subject, groups: [group.to_owned()].into() })
     };
     let role =

@@ -94,7 +94,8 @@ pub fn repositories(state: &State) -> BTreeMap<String, api::BackupRepository> {
             if found.get(&id).is_some_and(|existing| existing.at > *at) {
                 continue;
             }
-            let (project, environment) = (key.project.clone(), key.environment.clone());
+            let project = key.project.clone();
+            let environment = key.environment.clone();
             let repository = api::BackupRepository {
                 project,
                 environment,

@@ -45,7 +45,8 @@ pub fn fleet(state: &State, now: Timestamp, summaries: &SummaryCache, is_visible
     let mut summary = api::FleetSummary { index: state.index, ..api::FleetSummary::default() };
     let mut replicas_by_phase = [0; Phase::ALL.len()];
     for (row, workload_summary) in summaries.all(state).filter(|(row, _)| is_visible(&row.key)) {
-        let (wanted, ready) = (workload_summary.copies_wanted, workload_summary.copies_ready);
+        let wanted = workload_summary.copies_wanted;
+        let ready = workload_summary.copies_ready;
         replicas_by_phase.iter_mut().zip(workload_summary.copies).for_each(|(sum, count)| *sum += count);
         *summary.workloads.entry(phase_name(workload_summary.phase).into()).or_default() += 1;
         summary.copies_wanted += wanted;

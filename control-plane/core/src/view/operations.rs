@@ -79,10 +79,13 @@ fn percent(part: u32, whole: u32) -> Option<u8> {
 }
 
 pub fn operation(state: &State, work: OperationRow<'_>) -> Operation {
-    let (id, created_at, key) = (work.id(), work.created_at(), work.key().clone());
+    let id = work.id();
+    let created_at = work.created_at();
+    let key = work.key().clone();
     let mut view = match work {
         OperationRow::Deployment(row) => {
-            let (path, row) = (format!("/v1/deployments/{}", row.id), deployment(state, row));
+            let path = format!("/v1/deployments/{}", row.id);
+            let row = deployment(state, row);
             use DeploymentPhase::{Building, Cancelled, Failed, Held, RolledBack, Succeeded, Superseded};
             let operation_state = match row.phase {
                 Held | Building => OperationState::Waiting,
@@ -105,7 +108,8 @@ pub fn operation(state: &State, work: OperationRow<'_>) -> Operation {
             }
         }
         OperationRow::Build(row) => {
-            let (path, row) = (format!("/v1/builds/{}", row.id), build(state, row));
+            let path = format!("/v1/builds/{}", row.id);
+            let row = build(state, row);
             let steps = row.steps.len() as u32; // Bounded by the plan.
             Operation {
                 id,

@@ -34,7 +34,8 @@ pub fn pool(state: &State, name: &str) -> Option<api::Pool> {
         memory: Bytes(0),
         memory_reserved: Bytes(0),
     };
-    let (mut cpu, mut cpu_reserved) = (0, 0);
+    let mut cpu = 0;
+    let mut cpu_reserved = 0;
     for node in state.nodes.values().filter(|node| node.pool() == name) {
         view.nodes += 1;
         view.nodes_up += u32::from(node.up);
@@ -43,12 +44,14 @@ pub fn pool(state: &State, name: &str) -> Option<api::Pool> {
         }
         let (node_cpu, node_memory, _) = scheduler::capacity(node);
         let allocated = scheduler::allocated_resources(state, node.id);
-        (cpu, cpu_reserved) = (cpu + node_cpu, cpu_reserved + allocated.cpu);
+        cpu += node_cpu;
+        cpu_reserved += allocated.cpu;
         view.memory.0 += node_memory;
         view.memory_reserved.0 += allocated.memory;
         view.copies += allocated.allocs;
     }
-    (view.cpu, view.cpu_reserved) = (cores(cpu), cores(cpu_reserved));
+    view.cpu = cores(cpu);
+    view.cpu_reserved = cores(cpu_reserved);
     (view.set || view.nodes > 0 || name == DEFAULT_POOL).then_some(view)
 }
 

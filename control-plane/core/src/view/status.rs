@@ -37,7 +37,8 @@ pub fn status(
     let cluster = state.cluster.as_ref()?;
     let nodes_up = state.nodes.values().filter(|n| n.up).count() as u32;
     let nodes_down = state.nodes.len() as u32 - nodes_up;
-    let (mut wanted, mut ready) = (0, 0);
+    let mut wanted = 0;
+    let mut ready = 0;
     let mut first_degraded: Option<(String, u32, u32)> = None;
     let mut pending_action = None;
     let mut never_started = None;

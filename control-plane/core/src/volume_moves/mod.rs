@@ -240,14 +240,17 @@ impl MoveContext<'_> {
     /// Returns the step that fails the move. The scheduler avoids a cordoned node, so the step itself restarts the
     /// replicas that the move stopped there.
     fn fail(self, why: String, new_id: &mut dyn FnMut() -> Uuid) -> VolumeMoveStep {
-        let (state, node) = (self.state, self.row.from);
+        let state = self.state;
+        let node = self.row.from;
         let mut resume = vec![];
         let services = if state.nodes.get(&node).is_some_and(|node| node.cordoned) { self.services() } else { vec![] };
         for service in services {
             for index in 0..service.copies {
                 let newest = state.allocs_in_slot(&service.key, index).max_by_key(|alloc| (alloc.created_at, alloc.id));
                 if let Some(old) = newest.filter(|alloc| alloc.node == node && alloc.has_ended()) {
-                    let (alloc, key, ports) = (AllocId(new_id()), old.key.clone(), old.ports.clone());
+                    let alloc = AllocId(new_id());
+                    let key = old.key.clone();
+                    let ports = old.ports.clone();
                     resume.push(Placement { alloc, key, index, release: old.release, node, ports });
                 }
             }

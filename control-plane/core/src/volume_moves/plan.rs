@@ -40,7 +40,8 @@ pub fn plan_move(state: &State, key: &VolumeKey, request: MoveRequest, now: Time
     let (Some(volume), Some(target)) = (state.volumes.get(key), state.nodes.get(&to)) else {
         return refuse(format!("volume {key} or node {to} not found"), "`optimus volume` lists the volumes");
     };
-    let (from, group) = (volume.node, moving_together(state, key, volume.node));
+    let from = volume.node;
+    let group = moving_together(state, key, volume.node);
     if let Some(member) = group.iter().find(|member| state.locking_move(member).is_some()) {
         return refuse(format!("volume {member} is already being moved"), "wait for that move, or cancel it with `--cancel`");
     }
@@ -132,7 +133,8 @@ pub(super) fn check_target(state: &State, group: &[VolumeKey], target: &Node, so
         let mut reported = state.volume_holders(member).filter_map(|alloc| alloc.status.as_ref()).flat_map(|status| &status.volumes);
         reported.find(|usage| usage.name == member.name).map_or(0, |usage| usage.used.0)
     };
-    let (used, free) = (Bytes(group.iter().map(used).fold(0, u64::saturating_add)), target.facts.disk_free);
+    let used = Bytes(group.iter().map(used).fold(0, u64::saturating_add));
+    let free = target.facts.disk_free;
     // An agent that cannot measure its disk reports zero.
     if source != VolumeSource::Target && free.0 > 0 && used.0 > free.0 {
         return Err(format!("the data takes {}, but {name} has {} free", used.human(), free.human()));
@@ -177,7 +179,8 @@ fn select_backups(
         // Anything else in the backup must not replace data on the target.
         let is_whole = point.directories.is_empty() && point.volumes.len() == volumes.len();
         let paths = if is_whole { vec![] } else { volumes.iter().map(|name| format!("/{name}")).collect() };
-        let (snapshot, until) = (point.snapshot.clone(), point.continuous.then_some(now));
+        let snapshot = point.snapshot.clone();
+        let until = point.continuous.then_some(now);
         (owner.clone(), BackupTask::Restore { snapshot, paths, in_place: true, until, into: None, on: Some(to) })
     });
     Ok((restores.collect(), losses.join(" ")))

@@ -8,7 +8,8 @@ use crate::state::{BackupPhase, State, VolumeKey, VolumeMove};
 /// Returns what a move is doing or waiting for, or its result if it has ended.
 pub fn status(state: &State, key: &VolumeKey, row: &VolumeMove) -> String {
     let context = MoveContext { state, key, row };
-    let (from, to) = (state.volume_node_name(row.from), state.volume_node_name(row.to));
+    let from = state.volume_node_name(row.from);
+    let to = state.volume_node_name(row.to);
     match row.phase {
         VolumeMovePhase::Succeeded | VolumeMovePhase::Failed => row.result.clone(),
         _ if !is_up(state, row.to) => format!("waiting for {to}, which is down"),

@@ -51,7 +51,8 @@ impl Stage {
     /// Returns the stage that needs work, or `None` if the run is over.
     pub fn current(deps: &PipelineDeps, project: &Name, number: u64) -> Option<Self> {
         let state = deps.store.state();
-        let (repository, run) = (state.pipelines.repositories.get(project)?.clone(), state.pipeline_run(project, number)?.clone());
+        let repository = state.pipelines.repositories.get(project)?.clone();
+        let run = state.pipeline_run(project, number)?.clone();
         let position = run.aborting.or_else(|| run.current_stage().map(|(position, _)| position))?;
         Some(Stage { deps: deps.clone(), state, repository, run, position })
     }
@@ -83,7 +84,8 @@ impl Stage {
 
     /// Returns a caller with the connection's role, in the environments that the run may use.
     pub(super) fn caller(&self) -> Caller {
-        let (project, settings) = (&self.run.project, &self.repository.settings);
+        let project = &self.run.project;
+        let settings = &self.repository.settings;
         let scope = |environment: &Name| Scope::Environment(project.clone(), environment.clone());
         let scopes = match self.run.preview_environment() {
             Some(preview) => vec![scope(&preview)],

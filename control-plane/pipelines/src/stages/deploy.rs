@@ -147,7 +147,9 @@ fn rollout(state: &State, key: &WorkloadKey, release: &StageRelease) -> Rollout 
 /// Returns the changes since the releases were recorded. A held deployment gets its artifact and its previous release
 /// only when it starts.
 fn updates(stage: &Stage, environment: &Name) -> StageRecord {
-    let (state, recorded, mut record) = (&stage.state, stage.record(), StageRecord::default());
+    let state = &stage.state;
+    let recorded = stage.record();
+    let mut record = StageRecord::default();
     for release in &recorded.releases {
         let key = stage.workload_key(environment, &release.workload);
         record.url = record.url.take().or_else(|| ingress::urls_of(state, &key).into_iter().next());
@@ -167,7 +169,9 @@ async fn follow(stage: &Stage) -> StageResult {
     if record != StageRecord::default() {
         stage.add(record).await?;
     }
-    let (mut is_over, mut hold, mut failure) = (true, None, None);
+    let mut is_over = true;
+    let mut hold = None;
+    let mut failure = None;
     for release in &stage.record().releases {
         match rollout(&stage.state, &stage.workload_key(environment, &release.workload), release) {
             Rollout::Done => {}

@@ -17,7 +17,8 @@ pub(super) const URL_VARIABLE: &str = "PIPELINE_URL";
 fn job(workload: &WorkloadSpec, run: CommandLine) -> WorkloadSpec {
     let mut driver = workload.driver.clone();
     if let Driver::Container(container) = &mut driver {
-        (container.entrypoint, container.bind) = (None, None);
+        container.entrypoint = None;
+        container.bind = None;
         container.ports.clear();
         container.protocols.clear();
     }

@@ -74,7 +74,8 @@ async fn create_command_job(stage: &Stage) -> StageResult {
 
 /// Returns the job of a `test` or `check` stage, and notes about it.
 fn command_job(stage: &Stage, environment: &Name, request: &DeployRequest) -> StageResult<(NewJob, Vec<String>)> {
-    let (definition, state) = (&stage.record().spec, &stage.state);
+    let definition = &stage.record().spec;
+    let state = &stage.state;
     let (workload, spec) = job_spec::select_workload(&request.spec, definition.workload.as_ref()).map_err(StageError::Failed)?;
     let mut variables = BTreeMap::from([
         ("CI".to_owned(), "true".to_owned()),
@@ -125,7 +126,8 @@ fn job_name(stage: &Stage, label: &str, n: usize) -> Name {
 async fn create(stage: &Stage, mut request: DeployRequest, jobs: Vec<NewJob>, notes: Vec<String>) -> StageResult {
     let inherited = std::mem::take(&mut request.unsaid);
     request.spec.workloads.clear();
-    (request.source, request.file) = (None, Some(owner_marker(&stage.run)));
+    request.source = None;
+    request.file = Some(owner_marker(&stage.run));
     let mut record = StageRecord { notes, ..StageRecord::default() };
     for NewJob { name, workload, mut spec } in jobs {
         let fields = inherited.get(&workload).copied().unwrap_or_default();
@@ -144,7 +146,10 @@ async fn create(stage: &Stage, mut request: DeployRequest, jobs: Vec<NewJob>, no
 
 /// Records the builds of the stage's jobs. Returns whether all jobs are built.
 async fn follow_builds(stage: &Stage) -> StageResult<bool> {
-    let (state, mut record, mut is_built, mut failure) = (&stage.state, StageRecord::default(), true, None);
+    let state = &stage.state;
+    let mut record = StageRecord::default();
+    let mut is_built = true;
+    let mut failure = None;
     for StageJob { key, .. } in &stage.record().jobs {
         let removed = || StageError::Failed(format!("job {key} was removed"));
         let job = state.workload(key).ok_or_else(removed)?;
@@ -179,7 +184,8 @@ fn build_note(build: &StageBuild) -> String {
 async fn follow_run(stage: &Stage, key: &WorkloadKey, number: u64) -> StageResult {
     let row = stage.state.run(key, number).ok_or_else(|| StageError::Failed(format!("job {key} was removed")))?;
     let run = view::job_run(&stage.state, row, stage.now());
-    let (name, reason) = (&stage.record().spec.name, run.reason.map(|reason| reason.message));
+    let name = &stage.record().spec.name;
+    let reason = run.reason.map(|reason| reason.message);
     match (run.phase, reason) {
         (RunPhase::Succeeded, _) => stage.propose(StageStep::Succeed).await,
         (RunPhase::Failed | RunPhase::Cancelled, reason) => {
@@ -197,7 +203,8 @@ fn owner_marker(run: &PipelineRun) -> String {
 
 /// Returns the jobs that a run created, in any attempt.
 fn jobs_of(state: &State, run: &PipelineRun) -> Vec<Arc<Workload>> {
-    let (environment, marker) = (job_environment(run), owner_marker(run));
+    let environment = job_environment(run);
+    let marker = owner_marker(run);
     state.workloads_in(&run.project, &environment).filter(|job| job.file.as_deref() == Some(&*marker) && !job.removing).cloned().collect()
 }
 

@@ -105,7 +105,8 @@ async fn abort(stage: &Stage) -> StageResult {
 
 /// Returns whether the stage's work has been stopped.
 async fn stop_work(stage: &Stage) -> StageResult<bool> {
-    let (kind, status) = (stage.record().spec.kind, stage.record().status);
+    let kind = stage.record().spec.kind;
+    let status = stage.record().status;
     if kind.deploys() {
         deploy::abort(stage).await?;
     }

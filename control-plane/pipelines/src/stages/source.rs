@@ -59,13 +59,15 @@ async fn interrupted(stage: &Stage) {
 }
 
 async fn fetch_and_store(stage: &Stage, git: &Git, failures: u32) -> StageResult {
-    let (run, settings) = (&stage.run, &stage.repository.settings);
+    let run = &stage.run;
+    let settings = &stage.repository.settings;
     let git_error = |error: GitError| {
         let message = format!("failed to fetch {}: {error}", run.git_ref);
         if error.is_transient() && failures < FETCH_RETRIES_MAX { StageError::Transient(message) } else { StageError::Failed(message) }
     };
     let remote = Remote::open(&*stage.deps.secrets, &stage.state, &stage.repository).map_err(git_error)?;
-    let (revision, directory) = (revision(run, settings.host), settings.directory.as_deref().unwrap_or_default());
+    let revision = revision(run, settings.host);
+    let directory = settings.directory.as_deref().unwrap_or_default();
     let checkout = Box::pin(git.fetch(&remote, &revision, directory)).await.map_err(git_error)?;
     let fetched = checkout.commit.clone();
     let commit = CommitInfo { sha: fetched.id, author: fetched.author, message: fetched.subject };
@@ -174,7 +176,8 @@ pub(super) async fn read_project(stage: &Stage, environment: &Name) -> StageResu
 }
 
 async fn parse(stage: &Stage, environment: &Name, text: String, files: Digest) -> StageResult<ReadFileResponse> {
-    let (project, has_file) = (&stage.run.project, !text.trim().is_empty());
+    let project = &stage.run.project;
+    let has_file = !text.trim().is_empty();
     let result = if stage.run.pull_request.is_some() {
         previews::read_project(&stage.deps, &stage.run, text, files).await
     } else {

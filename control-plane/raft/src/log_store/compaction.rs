@@ -144,8 +144,8 @@ impl Compaction {
         let read_error = |e: redb::Error| StoreError::redb("read", FILE, e);
         let write_error = |e: redb::Error| StoreError::redb("write", COMPACTING, e);
         let read = old.begin_read().map_err(|e| read_error(e.into()))?;
-        let (log, meta) =
-            (read.open_table(LOG).map_err(|e| read_error(e.into()))?, read.open_table(META).map_err(|e| read_error(e.into()))?);
+        let log = read.open_table(LOG).map_err(|e| read_error(e.into()))?;
+        let meta = read.open_table(META).map_err(|e| read_error(e.into()))?;
         let write = self.db.begin_write().map_err(|e| write_error(e.into()))?;
         let mut next = self.next.max(purged.map_or(0, |p| p + 1));
         let mut is_complete = true;
@@ -165,7 +165,8 @@ impl Compaction {
                     break;
                 }
                 let (key, value) = item.map_err(|e| read_error(e.into()))?;
-                let (index, value) = (key.value(), value.value());
+                let index = key.value();
+                let value = value.value();
                 record::open(Kind::Entry, index, value).map_err(|d| StoreError::damaged(FILE, "log", index, d))?;
                 if next > 0 && index != next && new_log.last().map_err(|e| write_error(e.into()))?.is_some() {
                     let gap = Damage::Content(format!("the log has a gap, expected entry {next}"));
@@ -184,7 +185,9 @@ impl Compaction {
             }
         }
         write.commit().map_err(|e| StoreError::redb("flush", COMPACTING, e))?;
-        (self.first, self.next, self.truncated_from) = (self.first.max(purged.map_or(0, |p| p + 1)), next, None);
+        self.first = self.first.max(purged.map_or(0, |p| p + 1));
+        self.next = next;
+        self.truncated_from = None;
         Ok(is_complete)
     }
 }

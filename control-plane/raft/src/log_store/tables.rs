@@ -139,7 +139,8 @@ impl OfflineLog {
                 let write = db.begin_write().map_err(|e| fail(e.into()))?;
                 {
                     let mut meta = write.open_table(META).map_err(|e| fail(e.into()))?;
-                    let (vote, at) = (VoteV1::from(vote), LogIdV1::from(at));
+                    let vote = VoteV1::from(vote);
+                    let at = LogIdV1::from(at);
                     meta.insert(VOTE, encode(Kind::Vote, 0, &vote).as_slice()).map_err(|e| fail(e.into()))?;
                     meta.insert(PURGED, encode(Kind::PurgeMark, 0, &at).as_slice()).map_err(|e| fail(e.into()))?;
                     meta.insert(COMMITTED, encode(Kind::Committed, 0, &at).as_slice()).map_err(|e| fail(e.into()))?;

@@ -89,7 +89,8 @@ impl Writer {
     ) -> Self {
         let stale_from = opened.oldest.filter(|o| opened.purged.is_some_and(|p| *o <= p.index));
         let witness = Witness::open(&*disk).map_err(|e| tracing::warn!(error = %e, "failed to open the witness file of the raft log")).ok();
-        let (live, generation) = (opened.entry_bytes, opened.generation);
+        let live = opened.entry_bytes;
+        let generation = opened.generation;
         Self {
             shared,
             disk,
@@ -471,7 +472,9 @@ impl PendingChanges {
     fn new(shared: &Shared, live: u64) -> Self {
         let strict = shared.strict.load(Ordering::Relaxed);
         let view = shared.view();
-        let (vote, purged, last) = (view.vote, view.purged, view.last);
+        let vote = view.vote;
+        let purged = view.purged;
+        let last = view.last;
         Self { vote, purged, last, stale_from: None, live, tail: Vec::new(), committed: None, journaled: JournalV1::default(), strict }
     }
 }

@@ -92,8 +92,13 @@ impl RaftNetworkFactory<Types> for PeerNetwork {
 
     async fn new_client(&mut self, target: u64, node: &BasicNode) -> PeerClient {
         let peer = Peer { id: target, addr: node.addr.clone() };
-        let (transport, pace, fatal) = (self.transport.clone(), self.throttle.clone(), self.fatal.clone());
-        let (snapshot_ttl, clock, contacts, early) = (self.snapshot_ttl, self.clock.clone(), self.contacts.clone(), self.pipeline.clone());
+        let transport = self.transport.clone();
+        let pace = self.throttle.clone();
+        let fatal = self.fatal.clone();
+        let snapshot_ttl = self.snapshot_ttl;
+        let clock = self.clock.clone();
+        let contacts = self.contacts.clone();
+        let early = self.pipeline.clone();
         PeerClient {
             transport,
             peer,

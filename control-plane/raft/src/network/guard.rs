@@ -53,7 +53,8 @@ pub fn check_append(request: &AppendRequest) -> Result<(), InvalidAppend> {
             return Err(InvalidAppend::Hole { expected, found: id.index });
         }
         if id.leader_id > request.vote.leader_id {
-            let (entry_term, vote_term) = (id.leader_id.term, request.vote.leader_id.term);
+            let entry_term = id.leader_id.term;
+            let vote_term = request.vote.leader_id.term;
             return Err(InvalidAppend::NewerThanVote { index: id.index, entry_term, vote_term });
         }
         if let Some(b) = previous.filter(|b| id.leader_id < b.leader_id) {

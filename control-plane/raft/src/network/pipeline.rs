@@ -189,7 +189,9 @@ impl AppendPipeline {
         if follower.vote > vote || (follower.vote == vote && follower.matching >= Some(voter_last)) {
             return;
         }
-        (follower.vote, follower.matching, follower.vote_requested_at) = (vote, Some(voter_last), Some(sent_at));
+        follower.vote = vote;
+        follower.matching = Some(voter_last);
+        follower.vote_requested_at = Some(sent_at);
         follower.peer.clone_from(peer);
     }
 
@@ -200,7 +202,8 @@ impl AppendPipeline {
         match (states.get_mut(&peer.id), response) {
             (Some(follower), AppendEntriesResponse::Success) => {
                 if follower.vote != vote || follower.matching < matching {
-                    (follower.vote, follower.matching) = (vote, matching);
+                    follower.vote = vote;
+                    follower.matching = matching;
                 }
                 if follower.peer != *peer {
                     follower.peer.clone_from(peer);

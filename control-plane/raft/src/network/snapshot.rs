@@ -69,7 +69,9 @@ impl PeerClient {
         let head = open_snapshot.head();
         let key = SnapshotKey { id: head.id.clone(), last: head.last.map(Into::into), hash: head.hash, total: open_snapshot.file_len() };
 
-        let (mut at, mut failures, mut last_progress) = (0, 0, Moment::now());
+        let mut at = 0;
+        let mut failures = 0;
+        let mut last_progress = Moment::now();
         loop {
             // Send only the header first, because the peer may already have most of the file.
             let limit = if at == 0 { open_snapshot.header_len().min(CHUNK_SIZE as u64) as usize } else { CHUNK_SIZE };

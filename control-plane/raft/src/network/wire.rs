@@ -92,7 +92,8 @@ impl Request {
 
     pub(crate) fn encode_append(to: u64, r: &AppendRequest) -> Bytes {
         let entries = r.entries.iter().map(EntryV1::from).collect();
-        let (prev, commit) = (r.prev_log_id.map(Into::into), r.leader_commit.map(Into::into));
+        let prev = r.prev_log_id.map(Into::into);
+        let commit = r.leader_commit.map(Into::into);
         encode(Kind::Request, PeerRpc::Append as u64, &AppendV1 { to, vote: r.vote.into(), prev, entries, commit }).into()
     }
 
@@ -103,7 +104,9 @@ impl Request {
 
     pub(crate) fn encode_snapshot(to: u64, vote: Vote, chunk: &SnapshotChunk) -> Bytes {
         let SnapshotChunk { key, offset, bytes } = chunk;
-        let (id, last, bytes) = (key.id.clone(), key.last.map(Into::into), Blob(bytes.clone()));
+        let id = key.id.clone();
+        let last = key.last.map(Into::into);
+        let bytes = Blob(bytes.clone());
         let chunk = SnapshotPartV1 { to, vote: vote.into(), id, last, hash: key.hash, total: key.total, offset: *offset, bytes };
         encode(Kind::Request, PeerRpc::Snapshot as u64, &chunk).into()
     }

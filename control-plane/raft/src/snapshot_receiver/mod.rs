@@ -102,7 +102,8 @@ impl SnapshotReceiver {
         if own_vote > vote {
             return Ok(Reply::encode_snapshot(&SnapshotProgress { vote: own_vote, next_offset: 0, done: false }));
         }
-        let (this, key) = (self.clone(), chunk.key.clone());
+        let this = self.clone();
+        let key = chunk.key.clone();
         // Runs off the runtime's threads, and completes even if the caller is cancelled.
         let accepted = self.io.run(move || Ok(this.accept(vote, &chunk))).await;
         let outcome = match accepted.unwrap_or_else(|e| Err(Failure::Disk(e))) {

@@ -107,7 +107,8 @@ fn transfer_resumes_after_an_interruption_and_starts_over_after_a_restart() {
 fn only_a_newer_snapshot_replaces_a_transfer() {
     let disk = MemDisk::new();
     let r = receiver(&disk);
-    let ((old, old_bytes), (new, new_bytes)) = (file(5, 2 * CHUNK_SIZE), file(9, 3 * CHUNK_SIZE));
+    let (old, old_bytes) = file(5, 2 * CHUNK_SIZE);
+    let (new, new_bytes) = file(9, 3 * CHUNK_SIZE);
     assert_eq!(accept_expecting_more(&r, &chunk_at(&old, &old_bytes, 0)), CHUNK_SIZE as u64);
     assert_eq!(
         accept_expecting_more(&r, &chunk_at(&new, &new_bytes, CHUNK_SIZE as u64)),

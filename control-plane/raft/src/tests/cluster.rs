@@ -208,7 +208,8 @@ impl crate::PeerTransport for UnreliableTransport {
         if kind != PeerRpc::Snapshot {
             return self.inner.call(to, kind, body, ttl);
         }
-        let (n, wire) = (self.chunks.fetch_add(1, Relaxed), self.inner.clone());
+        let n = self.chunks.fetch_add(1, Relaxed);
+        let wire = self.inner.clone();
         self.largest.fetch_max(body.len(), Relaxed);
         Box::pin(async move {
             match n % 5 {
@@ -232,7 +233,8 @@ impl crate::PeerTransport for UnreliableTransport {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn large_snapshot_arrives_over_an_unreliable_network_during_writes() {
-    let (parts, largest) = (Arc::default(), Arc::default());
+    let parts = Arc::default();
+    let largest = Arc::default();
     let network = MemoryNetwork::new();
     let tuning = Tuning { snapshot_every: 60, keep_logs: 2, ..Tuning::fast() };
     let unreliable = |id| -> Arc<dyn crate::PeerTransport> {
@@ -259,7 +261,8 @@ async fn large_snapshot_arrives_over_an_unreliable_network_during_writes() {
     }
     let same = || learner_state.lock().1 == published.lock().1;
     eventually("the learner has the leader's state", same).await;
-    let (parts, largest) = (parts.load(std::sync::atomic::Ordering::Relaxed), largest.load(std::sync::atomic::Ordering::Relaxed));
+    let parts = parts.load(std::sync::atomic::Ordering::Relaxed);
+    let largest = largest.load(std::sync::atomic::Ordering::Relaxed);
     println!("{parts} parts, the largest of {largest} bytes; slowest write meanwhile {slowest:?}");
     assert!(parts > 8 && largest < (1 << 20) + 1000, "{parts} parts, the largest of {largest} bytes");
     assert!(learner.status().snapshot.is_some());
@@ -348,7 +351,8 @@ async fn servers_join_as_learners_become_voters_and_leave() {
     // The leader leaves last. The other server may not have applied what the leader acknowledged on its way out.
     let _ = nodes[&1].0.change_voters(BTreeSet::from([2])).await; // it may step down before it can respond
     eventually("the last voter is up to date", || {
-        let (up_to_date, leads) = (nodes[&2].0.is_up_to_date(), nodes[&2].0.status().role == Role::Leader);
+        let up_to_date = nodes[&2].0.is_up_to_date();
+        let leads = nodes[&2].0.status().role == Role::Leader;
         assert!(leads || !up_to_date, "a server must not count as up to date before it is the leader");
         up_to_date
     })

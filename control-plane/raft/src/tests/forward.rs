@@ -94,7 +94,8 @@ async fn concurrent_reads_share_a_round() {
 #[tokio::test(start_paused = true)]
 async fn follower_never_forwards_a_forwarded_request() {
     let (cluster, leader, others) = cluster_with_leader().await;
-    let (follower, other) = (others[0], others[1]);
+    let follower = others[0];
+    let other = others[1];
     let command = Blob(codec::to_msgpack(&set("x", 1)).into());
     let request = forwarded::encode_propose(follower, vec![vec![command.clone()], vec![command]]);
     let response = cluster.node(follower).handle_peer_rpc(other, PeerRpc::Propose, request).await.unwrap();

@@ -97,7 +97,8 @@ async fn isolated_server_responds_in_time() {
 async fn one_way_partitions_leave_no_request_hanging() {
     for case in 0..4 {
         let (cluster, leader, others) = cluster_with_leader().await;
-        let (x, y) = (others[0], others[1]);
+        let x = others[0];
+        let y = others[1];
         let cuts = match case {
             0 => vec![(x, leader)],
             1 => vec![(leader, x)],

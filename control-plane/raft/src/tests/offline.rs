@@ -64,7 +64,9 @@ async fn interrupted_seed_is_empty_complete_or_refused() {
         disk.changes()
     };
     assert!(steps > 20, "{steps}");
-    let (mut refused, mut whole, mut empty) = (0, 0, 0);
+    let mut refused = 0;
+    let mut whole = 0;
+    let mut empty = 0;
     for step in 0..=steps {
         for case in 0..6 {
             let disk = MemDisk::new();
@@ -119,7 +121,8 @@ fn emptied_store_is_rejected_and_left_unchanged() {
 
 #[tokio::test]
 async fn salvage_applies_uncommitted_entries_too() {
-    let (disk, network) = (MemDisk::new(), MemoryNetwork::new());
+    let disk = MemDisk::new();
+    let network = MemoryNetwork::new();
     let members: BTreeMap<u64, String> = (1..=3).map(|id| (id, format!("s{id}:1"))).collect();
     let mut nodes = Vec::new();
     for id in 1..=3 {

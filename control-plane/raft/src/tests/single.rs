@@ -128,7 +128,8 @@ async fn a_full_queue_and_a_too_large_proposal_are_refused() {
 
     // On a single thread, nothing drains the queue until all have proposed: two fit, and the rest are refused
     // immediately.
-    let (a, b) = (set("a", 1), set("b", 1));
+    let a = set("a", 1);
+    let b = set("b", 1);
     let all = futures_util::future::join_all((0..10).map(|n| node.propose(if n % 2 == 0 { a.clone() } else { b.clone() }))).await;
     assert_eq!(all.iter().filter(|r| r.is_ok()).count(), 2);
     assert_eq!(all.iter().filter(|r| **r == Err(ProposeError::Overloaded)).count(), 8);
@@ -323,7 +324,8 @@ async fn dead_or_hung_core_stops_the_server() {
         node.initialize_single("here:1").await.unwrap();
         eventually("leads", || *node.is_leader().borrow()).await;
         let (release, held) = std::sync::mpsc::channel::<()>();
-        let (raft, held) = (node.raft().clone(), parking_lot::Mutex::new(held));
+        let raft = node.raft().clone();
+        let held = parking_lot::Mutex::new(held);
         let inside = tokio::spawn(async move {
             let hang = move |_: &_| match hangs {
                 true => drop(held.lock().recv()),
@@ -331,7 +333,8 @@ async fn dead_or_hung_core_stops_the_server() {
             };
             raft.with_raft_state(hang).await
         });
-        let (proposing, proposer) = (tokio::sync::oneshot::channel::<()>(), node.clone());
+        let proposing = tokio::sync::oneshot::channel::<()>();
+        let proposer = node.clone();
         let waiting = tokio::spawn(async move {
             let _ = proposing.0.send(());
             proposer.propose(set("a", 1)).await
@@ -463,8 +466,10 @@ async fn a_restored_state_is_shown_to_readers() {
     let expected = published.lock().clone();
 
     let (snapshots, newest) = SnapshotStore::open(Arc::new(disk)).unwrap();
-    let (machine, applied) = (Kv::default(), tokio::sync::watch::Sender::new(0));
-    let (published, index) = (machine.published.clone(), applied.subscribe());
+    let machine = Kv::default();
+    let applied = tokio::sync::watch::Sender::new(0);
+    let published = machine.published.clone();
+    let index = applied.subscribe();
     StateMachine::new(machine, newest, Arc::new(snapshots), applied, FatalSignal::new(), IoMode::Inline).unwrap();
     assert_eq!(*published.lock(), expected);
     assert_eq!(*index.borrow(), expected.0);

@@ -82,14 +82,16 @@ struct Load {
 
 impl Load {
     fn start(nodes: &BTreeMap<u64, (Node, PublishedKv)>) -> Self {
-        let (stop, count) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
+        let stop = Arc::new(AtomicBool::new(false));
+        let count = Arc::new(AtomicU64::new(0));
         let nodes: BTreeMap<u64, Node> = nodes.iter().map(|(id, (n, _))| (*id, n.clone())).collect();
         let writers = (0..4).map(|w| tokio::spawn(Self::write(w, nodes.clone(), stop.clone(), count.clone()))).collect();
         Self { stop, count, writers }
     }
 
     async fn write(writer: u64, nodes: BTreeMap<u64, Node>, stop: Arc<AtomicBool>, count: Arc<AtomicU64>) -> Vec<String> {
-        let (mut acknowledged, mut at) = (Vec::new(), 1);
+        let mut acknowledged = Vec::new();
+        let mut at = 1;
         for n in 0.. {
             if stop.load(Ordering::Relaxed) {
                 break;
@@ -315,7 +317,8 @@ async fn transfer_needs_no_particular_servers_vote() {
 /// On a real network, this opens the connections that the target's election needs.
 #[tokio::test(start_paused = true)]
 async fn target_contacts_all_voters_before_its_election() {
-    let (on, pre_vote_count) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
+    let on = Arc::new(AtomicBool::new(false));
+    let pre_vote_count = Arc::new(AtomicU64::new(0));
     let counted = |end| -> Arc<dyn PeerTransport> {
         Arc::new(LossyTransport {
             inner: end,
@@ -329,7 +332,8 @@ async fn target_contacts_all_voters_before_its_election() {
     let leader = cluster.leader().await;
     cluster.node(leader).propose(set("a", 1)).await.unwrap();
     cluster.converged().await;
-    let (target, vote) = (leader % 5 + 1, Vote::new_committed(cluster.term(), leader));
+    let target = leader % 5 + 1;
+    let vote = Vote::new_committed(cluster.term(), leader);
     on.store(true, Ordering::Relaxed);
     let allow = ElectionMessage::Allow { leader: vote.into(), target, ttl_ms: 1000 }.encode(target);
     let response = cluster.node(target).handle_peer_rpc(leader, PeerRpc::Transfer, allow).await.unwrap();
@@ -406,7 +410,8 @@ async fn only_the_leader_can_waive_its_lease() {
     let cluster = Cluster::bootstrap(3, Tuning::fast()).await;
     let leader = cluster.leader().await;
     let others: Vec<u64> = (1..=3).filter(|id| *id != leader).collect();
-    let (voter, forger) = (others[0], others[1]);
+    let voter = others[0];
+    let forger = others[1];
     let term = cluster.term();
     let allow = |vote: Vote| ElectionMessage::Allow { leader: vote.into(), target: forger, ttl_ms: 1000 }.encode(voter);
     // Another server sends it in the leader's name.
@@ -433,7 +438,8 @@ async fn partitioned_server_does_not_depose_the_leader() {
     let cluster = Cluster::bootstrap(3, Tuning::fast()).await;
     let leader = cluster.leader().await;
     let away = (1..=3).find(|id| *id != leader).unwrap();
-    let (term, node) = (cluster.term(), cluster.node(leader));
+    let term = cluster.term();
+    let node = cluster.node(leader);
     // A one-way partition: the server hears no one, but everyone hears it.
     for peer in (1..=3).filter(|id| *id != away) {
         cluster.network.cut(peer, away);
@@ -453,7 +459,9 @@ async fn partitioned_server_does_not_depose_the_leader() {
 /// The other servers still hear the leader, so they refuse the pre-vote.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn server_that_alone_lost_the_leader_gets_no_pre_vote() {
-    let (on, to, pre_vote_count) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)), Arc::new(AtomicU64::new(0)));
+    let on = Arc::new(AtomicBool::new(false));
+    let to = Arc::new(AtomicU64::new(0));
+    let pre_vote_count = Arc::new(AtomicU64::new(0));
     let lossy = |end| -> Arc<dyn PeerTransport> {
         Arc::new(LossyTransport {
             inner: end,
@@ -464,7 +472,8 @@ async fn server_that_alone_lost_the_leader_gets_no_pre_vote() {
         })
     };
     let cluster = Cluster::bootstrap_with(3, Tuning::fast(), lossy).await;
-    let (leader, term) = (cluster.leader().await, cluster.term());
+    let leader = cluster.leader().await;
+    let term = cluster.term();
     cluster.node(leader).propose(set("a", 1)).await.unwrap();
     // Make all logs equal, so that a short log cannot be the reason for the refusal.
     cluster.converged().await;

@@ -223,7 +223,8 @@ impl Link {
     /// Records an abandoned call. One such call may only mean slow work at the peer, but a live peer still acknowledges
     /// packets.
     fn record_unanswered(&self, live: &LiveConnection) {
-        let (id, packets) = (live.connection.stable_id(), live.connection.stats().udp_rx.datagrams);
+        let id = live.connection.stable_id();
+        let packets = live.connection.stats().udp_rx.datagrams;
         let now = Instant::now();
         let mut silence = self.silence.lock();
         match *silence {

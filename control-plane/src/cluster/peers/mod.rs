@@ -88,7 +88,9 @@ impl QuicPeers {
 
     /// Creates a transport that dials from `endpoint`.
     pub fn with_endpoint(settings: PeerSettings, endpoint: Endpoint) -> Arc<Self> {
-        let (links, tasks, stop) = (Mutex::default(), TaskTracker::new(), CancellationToken::new());
+        let links = Mutex::default();
+        let tasks = TaskTracker::new();
+        let stop = CancellationToken::new();
         Arc::new(QuicPeers { settings, endpoint, hints: Arc::default(), runtime: Handle::current(), links, tasks, stop })
     }
 

@@ -166,7 +166,9 @@ impl Shared {
                     return;
                 }
             };
-            let (shared, connection, large_body_budget) = (self.clone(), connection.clone(), large_body_budget.clone());
+            let shared = self.clone();
+            let connection = connection.clone();
+            let large_body_budget = large_body_budget.clone();
             self.tasks.spawn(async move {
                 let _permit = permit;
                 match shared.serve_stream(from, &connection, streams, &large_body_budget).await {

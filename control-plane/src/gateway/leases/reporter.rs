@@ -49,7 +49,9 @@ impl Reporter {
     pub fn report(&mut self, now: Duration, serving_since: Duration, contacts: &BTreeMap<NodeId, NodeContact>) -> LeaseReport {
         let age = |at: Duration| u32::try_from(now.saturating_sub(at).as_millis()).unwrap_or(u32::MAX);
         let mut nodes = BTreeMap::new();
-        let (mut silent, mut within, mut hash) = (Vec::new(), 0, 0);
+        let mut silent = Vec::new();
+        let mut within = 0;
+        let mut hash = 0;
         for (&node, contact) in contacts {
             let Some(began) = contact.session_start else { continue };
             nodes.insert(node, began);

@@ -103,7 +103,8 @@ fn single_server_expires_leases_from_last_contact_or_after_startup_grace() {
 #[test]
 fn leader_change_restarts_no_lease_once_all_servers_have_reported() {
     let since = LONG;
-    let (mut b, mut c) = (Server::new(2, ms(0)), Server::new(3, ms(0)));
+    let mut b = Server::new(2, ms(0));
+    let mut c = Server::new(3, ms(0));
     b.hear(node(1), since - ms(4000));
     c.hear(node(2), since - ms(100));
     c.hear(node(3), since - ms(4000));
@@ -141,7 +142,8 @@ fn nodes_of_a_dead_leader_get_one_lease_to_reconnect() {
 fn report_of_a_just_restarted_server_does_not_expire_its_nodes() {
     let since = LONG;
     // Server 1 was the leader, was killed, and restarted as a follower before the next leadership began.
-    let (mut a, mut c) = (Server::new(1, since - ms(300)), Server::new(3, ms(0)));
+    let mut a = Server::new(1, since - ms(300));
+    let mut c = Server::new(3, ms(0));
     c.hear(node(1), since - ms(8000)); // moved to the server that died
     c.close(node(1));
     let mut table = LeaseTable::new(since, ms(0));
@@ -154,7 +156,8 @@ fn report_of_a_just_restarted_server_does_not_expire_its_nodes() {
 #[test]
 fn all_nodes_get_the_grace_period_after_a_cluster_restart() {
     let since = LONG;
-    let (mut b, mut c) = (Server::new(2, since - ms(900)), Server::new(3, since - ms(400)));
+    let mut b = Server::new(2, since - ms(900));
+    let mut c = Server::new(3, since - ms(400));
     let mut table = LeaseTable::new(since, since - ms(1000));
     b.sync_to(&mut table, since + ms(100));
     c.sync_to(&mut table, since + ms(100));
@@ -264,7 +267,8 @@ fn digest_mismatch_triggers_a_full_report() {
 
 #[test]
 fn server_with_the_older_session_is_told_to_close_it() {
-    let (mut b, mut c) = (Server::new(2, ms(0)), Server::new(3, ms(0)));
+    let mut b = Server::new(2, ms(0));
+    let mut c = Server::new(3, ms(0));
     let mut table = LeaseTable::new(LONG, ms(0));
     b.hear(node(1), LONG);
     b.sync_to(&mut table, LONG);
@@ -331,7 +335,8 @@ fn heard_nodes_stay_up_and_silent_nodes_go_down() {
         let mut now = LONG;
         let mut servers: Vec<Server> = (0..3).map(|id| Server::new(id, ms(0))).collect();
         let mut heard: BTreeMap<NodeId, (Duration, usize)> = BTreeMap::new();
-        let (mut leader, mut since) = (0usize, now);
+        let mut leader = 0usize;
+        let mut since = now;
         let mut table = LeaseTable::new(now, ms(0));
         // When each server's report last reached the leader.
         let mut reported = [None::<Duration>; 3];

@@ -114,7 +114,8 @@ impl RouterStatus {
 
 /// Proposes acknowledgements and canary counts until the gateway stops.
 pub async fn run(shared: Arc<Shared>) {
-    let (acks, clock) = (&shared.proxies.acks, &shared.store.env.clock);
+    let acks = &shared.proxies.acks;
+    let clock = &shared.store.env.clock;
     let mut router = Router { name: format!("{PROXY_ROUTER_PREFIX}{}", shared.identity.server()), ..Router::default() };
     let mut applied = shared.store.applied();
     let passes = async {
@@ -160,13 +161,16 @@ struct Router {
 
 impl Router {
     fn next_command(&mut self, shared: &Shared) -> Option<Command> {
-        let (acks, clock, state) = (&shared.proxies.acks, &shared.store.env.clock, shared.store.state());
+        let acks = &shared.proxies.acks;
+        let clock = &shared.store.env.clock;
+        let state = shared.store.state();
         let served = acks.generations.lock().values().min().copied();
         let row = state.routers.get(&self.name).map(|row| (row.generation, clock.now().since(row.heard_at)));
         let row = row.filter(|(_, age)| *age < ROUTER_TIMEOUT);
         if !state.supports(Feature::ProxyRouters) || state.is_in_recovery_hold() || (served.is_none() && row.is_none()) {
             acks.samples.lock().clear();
-            (self.seen, self.awaited) = (None, 0);
+            self.seen = None;
+            self.awaited = 0;
             return None;
         }
         let before = self.seen.replace(state.clone()).unwrap_or_default();
@@ -188,7 +192,8 @@ mod tests {
 
     #[test]
     fn acknowledgement_is_due_only_when_awaited_or_expiring() {
-        let (fresh, old) = (Some((10, Span::secs(1))), Some((10, REFRESH_AFTER)));
+        let fresh = Some((10, Span::secs(1)));
+        let old = Some((10, REFRESH_AFTER));
         for (case, row, served, awaited, is_needed, due) in [
             ("the first proxy registers the router", None, Some(7), 5, true, Some(7)),
             ("a cluster without ports needs no router", None, Some(7), 5, false, None),

@@ -19,7 +19,8 @@ pub(super) type Entries = OrdMap<EntryKey, Arc<Entry>>;
 pub(super) fn encode(before: Option<&Entries>, now: &Entries, generation: u64) -> Vec<Vec<u8>> {
     let empty = Entries::new();
     let mut frames = Vec::new();
-    let (mut part, mut size) = (TableUpdate { generation, replace: before.is_none(), ..TableUpdate::default() }, 0);
+    let mut part = TableUpdate { generation, replace: before.is_none(), ..TableUpdate::default() };
+    let mut size = 0;
     let frame = |part: &TableUpdate, more| Message::from(RoutingFrame { update: Blob::encode(part), more }).encode();
     for change in before.unwrap_or(&empty).diff(now) {
         let length = match change {
@@ -75,7 +76,8 @@ mod tests {
         let first: Entries = (0..1000).map(|n| entry(n, "a")).collect();
         let frames = encode(None, &first, 5);
         assert!(frames.len() > 3 && frames.iter().all(|frame| frame.len() < PART_SIZE + 1024));
-        let (mut table, whole) = (RoutingTable::default(), decode(&frames));
+        let mut table = RoutingTable::default();
+        let whole = decode(&frames);
         assert!(whole.replace);
         table.apply(whole);
 

@@ -71,7 +71,8 @@ impl<'a> ProxySession<'a> {
 
     /// Returns the writer's half. `min_index` is the generation of the agent's desired set.
     pub fn table_sender(&self, min_index: u64) -> TableSender<'_> {
-        let (has_proxy, changes) = (self.has_proxy.subscribe(), self.shared.proxies.table.subscribe());
+        let has_proxy = self.has_proxy.subscribe();
+        let changes = self.shared.proxies.table.subscribe();
         TableSender { session: self, min_index, has_proxy, changes, sent: None, next_at: Duration::ZERO }
     }
 }

@@ -114,7 +114,8 @@ impl Builder {
         let mut changed =
             self.newest.as_ref().is_none_or(|newest| routing_table::awaited_generation(&self.state, &state) > newest.generation);
         for key in affected.services {
-            let (entry, key) = (routing_table::service(&state, &key).map(Entry::Service), EntryKey::Service(key));
+            let entry = routing_table::service(&state, &key).map(Entry::Service);
+            let key = EntryKey::Service(key);
             self.services = self.services + usize::from(entry.is_some()) - usize::from(self.tables.ingress.contains_key(&key));
             changed |= self.set_for_all(key, entry);
         }
@@ -122,7 +123,8 @@ impl Builder {
             changed |= self.set_for_all(EntryKey::Node(id), routing_table::peer(&state, id).map(Entry::Node));
         }
         for host in affected.challenges {
-            let (entry, key) = (routing_table::challenge(&state, &host).map(Entry::Challenge), EntryKey::Challenge(host));
+            let entry = routing_table::challenge(&state, &host).map(Entry::Challenge);
+            let key = EntryKey::Challenge(host);
             self.challenges = self.challenges + usize::from(entry.is_some()) - usize::from(self.tables.ingress.contains_key(&key));
             changed |= set(&mut self.tables.ingress, key, entry.map(Arc::new));
         }
@@ -212,11 +214,13 @@ impl SharedTable {
     fn refresh(&self, shared: &Shared) -> Option<(u64, Arc<Version>)> {
         let mut inner = self.lock();
         // The state is read under the lock, so that the table never goes backwards.
-        let (state, clock) = (shared.store.state(), &shared.store.env.clock);
+        let state = shared.store.state();
+        let clock = &shared.store.env.clock;
         if state.is_in_recovery_hold() {
             return None;
         }
-        let (index, now) = (state.index, clock.monotonic());
+        let index = state.index;
+        let now = clock.monotonic();
         let recheck = now >= inner.builder.recheck_at;
         if recheck || index != inner.builder.state.index {
             // If the update panics, the next one starts from an empty builder instead of a partly updated one.
@@ -238,7 +242,8 @@ impl SharedTable {
 
 /// Keeps the table up to date while any proxy is connected, until the gateway stops.
 pub async fn run(shared: Arc<Shared>) {
-    let (table, mut applied) = (&shared.proxies.table, shared.store.applied());
+    let table = &shared.proxies.table;
+    let mut applied = shared.store.applied();
     loop {
         if shared.proxies.acks.has_proxies() {
             table.refresh(&shared);

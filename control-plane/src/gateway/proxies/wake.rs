@@ -45,12 +45,14 @@ impl UsedServices {
 
 /// Proposes the changes until the gateway stops.
 pub async fn run(shared: Arc<Shared>) {
-    let (used, store) = (&shared.proxies.used, &shared.store);
+    let used = &shared.proxies.used;
+    let store = &shared.store;
     let passes = async {
         loop {
             used.added.notified().await;
             let keys = std::mem::take(&mut *used.lock());
-            let (state, now) = (store.state(), store.env.clock.now());
+            let state = store.state();
+            let now = store.env.clock.now();
             let commands: Vec<Command> = keys.iter().filter_map(|key| on_use(&state, key, now)).map(Command::Autoscale).collect();
             let results = join_all(commands.into_iter().map(|command| store.propose(command))).await;
             if let Some(error) = results.into_iter().find_map(Result::err) {

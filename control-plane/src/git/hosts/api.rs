@@ -54,7 +54,8 @@ impl Git {
     /// Returns the repository's REST API, or `None` for a plain git host.
     pub fn host_api(&self, remote: &Remote) -> Option<HostApi> {
         let default = remote.url.default_api_url(remote.host)?;
-        let (api, path) = (remote.api_url.as_deref().unwrap_or(&default).trim_end_matches('/'), remote.url.path());
+        let api = remote.api_url.as_deref().unwrap_or(&default).trim_end_matches('/');
+        let path = remote.url.path();
         let base = if remote.host == GitHostKind::Gitlab {
             // If GitLab is served under a subpath, an HTTP clone URL starts with it, but the project's path does not.
             let subpath = api.strip_suffix("api/v4").and_then(|root| root.splitn(4, '/').nth(3)).filter(|_| !remote.url.is_ssh());
@@ -135,7 +136,8 @@ impl HostApi {
                 self.remove_webhook(id).await?;
             }
         }
-        let (secret, events) = (secret.reveal(), ["push", "pull_request"]);
+        let secret = secret.reveal();
+        let events = ["push", "pull_request"];
         let config = json!({ "url": url, "content_type": "json", "secret": secret });
         let body = match self.remote.host {
             GitHostKind::Gitlab => {
@@ -170,7 +172,8 @@ impl HostApi {
     /// Returns up to 500 open pull requests. The list can miss one, so use [`HostApi::pull_request`] to confirm that a
     /// request has closed.
     pub async fn open_pull_requests(&self) -> Result<Vec<PullRequest>, GitError> {
-        let (query, host) = (if self.is_gitlab() { "merge_requests?state=opened&" } else { "pulls?state=open&" }, self.remote.host);
+        let query = if self.is_gitlab() { "merge_requests?state=opened&" } else { "pulls?state=open&" };
+        let host = self.remote.host;
         self.list(query, move |json| PullRequest::from_json(host, &json)).await
     }
 

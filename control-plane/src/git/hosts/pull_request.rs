@@ -54,7 +54,9 @@ impl PullRequest {
 
     /// Gitea uses the same fields.
     fn from_github(json: &Value) -> Option<Self> {
-        let (number, head, base) = (json["number"].as_u64()?, &json["head"], &json["base"]);
+        let number = json["number"].as_u64()?;
+        let head = &json["head"];
+        let base = &json["base"];
         let branch = text(&head["ref"]);
         // With Gitea's AGit flow, a user without write access opens a request that has no fork and no branch.
         let has_branch = !branch.starts_with("refs/") && json["flow"].as_u64().unwrap_or(0) == 0;

@@ -65,7 +65,8 @@ impl Git {
             }
             bytes.extend_from_slice(&chunk);
         }
-        let (status, headers) = (response.status(), response.headers());
+        let status = response.status();
+        let headers = response.headers();
         let json: Value = serde_json::from_slice(&bytes).unwrap_or_default();
         if status.is_success() {
             let has_next_page = headers.get_all(LINK).iter().any(|link| link.to_str().is_ok_and(|link| link.contains(r#"rel="next""#)));

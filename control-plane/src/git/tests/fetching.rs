@@ -81,7 +81,8 @@ impl Origin {
 
 #[tokio::test]
 async fn refs_are_listed_with_the_default_branch_and_peeled_tags() {
-    let (origin, git) = (Origin::start().await, client());
+    let origin = Origin::start().await;
+    let git = client();
     assert!(git.list_refs(&origin.remote()).await.unwrap().refs.is_empty());
     let commit = origin.commit("first", &[]);
     origin.git(&["tag", "--annotate", "--message=release", "v1"], "");
@@ -100,7 +101,8 @@ async fn refs_are_listed_with_the_default_branch_and_peeled_tags() {
 
 #[tokio::test]
 async fn subdirectory_of_an_older_commit_is_packed_like_a_local_directory() {
-    let (origin, git) = (Origin::start().await, client());
+    let origin = Origin::start().await;
+    let git = client();
     let files = [("api/optimus.toml", "name = \"api\"\n"), ("api/app.py", "print(1)\n"), ("web/index.html", "hello")];
     let first = origin.commit("Add \u{1b}[31mthe API\n\nDetails.", &files);
     let expected = pack(&origin.dir.path().join("api"), &mut tempfile::tempfile().unwrap(), &PackOptions::source()).unwrap();
@@ -120,7 +122,8 @@ async fn subdirectory_of_an_older_commit_is_packed_like_a_local_directory() {
 
 #[tokio::test]
 async fn changed_paths_are_unknown_if_the_base_commit_is_gone() {
-    let (origin, git) = (Origin::start().await, client());
+    let origin = Origin::start().await;
+    let git = client();
     let first = origin.commit("first", &[("old", "text"), ("same", "1")]);
     origin.git(&["mv", "old", "new"], "");
     let second = origin.commit("second", &[("api/app.py", "2")]);
@@ -176,7 +179,8 @@ async fn redirects_are_not_followed_and_loopback_needs_permission() {
     assert!(client().list_refs(&remote).await.unwrap_err().to_string().contains("redirects"));
     assert!(client().host_api(&remote).unwrap().pull_request(1).await.unwrap_err().to_string().contains("has moved"));
 
-    let (strict, remote) = (Git::new(false), target.remote(GitHostKind::Gitea));
+    let strict = Git::new(false);
+    let remote = target.remote(GitHostKind::Gitea);
     assert!(strict.list_refs(&remote).await.unwrap_err().to_string().contains("egress policy"));
     assert!(strict.host_api(&remote).unwrap().pull_request(1).await.unwrap_err().to_string().contains("egress policy"));
     assert!(target.take_requests().is_empty());

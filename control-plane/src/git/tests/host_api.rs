@@ -94,7 +94,8 @@ async fn registering_a_webhook_replaces_only_the_one_with_the_same_url() {
         let requests = server.take_requests();
         let changes: Vec<String> = requests[1..].iter().map(|request| request.line.clone()).collect();
         assert_eq!(changes, [format!("DELETE {base}/hooks/2"), format!("POST {base}/hooks")]);
-        let (events, config) = (["push", "pull_request"], json!({ "url": HOOK_URL, "content_type": "json", "secret": "shared" }));
+        let events = ["push", "pull_request"];
+        let config = json!({ "url": HOOK_URL, "content_type": "json", "secret": "shared" });
         let expected = match host {
             Github => json!({ "name": "web", "active": true, "events": events, "config": config }),
             Gitea => json!({ "type": "gitea", "active": true, "events": events, "config": config }),

@@ -26,7 +26,8 @@ fn describe(host: &str, resolved: &BTreeSet<IpAddr>, ingress: &BTreeSet<IpAddr>,
     } else if foreign.is_empty() {
         format!("{host} points to the ingress nodes ({}); check that the CA can reach their port {port}", list(resolved))
     } else {
-        let (foreign, ingress) = (list(&foreign), list(ingress));
+        let foreign = list(&foreign);
+        let ingress = list(ingress);
         format!("{host} points to {foreign}, but the ingress nodes are at {ingress}; correct its DNS records or forward port {port}")
     }
 }

@@ -59,7 +59,8 @@ impl LeaderTask for AcmeTask {
     async fn pass(&mut self, store: &Store) -> NextPass {
         // This comes before the state is read, so that the state includes the outcome of every finished order.
         self.running.retain(|_, job| !job.is_finished());
-        let (state, now) = (store.state(), store.env.clock.now());
+        let state = store.state();
+        let now = store.env.clock.now();
         if self.settings != state.ingress.settings.acme {
             self.reset();
             self.settings = state.ingress.settings.acme.clone();

@@ -98,7 +98,8 @@ impl OrderJob {
     async fn publish(&self, Challenge { token, key_authorization }: Challenge) -> Result<(), String> {
         commit(&self.store, IngressChange::SetChallenge { host: self.host.clone(), token, key_authorization }).await?;
         let clock = &self.store.env.clock;
-        let (mut applied, mut timeout) = (self.store.applied(), clock.sleep(PROPAGATION_TIMEOUT));
+        let mut applied = self.store.applied();
+        let mut timeout = clock.sleep(PROPAGATION_TIMEOUT);
         while !orders::is_challenge_served(&self.store.state(), &self.host, clock.now()) {
             tokio::select! {
                 changed = applied.changed() => changed.map_err(|_| "the server is stopping")?,

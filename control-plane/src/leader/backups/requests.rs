@@ -154,12 +154,14 @@ pub fn request_for_run(
 
 /// Formats a size for display, such as `12.3 MiB`.
 fn format_size(bytes: u64) -> String {
-    let (mut size, mut unit) = (bytes as f64, "B");
+    let mut size = bytes as f64;
+    let mut unit = "B";
     for next in ["KiB", "MiB", "GiB", "TiB"] {
         if size < 1000.0 {
             break;
         }
-        (size, unit) = (size / 1024.0, next);
+        size /= 1024.0;
+        unit = next;
     }
     if unit == "B" { format!("{bytes} B") } else { format!("{size:.1} {unit}") }
 }
@@ -219,7 +221,9 @@ pub(super) fn outcome(
         BackupTaskOutput::Drilled(DrillSummary { restored, checked }) => {
             let point = row.and_then(|row| backups::point_of(row, &run.task));
             let drill_record = point.map(|point| {
-                let (snapshot, of, at) = (point.snapshot.clone(), point.at, point.at); // `at` is set on commit
+                let snapshot = point.snapshot.clone();
+                let of = point.at;
+                let at = point.at; // `at` is set on commit
                 DrillRecord { snapshot, of, at, took: restored.took, checked }
             });
             let check_note = if checked { ", check passed" } else { "" };

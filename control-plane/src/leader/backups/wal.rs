@@ -87,7 +87,8 @@ impl LeaderTask for WalTask {
         while let Some(ended) = self.jobs.try_join_next() {
             self.on_job_end(store, ended).await;
         }
-        let (state, now) = (store.state(), store.env.clock.monotonic());
+        let state = store.state();
+        let now = store.env.clock.monotonic();
         self.trackers.retain(|key, _| state.backups.contains_key(key));
         let mut next_pass = POLL_INTERVAL;
         for (key, row) in &state.backups {
@@ -110,12 +111,17 @@ impl LeaderTask for WalTask {
             // Ship a stopped workload's remaining WAL immediately, because its host may be shut down next.
             let has_changed = tracker.targets != targets || (tracker.was_running && !is_running);
             if self.jobs.len() < MAX_CONCURRENT && (has_changed || now >= tracker.next_request) {
-                (tracker.next_request, tracker.targets, tracker.was_running) = (now + REQUEST_INTERVAL, targets.clone(), is_running);
+                tracker.next_request = now + REQUEST_INTERVAL;
+                tracker.targets = targets.clone();
+                tracker.was_running = is_running;
                 if has_changed {
                     tracker.rechecks = 0;
                 }
-                let (state, agents, keys, key, id) =
-                    (state.clone(), self.agents.clone(), self.keys.clone(), key.clone(), RunId(store.env.new_id()));
+                let state = state.clone();
+                let agents = self.agents.clone();
+                let keys = self.keys.clone();
+                let key = key.clone();
+                let id = RunId(store.env.new_id());
                 self.jobs.spawn(async move {
                     let report = request_shipping(&state, &*agents, &keys, &key, log, id).await;
                     (key, targets, report)
@@ -139,10 +145,12 @@ impl LeaderTask for WalTask {
         let Ok((key, targets, report)) = ended else { return };
         // A report on other destinations has been overtaken by a newer request.
         let Some(tracker) = self.trackers.get_mut(&key).filter(|tracker| tracker.targets == targets) else { return };
-        let (now, previous_report) = (store.env.clock.now(), tracker.reported_at);
+        let now = store.env.clock.now();
+        let previous_report = tracker.reported_at;
         let backlog = match report {
             WalReport::Received { unsaved, wal_start, mut backlog } => {
-                (tracker.reported_at, tracker.failing_since) = (Some(now), None);
+                tracker.reported_at = Some(now);
+                tracker.failing_since = None;
                 let gap = handle_gap(store, &key, wal_start).await;
                 backlog.unarchived = backlog.unarchived.or_else(|| gap.clone());
                 check_rpo(store, &key, unsaved.or(gap)).await;
@@ -159,7 +167,8 @@ impl LeaderTask for WalTask {
             tracker.rechecks = 0;
         } else {
             let delay = RECHECK_DELAY.saturating_mul(2u32.saturating_pow(tracker.rechecks)).min(REQUEST_INTERVAL);
-            (tracker.next_request, tracker.rechecks) = (store.env.clock.monotonic() + delay, tracker.rechecks.saturating_add(1));
+            tracker.next_request = store.env.clock.monotonic() + delay;
+            tracker.rechecks = tracker.rechecks.saturating_add(1);
         }
         let step = store.state().backups.get(&key).and_then(|row| update_wal_status(row, &targets, &backlog, previous_report));
         if let Some(step) = step {
@@ -209,7 +218,8 @@ async fn request_shipping(
 
 /// Requests a new base backup if the WAL has a gap. Returns the changes that are at risk until it is made.
 async fn handle_gap(store: &Store, key: &WorkloadKey, wal_start: Option<Timestamp>) -> Option<UnarchivedChanges> {
-    let (state, wal_start) = (store.state(), wal_start?);
+    let state = store.state();
+    let wal_start = wal_start?;
     let row = state.backups.get(key)?;
     if let Some(step) = request_base_backup(key, row, wal_start, store.env.clock.now()) {
         propose(store, key, step).await;
@@ -220,7 +230,8 @@ async fn handle_gap(store: &Store, key: &WorkloadKey, wal_start: Option<Timestam
 
 /// Updates the state when the changes at risk start or stop exceeding the permitted data loss.
 async fn check_rpo(store: &Store, key: &WorkloadKey, unsaved: Option<UnarchivedChanges>) {
-    let (state, now) = (store.state(), store.env.clock.now());
+    let state = store.state();
+    let now = store.env.clock.now();
     let Some(row) = state.backups.get(key) else { return };
     let max_loss = wal_archive_config(&state, key, row).map(|log| log.rpo).unwrap_or_default();
     let unsaved = unsaved.filter(|unsaved| now.since(unsaved.since) > max_loss && policy(&state, key).is_some());

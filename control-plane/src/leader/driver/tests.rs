@@ -37,7 +37,9 @@ impl<const WATCHES: bool> RecordingTask<WATCHES> {
     }
 
     fn start(self) -> RunningTask {
-        let (store, calls, shutdown) = (memory_store(HostEnv::new()), self.calls.clone(), CancellationToken::new());
+        let store = memory_store(HostEnv::new());
+        let calls = self.calls.clone();
+        let shutdown = CancellationToken::new();
         RunningTask { driver: tokio::spawn(run(store.clone(), self, shutdown.clone())), store, calls, shutdown }
     }
 }

@@ -145,14 +145,17 @@ fn period(row: &Receiver) -> Duration {
 
 impl DeliveryState {
     fn new(revision: u64) -> Self {
-        let (queue, limit) = (Queue::default(), BatchLimit::new(BATCH));
-        let (not_before, periodic_at) = (Duration::ZERO, Duration::ZERO);
+        let queue = Queue::default();
+        let limit = BatchLimit::new(BATCH);
+        let not_before = Duration::ZERO;
+        let periodic_at = Duration::ZERO;
         DeliveryState { revision, queue, limit, is_busy: false, backoff: BACKOFF_MIN, not_before, periodic_at }
     }
 
     /// Returns the request that is due, or else how long to wait before checking again.
     async fn next_work(&mut self, store: &Store, state: &Arc<State>, name: &Name, row: &Receiver) -> Result<Work, Duration> {
-        let (now, monotonic) = (store.env.clock.now(), store.env.clock.monotonic());
+        let now = store.env.clock.now();
+        let monotonic = store.env.clock.monotonic();
         if self.is_busy {
             return Err(MAX_POLL_INTERVAL);
         }
@@ -182,7 +185,8 @@ impl DeliveryState {
     }
 
     async fn finish(&mut self, store: &Store, Attempt { name, revision, work, outcome }: Attempt) {
-        let (state, monotonic) = (store.state(), store.env.clock.monotonic());
+        let state = store.state();
+        let monotonic = store.env.clock.monotonic();
         self.is_busy = false;
         let Some(row) = state.receivers.get(&name).filter(|row| row.revision == revision) else { return };
         let Some(outcome) = outcome else {

@@ -27,7 +27,8 @@ use crate::store::Store;
 /// # Errors
 /// Describes the problem without quoting the URL.
 pub fn check_request(request: &ReceiverRequest, local: bool) -> Result<Url, String> {
-    let (url, settings) = (request.url.reveal(), &request.settings);
+    let url = request.url.reveal();
+    let settings = &request.settings;
     if let Some(error) = settings.error() {
         return Err(error);
     }
@@ -86,7 +87,8 @@ impl Delivery {
     }
 
     pub(super) async fn send(&self, notification: &Notification) -> Result<(), DeliveryError> {
-        let (id, console_url) = (format!("{}-{}", self.name, notification.id()), self.console_url.as_str());
+        let id = format!("{}-{}", self.name, notification.id());
+        let console_url = self.console_url.as_str();
         let body = match self.receiver.settings.kind {
             ReceiverKind::Webhook => json!(NotificationBody {
                 cluster: self.cluster()?,

@@ -119,7 +119,8 @@ fn next_poll(delivery: &BTreeMap<Name, DeliveryState>, now: Duration) -> Duratio
 
 /// Returns a webhook's next events after `at`, and the position up to which the log was scanned.
 fn next_batch(state: &State, filter: Option<&Filter>, at: EventCursor, limit: usize) -> (Vec<Event>, EventCursor) {
-    let (mut events, mut up_to) = (Vec::new(), at);
+    let mut events = Vec::new();
+    let mut up_to = at;
     for (position, row) in state.events.range((std::ops::Bound::Excluded(at), std::ops::Bound::Unbounded)) {
         let event = view::event(row);
         let wanted = |filter: &Filter| serde_json::to_value(&event).is_ok_and(|event| filter.matches(&event));
@@ -176,8 +177,13 @@ async fn start_deliveries(
         }
         delivery.is_busy = true;
         let expired = state.events.len() >= EVENTS_KEPT && state.events.get_min().is_some_and(|(first, _)| *first > delivery.cursor);
-        let (missed, count) = (expired || delivery.has_dropped, events.len());
-        let (sender, state, name, hook, at) = (sender.clone(), state.clone(), name.clone(), hook.clone(), store.env.clock.now());
+        let missed = expired || delivery.has_dropped;
+        let count = events.len();
+        let sender = sender.clone();
+        let state = state.clone();
+        let name = name.clone();
+        let hook = hook.clone();
+        let at = store.env.clock.now();
         attempts.spawn(async move {
             let outcome = sender.send(&state, (&name, &*hook), events, missed, at).await;
             DeliveryAttempt { revision: hook.revision, name, up_to, events: count, outcome }
@@ -207,13 +213,15 @@ async fn finish_attempt(store: &Store, breakers: &Breakers, delivery: &mut BTree
     breakers.record(&Downstream::Webhook(name.clone()), !matches!(outcome, Err(DeliveryError::Unavailable { .. })));
     match outcome {
         Ok(()) => {
-            (delivery.cursor, delivery.has_dropped) = (up_to, false);
+            delivery.cursor = up_to;
+            delivery.has_dropped = false;
             delivery.limit.grow();
             commit_progress(store, &name, revision, up_to, None, true).await;
         }
         Err(DeliveryError::Rejected(reason) | DeliveryError::Partial(reason)) => {
             if !delivery.limit.split(events) {
-                (delivery.cursor, delivery.has_dropped) = (up_to, true);
+                delivery.cursor = up_to;
+                delivery.has_dropped = true;
                 tracing::warn!(webhook = %name, reason, "webhook rejected an event; dropping it");
                 commit_drop(store, &name, revision, up_to, reason).await;
             }

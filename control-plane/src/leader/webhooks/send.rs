@@ -190,7 +190,9 @@ mod tests {
     use super::*;
 
     fn event(kind: &str, message: &str) -> Event {
-        let (kind, subject, message) = (kind.into(), "shop/prod/web".into(), message.into());
+        let kind = kind.into();
+        let subject = "shop/prod/web".into();
+        let message = message.into();
         Event { index: 1, n: 0, at: Timestamp(0), kind, subject, message, count: None, reason: None }
     }
 

@@ -231,12 +231,14 @@ impl Survivor {
     /// # Errors
     /// Returns disk errors. The message says what state the directory is in.
     pub fn write(self, root_key: &RootKey, addr: &str, env: &Env) -> Result<Recovered, RecoverError> {
-        let (term, index) = (self.salvaged.term, self.salvaged.last.1);
+        let term = self.salvaged.term;
+        let index = self.salvaged.last.1;
         let timeline_start = lineage::new_timeline(index, term, env)?;
         let mut state = self.salvaged.machine.0.clone();
         lineage::start_timeline(&mut state, timeline_start);
 
-        let (live, staging) = (self.data_dir.join(RAFT_DIR), self.data_dir.join(STAGING_DIR));
+        let live = self.data_dir.join(RAFT_DIR);
+        let staging = self.data_dir.join(STAGING_DIR);
         let stamp = env.clock.now().0;
         let move_aside = |path: &Path, to: String| {
             let to = self.data_dir.join(to);

@@ -122,7 +122,8 @@ async fn survivor_recovers_with_all_its_data_and_former_servers_cannot_rejoin() 
     assert!(recovered.old_store.join("raft.redb").exists(), "the old store is kept");
 
     // The survivor leads alone under its new id, with all its data.
-    let (network, id) = (MemoryNetwork::new(), recovered.timeline.server);
+    let network = MemoryNetwork::new();
+    let id = recovered.timeline.server;
     assert!(id > last_index + lineage::GAP - 1);
     let recovered_server = server(&dirs[&survivor], id, &network).await;
     eventually("the survivor leads", || recovered_server.raft.status().role == Role::Leader).await;

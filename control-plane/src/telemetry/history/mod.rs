@@ -150,7 +150,8 @@ impl History {
         ids.sort_unstable();
         ids.dedup();
         ids.shrink_to_fit();
-        let (step, mut buffer) = (TIERS[key.tier].step, Vec::new());
+        let step = TIERS[key.tier].step;
+        let mut buffer = Vec::new();
         // Single minutes are not worth a sync, which competes with the Raft log. The checksums detect a torn file.
         let durable = key.tier > 0;
         Segment::write(&*self.disk, &key.file_name(), sequence, ids, durable, |id, into| {
@@ -179,13 +180,15 @@ impl History {
             Measured::Node(node) => node_id(*node),
         };
         let step = u32::try_from(step.0.div_ceil(MINUTE_MS)).unwrap_or(u32::MAX).max(1);
-        let (from, to) = (minute_of(from) / step * step, minute_of(to));
+        let from = minute_of(from) / step * step;
+        let to = minute_of(to);
         let mut series: Vec<Vec<(u32, Aggregate)>> = vec![Vec::new(); gauges.len()];
         // A row that is coarser than `step` counts toward every step that it covers.
         let steps = |minute: u32, length: u32| {
             ((minute - minute % step).max(from)..=minute.saturating_add(length - 1).min(to)).step_by(step as usize)
         };
-        let (contents, mut buffer) = (self.read(), Vec::new());
+        let contents = self.read();
+        let mut buffer = Vec::new();
         for (segment, length, until) in contents.segments.to_read(from, to, step) {
             for row in Row::decode_all(segment.read(id, &mut buffer)).filter(|row| row.minute < until && row.minute <= to) {
                 for start in steps(row.minute, length) {

@@ -40,7 +40,9 @@ impl Segment {
     ) -> io::Result<Segment> {
         let file = disk.open(TEMPORARY_FILE)?;
         file.set_len(0)?;
-        let (mut buffer, mut written, mut ends) = (Vec::new(), 0, Vec::with_capacity(ids.len()));
+        let mut buffer = Vec::new();
+        let mut written = 0;
+        let mut ends = Vec::with_capacity(ids.len());
         for id in &ids {
             let start = buffer.len();
             rows(*id, &mut buffer);

@@ -149,7 +149,8 @@ fn damage_loses_only_the_affected_record_or_file() {
 
 #[test]
 fn full_disk_leaves_a_gap() {
-    let (disk, has_space) = (MemDisk::new(), Arc::new(AtomicBool::new(true)));
+    let disk = MemDisk::new();
+    let has_space = Arc::new(AtomicBool::new(true));
     let check = has_space.clone();
     let history = History::open(Box::new(disk.clone()), u64::MAX, Box::new(move || check.load(Ordering::Relaxed)));
     record(&history, 0..=2, 1.0);

@@ -51,7 +51,8 @@ impl Observer {
         self.nodes = usages.iter().map(|(node, usage)| (*node, NodeRates::new(usage, previous.remove(node)))).collect();
         let requests = self.requests.advance(requests, monotonic, |server| state.servers.contains_key(&server));
         let nodes = self.nodes.iter().filter_map(|(id, rates)| Some((*id, node_gauges(state, state.nodes.get(id)?, rates.host()))));
-        let (mut replicas, mut workloads) = (Vec::new(), Vec::new());
+        let mut replicas = Vec::new();
+        let mut workloads = Vec::new();
         for workload in state.workloads.values() {
             let gauges = self.workload_gauges(state, workload, &requests, &mut replicas);
             if gauges != Gauges::default() {
@@ -77,7 +78,8 @@ impl Observer {
     ) -> Gauges {
         let mut total = Gauges::default();
         let Some(spec) = state.release(&workload.key, workload.release).map(|release| &*release.spec) else { return total };
-        let (mut ready, mut cpu_limit) = (0_u32, 0.0);
+        let mut ready = 0_u32;
+        let mut cpu_limit = 0.0;
         for alloc in state.allocs_of(&workload.key).filter(|alloc| alloc.holds_resources() && !alloc.is_release_step()) {
             let is_ready = alloc.run && alloc.is_ready() && state.nodes.get(&alloc.node).is_some_and(|node| node.up);
             ready += u32::from(is_ready);
@@ -106,7 +108,8 @@ impl Observer {
 }
 
 fn node_gauges(state: &State, node: &Node, mut gauges: Gauges) -> Gauges {
-    let (facts, allocated) = (&node.facts, scheduler::allocated_resources(state, node.id));
+    let facts = &node.facts;
+    let allocated = scheduler::allocated_resources(state, node.id);
     set_shares(&mut gauges, facts.cpu.0.into(), facts.memory.0);
     // Replicas cannot use the host's own reserve.
     let cpu = percent(Some(allocated.cpu as f64), facts.cpu.0.saturating_sub(facts.reserved.cpu.0).into());

@@ -30,7 +30,8 @@ fn replica(index: u32) -> AllocId {
 
 /// Returns a node with two replicas of `web`, of which the first is ready, and `idle`, which has none. Both have a domain.
 fn state() -> State {
-    let (mut state, at) = (State::default(), Timestamp(0));
+    let mut state = State::default();
+    let at = Timestamp(0);
     let facts = NodeFingerprint { cpu: Millicores(4000), memory: Bytes(1000 * MIB), ..NodeFingerprint::default() };
     let node = json!({ "id": NODE, "facts": facts, "joined_at": at, "up": true, "changed_at": at, "certificate_expires_at": at,
         "key_fingerprint": [] });
@@ -65,13 +66,15 @@ fn state() -> State {
 /// Returns the readings after `seconds` in which the replicas used 100 and 400 millicores, and the second was throttled.
 fn readings(seconds: u64) -> Readings {
     let sample = |millicores: u64, throttled_percent: u64, mib: u64| {
-        let (cpu_usec, throttled_usec) = (Some(seconds * millicores * 1000), Some(seconds * throttled_percent * 10_000));
+        let cpu_usec = Some(seconds * millicores * 1000);
+        let throttled_usec = Some(seconds * throttled_percent * 10_000);
         let stats = ResourceStats { cpu_usec, throttled_usec, memory: Some(mib * MIB), pids: Some(mib), ..ResourceStats::default() };
         UsageSample { stats, cpu: None }
     };
     let stats = ResourceStats { throttled_usec: None, disk: Some(30), disk_free: Some(10), ..sample(1000, 0, 500).stats };
     let allocs = BTreeMap::from([(replica(0), sample(100, 0, 90)), (replica(1), sample(400, 250, 10))]);
-    let (at, monotonic) = (Timestamp(seconds * 1000), Duration::from_secs(seconds));
+    let at = Timestamp(seconds * 1000);
+    let monotonic = Duration::from_secs(seconds);
     let usage = NodeUsage { at, received_at: monotonic, host: UsageSample { stats, cpu: None }, allocs };
     Readings { at, monotonic, usages: BTreeMap::from([(NODE, usage)]), ..Readings::default() }
 }
@@ -89,7 +92,8 @@ fn describe(gauges: &Gauges) -> String {
 
 #[test]
 fn counters_become_gauges_of_nodes_replicas_and_workloads() {
-    let (state, mut observer) = (state(), Observer::default());
+    let state = state();
+    let mut observer = Observer::default();
     let first = observer.observe(&state, readings(10));
     assert_eq!(first.workloads[&key("web")].get(Gauge::Cpu), None, "a rate needs two readings");
     let second = observer.observe(&state, readings(20));
@@ -112,7 +116,8 @@ fn counters_become_gauges_of_nodes_replicas_and_workloads() {
 
 #[test]
 fn late_report_keeps_its_rates_and_a_silent_node_has_none() {
-    let (state, mut observer) = (state(), Observer::default());
+    let state = state();
+    let mut observer = Observer::default();
     observer.observe(&state, readings(10));
     let measured = observer.observe(&state, readings(20));
     assert_eq!(observer.observe(&state, readings(20)), measured);
@@ -125,14 +130,16 @@ fn late_report_keeps_its_rates_and_a_silent_node_has_none() {
 
 #[test]
 fn requests_are_summed_over_servers_and_across_restarts() {
-    let (mut state, mut observer) = (state(), Observer::default());
+    let mut state = state();
+    let mut observer = Observer::default();
     state.allocs.clear();
     state.reindex();
     let mut observe = |seconds: u64, requests: Vec<RequestCounters>| {
         let observation = observer.observe(&state, Readings { requests, ..readings(seconds) });
         ["web", "idle"].map(|name| describe(&observation.workloads[&key(name)]))
     };
-    let (unknown, none) = ("ready_replicas=0", "ready_replicas=0, request_rate=0/s, concurrency=0");
+    let unknown = "ready_replicas=0";
+    let none = "ready_replicas=0, request_rate=0/s, concurrency=0";
     assert_eq!(observe(10, vec![counters(1, 0, 500, 0), counters(2, 0, 900, 0)]), [unknown, unknown]);
     assert_eq!(
         observe(20, vec![counters(1, 0, 550, 0), counters(2, 15, 40, 10)]),

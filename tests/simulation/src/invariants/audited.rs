@@ -43,7 +43,8 @@ impl Invariant for Audited {
                 }
                 let recorded = state.audit.rows.values().map(|row| row.entry.actor.request.clone());
                 if self.answered.is_empty() || !recorded.eq(self.answered.iter().map(|id| id.0.to_string())) {
-                    let (rows, answered) = (state.audit.rows.len(), self.answered.len());
+                    let rows = state.audit.rows.len();
+                    let answered = self.answered.len();
                     return Err(format!("server {server} has {rows} rows, which are not those of the {answered} requests answered"));
                 }
                 Ok(())

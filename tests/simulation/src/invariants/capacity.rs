@@ -23,7 +23,9 @@ impl Invariant for Capacity {
         }
         self.checked = (index, n);
         for node in after.nodes.values() {
-            let (mut ports, mut memory, mut cpu) = (BTreeSet::new(), 0, 0);
+            let mut ports = BTreeSet::new();
+            let mut memory = 0;
+            let mut cpu = 0;
             for alloc in after.allocs_on(node.id).filter(|a| a.holds_resources()) {
                 let Some(release) = after.release(&alloc.key, alloc.release) else {
                     return Err(format!("copy {} at {index} has no release", alloc.name()));

@@ -30,7 +30,8 @@ fn serving(state: &State, workload: &Workload) -> BTreeMap<AllocId, u32> {
 /// Describes the violation, if applying `plan` to `before` at time `at` leaves too few replicas serving.
 fn check_minimum(before: &State, after: &State, workload: &Workload, plan: &Plan, at: Timestamp) -> Option<String> {
     let release = before.release(&workload.key, workload.release).filter(|r| r.spec.kind == Kind::Service)?;
-    let (serving_before, serving_after) = (serving(before, workload), serving(after, workload));
+    let serving_before = serving(before, workload);
+    let serving_after = serving(after, workload);
     // By setting a drain deadline, the operator gave up the replicas that it stops. Routers are notified first.
     let is_past_deadline = |id: &&AllocId| {
         let node = before.allocs.get(*id).and_then(|a| before.nodes.get(&a.node));
@@ -40,7 +41,8 @@ fn check_minimum(before: &State, after: &State, workload: &Workload, plan: &Plan
     let given_up = stopped.chain(plan.drain.iter().filter(is_past_deadline)).filter_map(|id| serving_before.get(id));
     let count_after = serving_after.values().chain(given_up).collect::<BTreeSet<_>>().len() as u32;
     let count_before = serving_before.values().collect::<BTreeSet<_>>().len() as u32;
-    let (replicas, update) = (workload.copies, &release.spec.update);
+    let replicas = workload.copies;
+    let update = &release.spec.update;
     let minimum = match update.max_unavailable {
         Some(limit) => replicas.saturating_sub(limit.resolve_floor(replicas)),
         // Without `max_unavailable`, one replica may stop even below the minimum; otherwise the rollout would never

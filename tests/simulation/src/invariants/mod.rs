@@ -239,7 +239,8 @@ impl Checks {
             }
             Event::Ended { server } => {
                 let server_model = model.servers.entry(server).or_default();
-                (server_model.up, server_model.is_leader) = (false, false);
+                server_model.up = false;
+                server_model.is_leader = false;
             }
             Event::Damaged { server } => model.servers.entry(server).or_default().damaged = true,
             Event::Applied { server, index, n, proposal, after, .. } => {

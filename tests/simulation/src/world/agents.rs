@@ -202,7 +202,8 @@ struct SimAlloc {
 impl Host {
     pub fn new(world: &World, number: u64, rng: Rng) -> Arc<Self> {
         let clock = SimClock::new(world.start, number as i64 * 130 - 300, number as i64 * 2000 - 5000);
-        let (sim_allocs, specs) = (BTreeMap::new(), SpecCache::default());
+        let sim_allocs = BTreeMap::new();
+        let specs = SpecCache::default();
         let inner = Inner { rng, allocs: sim_allocs, generation: 0, specs, gone: Vec::new(), cut_off: false, connected: None };
         let node = NodeId(uuid::Uuid::from_u128(0x100 + u128::from(number)));
         Arc::new(Self { node, name: format!("host-{number}"), clock, inner: Mutex::new(inner) })
@@ -409,7 +410,9 @@ impl Host {
         };
         let Some(ServerConnection { server: id, link, unanswered }) = existing.or_else(new_connection) else { return };
         let Some(server) = world.server(id) else { return };
-        let (host, server_link, server_world) = (self.clone(), link.clone(), world.clone());
+        let host = self.clone();
+        let server_link = link.clone();
+        let server_world = world.clone();
         let response = call_server(world, &server, time_limit, move |process| async move {
             accept_agent(&process, &host, &server_link).await?;
             server_world.record_heartbeat(id, host.node);
@@ -441,9 +444,12 @@ impl Host {
         if statuses.is_empty() && gone.is_empty() && !confused {
             return;
         }
-        let (node, report, ended) = (self.node, statuses.clone(), gone.clone());
+        let node = self.node;
+        let report = statuses.clone();
+        let ended = gone.clone();
         let accepted = call_server(world, server, HEARTBEAT, move |process| async move {
-            let (store, state) = (&process.store, process.store.state());
+            let store = &process.store;
+            let state = process.store.state();
             // A cloned or confused machine reports on allocations that are not its own.
             if let Some(other) = state.allocs.values().find(|a| a.node != node && !a.has_ended()).filter(|_| confused) {
                 let seq = other.status.as_ref().map_or(1, |s| s.seq + 1);
@@ -506,7 +512,10 @@ impl SimAlloc {
             self.status.seq += 1;
             self.status.limits = limits;
             self.status.started_at = if phase == Phase::Running { self.status.started_at.or(Some(now.wall)) } else { None };
-            (self.status.phase, self.status.ready, self.status.reason, self.status.restarts) = (phase, ready, reason, restarts);
+            self.status.phase = phase;
+            self.status.ready = ready;
+            self.status.reason = reason;
+            self.status.restarts = restarts;
         }
     }
 }

@@ -101,13 +101,16 @@ impl Net {
     pub fn heal(&self) {
         self.restore_links();
         let mut inner = self.lock();
-        (inner.drop, inner.duplicate, inner.slow) = (0.0, 0.0, 0.0);
+        inner.drop = 0.0;
+        inner.duplicate = 0.0;
+        inner.slow = 0.0;
     }
 
     /// Draws whether the next message is lost, and its latency.
     pub fn sample_delivery(&self) -> (bool, Duration) {
         let mut inner = self.lock();
-        let (drop, slow) = (inner.drop, inner.slow);
+        let drop = inner.drop;
+        let slow = inner.slow;
         let lost = inner.rng.chance(drop);
         let micros = if inner.rng.chance(slow) { inner.rng.range(10_000..120_000) } else { inner.rng.range(100..3_000) };
         (lost, Duration::from_micros(micros))
@@ -135,7 +138,8 @@ impl Net {
         };
         world.log(format!("net {from}>{to} {kind:?} {}", body.len()));
         let (done, result) = oneshot::channel();
-        let (handler, request) = (node.clone(), body.clone());
+        let handler = node.clone();
+        let request = body.clone();
         spawn_in(hooks.clone(), async move {
             let _ = done.send(handler.handle_peer_rpc(from, kind, request).await);
         });
@@ -173,7 +177,8 @@ impl fmt::Debug for SimTransport {
 
 impl PeerTransport for SimTransport {
     fn call(&self, to: Peer, kind: PeerRpc, body: Bytes, ttl: Duration) -> BoxFuture<'static, Result<Bytes, PeerError>> {
-        let (from, world) = (self.from, self.world.clone());
+        let from = self.from;
+        let world = self.world.clone();
         Box::pin(async move {
             let world = world.upgrade().ok_or_else(|| PeerError::Unreachable("the world is gone".to_owned()))?;
             let (reply_tx, reply_rx) = oneshot::channel();

@@ -151,7 +151,8 @@ impl Server {
         };
         world.log(format!("s{} starts", self.id));
         world.observe(&Event::Started { server: self.id });
-        let (server, world) = (self.clone(), world.clone());
+        let server = self.clone();
+        let world = world.clone();
         let (result_tx, started) = oneshot::channel();
         let inside = (self.clone(), world.clone(), hooks.clone());
         spawn_in(hooks.clone(), async move {
@@ -202,7 +203,8 @@ impl Server {
         // These tokens are never cancelled: a simulated server stops only by dying.
         spawn_in(hooks.clone(), driver::run(store.clone(), ReconcileTask::new(store.clone(), None), CancellationToken::new()));
         spawn_in(hooks.clone(), driver::run(store.clone(), MembershipTask::new(node.clone()), CancellationToken::new()));
-        let (server, seen) = (self.clone(), world.clone());
+        let server = self.clone();
+        let seen = world.clone();
         spawn_in(hooks.clone(), async move {
             if self_registration::run(store, own, CancellationToken::new()).await.is_some() {
                 server.retire(&seen, "has left");
@@ -211,7 +213,8 @@ impl Server {
         spawn_in(hooks.clone(), leases::expiry_loop(leases.clone()));
         spawn_in(hooks.clone(), leases::report_loop(leases));
         spawn_in(hooks.clone(), watch_leadership(world.clone(), node.clone()));
-        let (world, hooks) = (world.clone(), hooks.clone());
+        let world = world.clone();
+        let hooks = hooks.clone();
         let fatal = node.clone();
         spawn_in(hooks.clone(), async move {
             let reason = fatal.fatal().await;
@@ -396,7 +399,9 @@ impl NodeHooks {
         world.forget_heartbeats(self.id);
         {
             let mut inner = server.lock();
-            (inner.hooks, inner.process, inner.failure_expected) = (None, None, false);
+            inner.hooks = None;
+            inner.process = None;
+            inner.failure_expected = false;
         }
         world.log(format!("s{} {why} ({pending} writes unsynced, {crash:?})", self.id));
         world.observe(&Event::Ended { server: self.id });

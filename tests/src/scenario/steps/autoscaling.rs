@@ -75,7 +75,10 @@ const SETTINGS: &[Setting<WorkloadSpec>] = &[
         help: "autoscales on requests a second per replica, instead of CPU",
         set: |spec, value| {
             let policy = policy(spec)?;
-            (policy.cpu, policy.request_rate) = (None, Some(Finite::new(value.parse()?)));
+            {
+                policy.request_rate = Some(Finite::new(value.parse()?));
+                policy.cpu = None;
+            };
             Ok(())
         },
     },

@@ -43,7 +43,8 @@ pub const VOCABULARY: Vocabulary = Vocabulary::from_steps(&[
         kind: StepKind::Act,
         help: "lets the deployment begin that is held",
         run: |world, args| {
-            let (key, deployment) = (key(args.get("NAME")?)?, DeploymentId(world.next_id()));
+            let key = key(args.get("NAME")?)?;
+            let deployment = DeploymentId(world.next_id());
             world.submit(Command::Steer { key, act: DeploymentAction::Approve { by: "ana".into() }, why: None, deployment });
             Ok(())
         },

@@ -28,7 +28,9 @@ pub const VOCABULARY: Vocabulary = Vocabulary::from_steps(&[
         kind: StepKind::Check,
         help: "one of them says so",
         run: |world, args| {
-            let (kind, subject, text) = (args.get("KIND")?, args.get("SUBJECT")?, args.get("TEXT")?);
+            let kind = args.get("KIND")?;
+            let subject = args.get("SUBJECT")?;
+            let text = args.get("TEXT")?;
             let found: Vec<String> = world
                 .state
                 .events

@@ -199,7 +199,8 @@ fn slots(text: &str, replicas: u32) -> anyhow::Result<Vec<u32>> {
     for part in text.split(',') {
         match part.split_once('-') {
             Some((first, last)) => {
-                let (first, last): (u32, u32) = (first.parse()?, last.parse()?);
+                let first: u32 = first.parse()?;
+                let last: u32 = last.parse()?;
                 ensure!(first <= last && last < 100_000, "`{part}` is no range of slots");
                 slots.extend(first..=last);
             }

@@ -159,7 +159,8 @@ fn add(world: &mut World, name: &str, settings: &[(&str, &str)]) -> anyhow::Resu
     };
     set_node(&mut facts, settings)?;
     let number = world.nodes.len() as u128 + 1;
-    let (node, token) = (NodeId(Uuid::from_u128(number)), TokenId(Uuid::from_u128(number)));
+    let node = NodeId(Uuid::from_u128(number));
+    let token = TokenId(Uuid::from_u128(number));
     let expires_at = world.now + Span::secs(60);
     world.apply(Command::CreateToken { id: token, secret_hash: vec![], expires_at, uses: 1, role: Role::Agent });
     let key_fingerprint = name.as_bytes().to_vec();

@@ -25,7 +25,8 @@ const STEPS: &[StepDef] = &[
             let name = args.get("NAME")?;
             set_spec(world, name, &args.settings()?)?;
             let spec = spec_of(world, name)?;
-            (spec.kind, spec.copies) = (WorkloadKind::Daemon, None);
+            spec.kind = WorkloadKind::Daemon;
+            spec.copies = None;
             submit_deploy(world, name)
         },
     },
@@ -48,7 +49,8 @@ const STEPS: &[StepDef] = &[
         kind: StepKind::Act,
         help: "somebody asks for a run of a job",
         run: |world, args| {
-            let (key, id) = (key(args.get("NAME")?)?, RunId(world.next_id()));
+            let key = key(args.get("NAME")?)?;
+            let id = RunId(world.next_id());
             world.submit(Command::StartRun(JobRunRequest { key, id, params: BTreeMap::new(), payload: None }));
             Ok(())
         },
@@ -135,7 +137,9 @@ const STEPS: &[StepDef] = &[
         kind: StepKind::Act,
         help: "empties a node: `deadline=30s`, `keep=daemons`, `move=volumes`",
         run: |world, args| {
-            let (mut deadline, mut keep_daemons, mut move_volumes) = (None, false, false);
+            let mut deadline = None;
+            let mut keep_daemons = false;
+            let mut move_volumes = false;
             for (key, value) in args.settings()? {
                 match (key, value) {
                     ("deadline", after) => deadline = Some(world.now + after.parse()?),

@@ -30,7 +30,8 @@ const STEPS: &[StepDef] = &[
         kind: StepKind::Act,
         help: "an operator puts a node into a pool; `default` takes it out",
         run: |world, args| {
-            let (node, pool) = (world.node(args.get("NODE")?)?, Name::new(args.get("POOL")?)?);
+            let node = world.node(args.get("NODE")?)?;
+            let pool = Name::new(args.get("POOL")?)?;
             let pool = (pool.as_str() != "default").then_some(pool);
             world.submit(Command::ChangeNode { node, change: NodeChange::Pool(pool) });
             Ok(())

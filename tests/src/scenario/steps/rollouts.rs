@@ -59,7 +59,8 @@ const STEPS: &[StepDef] = &[
         kind: StepKind::Act,
         help: "a router has taken on all endpoints as they are now",
         run: |world, args| {
-            let (router, generation) = (args.get("ROUTER")?.to_owned(), world.state.index);
+            let router = args.get("ROUTER")?.to_owned();
+            let generation = world.state.index;
             world.apply(Command::AckEndpoints { router, generation });
             Ok(())
         },

@@ -50,7 +50,8 @@ const STEPS: &[StepDef] = &[
         kind: StepKind::Check,
         help: "all copies that should run were given it",
         run: |world: &mut World, args| {
-            let (name, wanted): (WorkloadKey, u64) = (key(args.get("NAME")?)?, args.get("NUMBER")?.parse()?);
+            let name: WorkloadKey = key(args.get("NAME")?)?;
+            let wanted: u64 = args.get("NUMBER")?.parse()?;
             let copies: Vec<_> = world.state.allocs_of(&name).filter(|a| a.run).collect();
             anyhow::ensure!(!copies.is_empty(), "no copy of {name} should run");
             for copy in copies {

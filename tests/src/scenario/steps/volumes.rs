@@ -19,7 +19,8 @@ const STEPS: &[StepDef] = &[
         kind: StepKind::Act,
         help: "starts a move: `source=backup`, `source=target`, `deadline=1m`",
         run: |world, args| {
-            let (mut source, mut deadline) = (VolumeSource::Node, DEFAULT_DEADLINE);
+            let mut source = VolumeSource::Node;
+            let mut deadline = DEFAULT_DEADLINE;
             for (name, value) in args.settings()? {
                 match name {
                     "source" => source = parse_variant(value)?,
@@ -78,7 +79,8 @@ fn volume(args: &Args) -> anyhow::Result<VolumeKey> {
 }
 
 fn refusal(world: &mut World, args: &Args) -> anyhow::Result<MoveRefusal> {
-    let (to, source) = (world.node(args.get("NODE")?)?, parse_variant(args.get("SOURCE")?)?);
+    let to = world.node(args.get("NODE")?)?;
+    let source = parse_variant(args.get("SOURCE")?)?;
     let request = MoveRequest { id: RunId(world.next_id()), to, source, deadline: DEFAULT_DEADLINE };
     volume_moves::plan_move(&world.state, &volume(args)?, request, world.now).err().context("the move is possible")
 }

@@ -51,7 +51,9 @@ const STEPS: &[StepDef] = &[
         kind: StepKind::Act,
         help: "`deploy` or `restart` with a request id, which a retry repeats",
         run: |world, args| {
-            let (verb, name, settings) = (args.get("VERB")?, args.get("NAME")?, args.settings()?);
+            let verb = args.get("VERB")?;
+            let name = args.get("NAME")?;
+            let settings = args.settings()?;
             set_spec(world, name, &settings)?;
             let command = match verb {
                 "deploy" => deploy(world, &[name])?,

@@ -106,7 +106,8 @@ struct UdpRelay {
 impl UdpRelay {
     async fn to(target: watch::Receiver<Option<SocketAddr>>) -> UdpRelay {
         let front = Arc::new(UdpSocket::bind("127.0.0.1:0").await.unwrap());
-        let (address, cut) = (front.local_addr().unwrap(), Arc::new(AtomicBool::new(false)));
+        let address = front.local_addr().unwrap();
+        let cut = Arc::new(AtomicBool::new(false));
         let dropped = cut.clone();
         let task = tokio::spawn(async move {
             let mut target = target;
@@ -120,7 +121,8 @@ impl UdpRelay {
                     let upstream = Arc::new(UdpSocket::bind("127.0.0.1:0").await.unwrap());
                     upstream.connect(to).await.unwrap();
                     new.insert(upstream.clone());
-                    let (front, dropped) = (front.clone(), dropped.clone());
+                    let front = front.clone();
+                    let dropped = dropped.clone();
                     reply_tasks.spawn(async move {
                         let mut packet = vec![0; 2048];
                         loop {
@@ -205,7 +207,8 @@ impl Cluster {
             world.handlers.lock().insert(id, gateway.lease_handler());
             let stop = CancellationToken::new();
             let task = tokio::spawn({
-                let (gateway, stop) = (gateway.clone(), stop.clone());
+                let gateway = gateway.clone();
+                let stop = stop.clone();
                 async move { gateway.run(stop).await }
             });
             servers.insert(id, TestServer { gateway, relay: wire, stop, task });
@@ -259,7 +262,9 @@ impl Cluster {
 }
 
 async fn assert_agent_fails_over(is_leader: bool) {
-    let (test, dir, node_dir) = (TestEnv::new(), tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let test = TestEnv::new();
+    let dir = tempfile::tempdir().unwrap();
+    let node_dir = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(&test, dir.path(), 2).await;
     let identity = cluster.joined(&test, node_dir.path()).await;
     let node = identity.node;
@@ -278,7 +283,8 @@ async fn assert_agent_fails_over(is_leader: bool) {
 
     cluster.kill(first);
     cluster.lead(other);
-    let (died, watch) = (Instant::now(), Stopwatch::start());
+    let died = Instant::now();
+    let watch = Stopwatch::start();
     until("the agent has moved", || cluster.server_of(&agent) == Some(other)).await;
     let took = watch.elapsed();
     println!("moved {took:?} after its server died");
@@ -306,7 +312,9 @@ async fn agent_fails_over_when_its_leader_dies() {
 
 #[tokio::test]
 async fn server_partitioned_from_the_leader_sends_its_agents_elsewhere() {
-    let (test, dir, node_dir) = (TestEnv::new(), tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let test = TestEnv::new();
+    let dir = tempfile::tempdir().unwrap();
+    let node_dir = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(&test, dir.path(), 2).await;
     let identity = cluster.joined(&test, node_dir.path()).await;
     let node = identity.node;
@@ -327,7 +335,9 @@ async fn server_partitioned_from_the_leader_sends_its_agents_elsewhere() {
 
 #[tokio::test]
 async fn lagging_server_sends_the_agent_elsewhere() {
-    let (test, dir, node_dir) = (TestEnv::new(), tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let test = TestEnv::new();
+    let dir = tempfile::tempdir().unwrap();
+    let node_dir = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(&test, dir.path(), 2).await;
     let identity = cluster.joined(&test, node_dir.path()).await;
     let first = if identity.server_order()[0] == cluster.servers[&1].relay.address.to_string() { 1 } else { 2 };
@@ -348,7 +358,9 @@ async fn lagging_server_sends_the_agent_elsewhere() {
 
 #[tokio::test]
 async fn retried_join_yields_the_same_node_on_a_lagging_server() {
-    let (test, dir, node_dir) = (TestEnv::new(), tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let test = TestEnv::new();
+    let dir = tempfile::tempdir().unwrap();
+    let node_dir = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(&test, dir.path(), 2).await;
     let token = cluster.servers[&1].gateway.create(Role::Agent, HOUR, 1).await.unwrap().token;
     let token = JoinToken::decode(&token).unwrap();
@@ -374,7 +386,9 @@ async fn retried_join_yields_the_same_node_on_a_lagging_server() {
 
 #[tokio::test]
 async fn the_newest_session_of_a_node_wins_across_servers() {
-    let (test, dir, node_dir) = (TestEnv::new(), tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let test = TestEnv::new();
+    let dir = tempfile::tempdir().unwrap();
+    let node_dir = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(&test, dir.path(), 3).await;
     let identity = cluster.joined(&test, node_dir.path()).await;
     let first = Agent::start(identity.clone(), Arc::new(FakeWorkloads::default()), &test.env);
@@ -389,7 +403,8 @@ async fn the_newest_session_of_a_node_wins_across_servers() {
     let mut status = first.status.clone();
     status.borrow_and_update();
     let mut clone = identity.clone();
-    (clone.servers, clone.learned) = (vec![cluster.servers[&others[1]].relay.address.to_string()], vec![]);
+    clone.servers = vec![cluster.servers[&others[1]].relay.address.to_string()];
+    clone.learned = vec![];
     let second = Agent::start(clone, Arc::new(FakeWorkloads::default()), &test.env);
     tokio::time::timeout(WAIT_TIMEOUT, status.changed()).await.unwrap().unwrap();
     let seen = status.borrow_and_update().clone();

@@ -82,7 +82,8 @@ fn hello(node: NodeId) -> Hello {
 
 /// Registers a node in the state and returns its credentials.
 fn admit(server: &Server, test: &TestEnv) -> (NodeId, ClientCredentials) {
-    let (node, key) = (NodeId(test.env.new_id()), Key::generate().unwrap());
+    let node = NodeId(test.env.new_id());
+    let key = Key::generate().unwrap();
     let credentials = issue_credentials(&server.identity, node, key);
     let now = test.env.clock.now();
     server.store.edit(|state| {
@@ -117,8 +118,11 @@ fn issue_credentials(identity: &Identity, node: NodeId, key: Key) -> ClientCrede
 #[tokio::test]
 async fn a_certificate_of_another_cluster_is_refused_on_both_sides() {
     let test = TestEnv::new();
-    let (a_dir, b_dir, node_dir) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-    let (a, b) = (Server::start(&test, a_dir.path()).await, Server::start(&test, b_dir.path()).await);
+    let a_dir = tempfile::tempdir().unwrap();
+    let b_dir = tempfile::tempdir().unwrap();
+    let node_dir = tempfile::tempdir().unwrap();
+    let a = Server::start(&test, a_dir.path()).await;
+    let b = Server::start(&test, b_dir.path()).await;
     let (node, valid) = admit(&a, &test);
     let rogue = RogueClient::new(&a, &test);
     // The certificate is issued by B for the same node id, and the client trusts A.
@@ -141,7 +145,8 @@ async fn a_certificate_of_another_cluster_is_refused_on_both_sides() {
     // An honest agent of B does not trust A when A takes over its server's address.
     let token = b.token(1).await;
     let identity = join(&token, "h", node_dir.path(), &test.env).await.unwrap();
-    let (address, _) = (b.address, b.stop().await);
+    let address = b.address;
+    let _ = b.stop().await;
     let impostor = Server::start_on(&test, a_dir.path(), a.store.clone(), address).await;
     let agent = Agent::start(identity, Arc::new(FakeWorkloads::default()), &test.env);
     until("the agent refuses the server", || {
@@ -157,9 +162,11 @@ async fn a_certificate_of_another_cluster_is_refused_on_both_sides() {
 /// never pass as one.
 #[tokio::test]
 async fn node_certificate_is_never_accepted_as_a_server() {
-    let (test, dir) = (TestEnv::new(), tempfile::tempdir().unwrap());
+    let test = TestEnv::new();
+    let dir = tempfile::tempdir().unwrap();
     let server = Server::start(&test, dir.path()).await;
-    let ((node, honest), (_, compromised)) = (admit(&server, &test), admit(&server, &test));
+    let (node, honest) = admit(&server, &test);
+    let (_, compromised) = admit(&server, &test);
     let chain = [compromised.certificate, compromised.ca].map(CertificateDer::from).to_vec();
     let mut tls = rustls::ServerConfig::builder_with_details(tls::provider(), Arc::new(tls::ClockTimeProvider(test.env.clock.clone())))
         .with_protocol_versions(&[&rustls::version::TLS13])
@@ -186,7 +193,8 @@ async fn node_certificate_is_never_accepted_as_a_server() {
 
 #[tokio::test]
 async fn expired_certificate_can_only_be_renewed() {
-    let (test, dir) = (TestEnv::new(), tempfile::tempdir().unwrap());
+    let test = TestEnv::new();
+    let dir = tempfile::tempdir().unwrap();
     let server = Server::start(&test, dir.path()).await;
     let (node, credentials) = admit(&server, &test);
     let rogue = RogueClient::new(&server, &test);
@@ -216,9 +224,11 @@ async fn expired_certificate_can_only_be_renewed() {
 
 #[tokio::test]
 async fn only_the_holder_of_a_nodes_certificate_is_that_node() {
-    let (test, dir) = (TestEnv::new(), tempfile::tempdir().unwrap());
+    let test = TestEnv::new();
+    let dir = tempfile::tempdir().unwrap();
     let server = Server::start(&test, dir.path()).await;
-    let ((a, credentials_a), (b, _)) = (admit(&server, &test), admit(&server, &test));
+    let (a, credentials_a) = admit(&server, &test);
+    let (b, _) = admit(&server, &test);
     let rogue = RogueClient::new(&server, &test);
     // A's certificate with B's node id.
     let words = first_reply(rogue.dial_with(&credentials_a).await, hello(b)).await;
@@ -277,7 +287,9 @@ async fn garbage_does_not_disturb_the_server() {
     const SEED: u64 = 0x0971_3005;
     const DATAGRAMS: usize = 2000;
     const STREAMS: usize = 150;
-    let (test, dir, node_dir) = (TestEnv::new(), tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let test = TestEnv::new();
+    let dir = tempfile::tempdir().unwrap();
+    let node_dir = tempfile::tempdir().unwrap();
     let server = Server::start(&test, dir.path()).await;
     let identity = join(&server.token(1).await, "host-1", node_dir.path(), &test.env).await.unwrap();
     let honest = identity.node;
@@ -360,7 +372,8 @@ async fn garbage_does_not_disturb_the_server() {
 
 #[tokio::test]
 async fn silent_peers_are_limited_and_dropped() {
-    let (test, dir) = (TestEnv::new(), tempfile::tempdir().unwrap());
+    let test = TestEnv::new();
+    let dir = tempfile::tempdir().unwrap();
     let server = Server::start(&test, dir.path()).await;
     let (node, credentials) = admit(&server, &test);
     let rogue = RogueClient::new(&server, &test);

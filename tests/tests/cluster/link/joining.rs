@@ -28,7 +28,9 @@ fn modify_token(text: &str, change: impl FnOnce(&mut JoinToken)) -> String {
 
 #[tokio::test]
 async fn valid_token_admits_one_node_and_its_identity_is_private() {
-    let (test, dir, node_dir) = (TestEnv::new(), tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let test = TestEnv::new();
+    let dir = tempfile::tempdir().unwrap();
+    let node_dir = tempfile::tempdir().unwrap();
     let server = Server::start(&test, dir.path()).await;
     let token = server.token(1).await;
     let identity = join(&token, "host-1", node_dir.path(), &test.env).await.unwrap();
@@ -54,7 +56,9 @@ async fn valid_token_admits_one_node_and_its_identity_is_private() {
 
 #[tokio::test]
 async fn lost_join_response_consumes_no_second_use_and_creates_no_second_node() {
-    let (test, dir, node_dir) = (TestEnv::new(), tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let test = TestEnv::new();
+    let dir = tempfile::tempdir().unwrap();
+    let node_dir = tempfile::tempdir().unwrap();
     let server = Server::start(&test, dir.path()).await;
     let token = server.token(1).await;
     let pending = node_dir.path().join("identity/pending-key");
@@ -75,7 +79,9 @@ async fn lost_join_response_consumes_no_second_use_and_creates_no_second_node() 
 
 #[tokio::test]
 async fn join_without_a_leader_succeeds_once_one_is_elected() {
-    let (test, dir, node_dir) = (TestEnv::new(), tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let test = TestEnv::new();
+    let dir = tempfile::tempdir().unwrap();
+    let node_dir = tempfile::tempdir().unwrap();
     let server = Server::start(&test, dir.path()).await;
     let token = server.token(1).await;
     server.store.lead(false);
@@ -86,14 +92,17 @@ async fn join_without_a_leader_succeeds_once_one_is_elected() {
         server.store.lead(true);
     };
     let (joined, ()) = tokio::join!(join_or_open(Some(&token), "host-1", node_dir.path(), &test.env), elected);
-    let (node, state) = (joined.unwrap().node, server.store.now());
+    let node = joined.unwrap().node;
+    let state = server.store.now();
     assert!(state.nodes.len() == 1 && state.nodes.contains_key(&node));
     server.stop().await;
 }
 
 #[tokio::test]
 async fn wrong_secret_and_unknown_token_get_the_same_rejection() {
-    let (test, dir, node_dir) = (TestEnv::new(), tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let test = TestEnv::new();
+    let dir = tempfile::tempdir().unwrap();
+    let node_dir = tempfile::tempdir().unwrap();
     let server = Server::start(&test, dir.path()).await;
     let token = server.token(1).await;
     let secret = modify_token(&token, |t| t.secret = "d3Jvbmc".into());
@@ -110,7 +119,9 @@ async fn wrong_secret_and_unknown_token_get_the_same_rejection() {
 
 #[tokio::test]
 async fn expired_token_is_rejected_by_agent_and_server() {
-    let (test, dir, node_dir) = (TestEnv::new(), tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let test = TestEnv::new();
+    let dir = tempfile::tempdir().unwrap();
+    let node_dir = tempfile::tempdir().unwrap();
     let server = Server::start(&test, dir.path()).await;
     let token = server.gateway.create(Role::Agent, Span::secs(60), 5).await.unwrap().token;
     let agent = TestEnv::new();
@@ -131,7 +142,9 @@ async fn expired_token_is_rejected_by_agent_and_server() {
 
 #[tokio::test]
 async fn tampered_token_is_rejected_before_any_packet_is_sent() {
-    let (test, dir, node_dir) = (TestEnv::new(), tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let test = TestEnv::new();
+    let dir = tempfile::tempdir().unwrap();
+    let node_dir = tempfile::tempdir().unwrap();
     let server = Server::start(&test, dir.path()).await;
     let token = server.token(1).await;
     let before = server.store.proposals.load(std::sync::atomic::Ordering::Relaxed);
@@ -147,8 +160,11 @@ async fn tampered_token_is_rejected_before_any_packet_is_sent() {
 #[tokio::test]
 async fn a_server_of_another_cluster_is_not_given_the_secret() {
     let test = TestEnv::new();
-    let (a_dir, b_dir, node_dir) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-    let (a, b) = (Server::start(&test, a_dir.path()).await, Server::start(&test, b_dir.path()).await);
+    let a_dir = tempfile::tempdir().unwrap();
+    let b_dir = tempfile::tempdir().unwrap();
+    let node_dir = tempfile::tempdir().unwrap();
+    let a = Server::start(&test, a_dir.path()).await;
+    let b = Server::start(&test, b_dir.path()).await;
     let token = modify_token(&a.token(1).await, |t| t.servers = vec![b.address.to_string()]);
     let error = join(&token, "h", node_dir.path(), &test.env).await.unwrap_err();
     assert!(matches!(&error, JoinError::WrongCluster { server } if *server == b.address.to_string()), "{error}");
@@ -164,7 +180,9 @@ async fn a_server_of_another_cluster_is_not_given_the_secret() {
 
 #[tokio::test]
 async fn token_guessing_is_rate_limited() {
-    let (test, dir, node_dir) = (TestEnv::new(), tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let test = TestEnv::new();
+    let dir = tempfile::tempdir().unwrap();
+    let node_dir = tempfile::tempdir().unwrap();
     let server = Server::start(&test, dir.path()).await;
     let token = server.token(1).await;
     let wrong = modify_token(&token, |t| t.secret = "guess".into());
@@ -180,7 +198,8 @@ async fn token_guessing_is_rate_limited() {
 
 #[tokio::test]
 async fn token_ttl_and_uses_are_bounded() {
-    let (test, dir) = (TestEnv::new(), tempfile::tempdir().unwrap());
+    let test = TestEnv::new();
+    let dir = tempfile::tempdir().unwrap();
     let server = Server::start(&test, dir.path()).await;
     for (ttl, uses) in [(Span(0), 1), (Span(31 * 24 * HOUR.0), 1), (HOUR, 0), (HOUR, 10_001)] {
         assert!(server.gateway.create(Role::Agent, ttl, uses).await.is_err(), "{ttl} {uses}");
@@ -195,7 +214,8 @@ async fn token_ttl_and_uses_are_bounded() {
 
 #[tokio::test]
 async fn a_restarted_server_is_the_same_cluster_and_needs_its_root_key() {
-    let (test, dir) = (TestEnv::new(), tempfile::tempdir().unwrap());
+    let test = TestEnv::new();
+    let dir = tempfile::tempdir().unwrap();
     let store = Store::new(TestStore::new(), test.env.clone());
     let names = ServerNames { server: 1, names: vec!["optimus.example.org".into()] };
     let first = Identity::bootstrap(dir.path(), &store, &names).await.unwrap();
@@ -223,7 +243,8 @@ async fn a_restarted_server_is_the_same_cluster_and_needs_its_root_key() {
 
 #[tokio::test]
 async fn certificate_issued_under_a_fast_clock_is_replaced_after_correction() {
-    let (test, dir) = (TestEnv::new(), tempfile::tempdir().unwrap());
+    let test = TestEnv::new();
+    let dir = tempfile::tempdir().unwrap();
     let store = Store::new(TestStore::new(), test.env.clone());
     test.advance(Span(10 * 24 * HOUR.0));
     let identity = Identity::bootstrap(dir.path(), &store, &ServerNames { server: 1, names: vec![] }).await.unwrap();
@@ -254,7 +275,8 @@ fn handshake(server: std::sync::Arc<rustls::ServerConfig>, client: rustls::Clien
 #[tokio::test]
 async fn api_certificate_is_valid_for_all_server_names() {
     use rustls_pki_types::pem::PemObject as _;
-    let (test, dir) = (TestEnv::new(), tempfile::tempdir().unwrap());
+    let test = TestEnv::new();
+    let dir = tempfile::tempdir().unwrap();
     let store = Store::new(TestStore::new(), test.env.clone());
     let names = ServerNames { server: 1, names: vec!["optimus.example.org".into(), "10.1.2.3".into()] };
     let identity = Identity::bootstrap(dir.path(), &store, &names).await.unwrap();

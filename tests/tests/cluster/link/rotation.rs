@@ -27,10 +27,13 @@ struct RotatingServer {
 
 impl RotatingServer {
     fn follow(server: Server, test: &TestEnv) -> Self {
-        let (store, stop) = (Store::new(server.store.clone(), test.env.clone()), CancellationToken::new());
+        let store = Store::new(server.store.clone(), test.env.clone());
+        let stop = CancellationToken::new();
         let tasks = vec![
             tokio::spawn({
-                let (identity, store, stop) = (server.identity.clone(), store.clone(), stop.clone());
+                let identity = server.identity.clone();
+                let store = store.clone();
+                let stop = stop.clone();
                 async move { identity.run(store, stop).await }
             }),
             tokio::spawn(driver::run(store.clone(), CaRotationTask::default(), stop.clone())),
@@ -72,14 +75,18 @@ impl RotatingServer {
 
 #[tokio::test]
 async fn ca_rotation_works_for_connected_offline_and_joining_agents() {
-    let (test, dir) = (TestEnv::new(), tempfile::tempdir().unwrap());
-    let (awake_dir, asleep_dir, new_dir, late_dir) =
-        (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let test = TestEnv::new();
+    let dir = tempfile::tempdir().unwrap();
+    let awake_dir = tempfile::tempdir().unwrap();
+    let asleep_dir = tempfile::tempdir().unwrap();
+    let new_dir = tempfile::tempdir().unwrap();
+    let late_dir = tempfile::tempdir().unwrap();
     let cluster = RotatingServer::start(&test, dir.path()).await;
     let old_token = cluster.server.token(5).await;
     let awake = join(&old_token, "awake", awake_dir.path(), &test.env).await.unwrap();
     let asleep = join(&old_token, "asleep", asleep_dir.path(), &test.env).await.unwrap();
-    let (awake_node, asleep_node) = (awake.node, asleep.node);
+    let awake_node = awake.node;
+    let asleep_node = asleep.node;
     let awake = Agent::start(awake, Arc::new(FakeWorkloads::default()), &test.env);
     awake.connected().await;
     let first_ca = cluster.server.identity.ca_der();
@@ -139,7 +146,8 @@ async fn ca_rotation_works_for_connected_offline_and_joining_agents() {
 
 #[tokio::test]
 async fn offline_node_renews_after_one_rotation_but_must_rejoin_after_two() {
-    let (test, dir) = (TestEnv::new(), tempfile::tempdir().unwrap());
+    let test = TestEnv::new();
+    let dir = tempfile::tempdir().unwrap();
     let cluster = RotatingServer::start(&test, dir.path()).await;
     let token = cluster.server.token(3).await;
     let dirs = [(); 3].map(|()| tempfile::tempdir().unwrap());
@@ -186,7 +194,9 @@ async fn offline_node_renews_after_one_rotation_but_must_rejoin_after_two() {
 
 #[tokio::test]
 async fn aborted_rotation_does_not_affect_agents() {
-    let (test, dir, node_dir) = (TestEnv::new(), tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let test = TestEnv::new();
+    let dir = tempfile::tempdir().unwrap();
+    let node_dir = tempfile::tempdir().unwrap();
     let cluster = RotatingServer::start(&test, dir.path()).await;
     // An admitted server that never connects blocks the announce phase.
     let id = TokenId(test.env.new_id());
@@ -219,13 +229,15 @@ async fn aborted_rotation_does_not_affect_agents() {
 /// With a skew of hours in either direction, the node keeps working and an event reports the skew.
 #[tokio::test]
 async fn a_node_whose_clock_is_hours_off_works_and_is_reported() {
-    let (test, dir) = (TestEnv::new(), tempfile::tempdir().unwrap());
+    let test = TestEnv::new();
+    let dir = tempfile::tempdir().unwrap();
     let cluster = RotatingServer::start(&test, dir.path()).await;
     let mut agents = vec![];
     for (n, hours) in [-30i64, -3, 3, 30].into_iter().enumerate() {
         let node_dir = tempfile::tempdir().unwrap();
         let identity = join(&cluster.server.token(1).await, &format!("host-{n}"), node_dir.path(), &test.env).await.unwrap();
-        let (node, skewed) = (identity.node, TestEnv::new());
+        let node = identity.node;
+        let skewed = TestEnv::new();
         skewed.shift(hours * 3_600_000);
         let agent = Agent::start(identity, Arc::new(FakeWorkloads::default()), &skewed.env);
         agents.push((node, hours, skewed, agent, node_dir));

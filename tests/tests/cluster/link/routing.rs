@@ -95,7 +95,8 @@ fn is_acknowledged(server: &Server) -> bool {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn route_change_reaches_many_proxies_with_one_write() {
     const AGENTS: usize = 50;
-    let (test, dir) = (TestEnv::new(), tempfile::tempdir().unwrap());
+    let test = TestEnv::new();
+    let dir = tempfile::tempdir().unwrap();
     let (server, mut fleet) = start(&test, dir.path(), LEVEL, AGENTS).await;
     until("every proxy knows all nodes", || all_tables(&fleet, |table| table.peers.len() == AGENTS)).await;
     assert!(server.store.now().routers.is_empty(), "a cluster without ports needs no router");
@@ -126,7 +127,8 @@ async fn route_change_reaches_many_proxies_with_one_write() {
 
 #[tokio::test]
 async fn older_cluster_sends_tables_but_records_no_router() {
-    let (test, dir) = (TestEnv::new(), tempfile::tempdir().unwrap());
+    let test = TestEnv::new();
+    let dir = tempfile::tempdir().unwrap();
     let (server, mut fleet) = start(&test, dir.path(), 4, 1).await;
     for host in ["a.localhost", "b.localhost"] {
         server.store.edit(|state| route(state, host));
@@ -141,7 +143,8 @@ async fn older_cluster_sends_tables_but_records_no_router() {
 
 #[tokio::test]
 async fn table_changes_wait_for_the_end_of_a_recovery_hold() {
-    let (test, dir) = (TestEnv::new(), tempfile::tempdir().unwrap());
+    let test = TestEnv::new();
+    let dir = tempfile::tempdir().unwrap();
     let (server, mut fleet) = start(&test, dir.path(), LEVEL, 1).await;
     server.store.edit(|state| {
         state.cluster.as_mut().unwrap().rest = Some(RecoveryHold::default());
@@ -158,7 +161,8 @@ async fn table_changes_wait_for_the_end_of_a_recovery_hold() {
 
 #[tokio::test]
 async fn only_ingress_nodes_get_the_api_route() {
-    let (test, dir) = (TestEnv::new(), tempfile::tempdir().unwrap());
+    let test = TestEnv::new();
+    let dir = tempfile::tempdir().unwrap();
     let (server, mut fleet) = start(&test, dir.path(), LEVEL, 2).await;
     let has_api_route = |n: usize| fleet.agents[n].host().proxy().with_table(|table| table.has_api_route);
     server.store.edit(|state| Arc::make_mut(&mut state.ingress).settings.api_domain = Some("api.localhost".into()));

@@ -20,7 +20,9 @@ async fn joined(server: &Server, test: &TestEnv, dir: &Path) -> AgentIdentity {
 
 #[tokio::test]
 async fn a_desired_set_reaches_the_node_and_its_report_comes_back() {
-    let (test, dir, node_dir) = (TestEnv::new(), tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let test = TestEnv::new();
+    let dir = tempfile::tempdir().unwrap();
+    let node_dir = tempfile::tempdir().unwrap();
     let server = Server::start(&test, dir.path()).await;
     let identity = joined(&server, &test, node_dir.path()).await;
     let node = identity.node;
@@ -56,7 +58,9 @@ async fn a_desired_set_reaches_the_node_and_its_report_comes_back() {
 
 #[tokio::test]
 async fn changed_node_facts_are_reported_within_the_session() {
-    let (test, dir, node_dir) = (TestEnv::new(), tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let test = TestEnv::new();
+    let dir = tempfile::tempdir().unwrap();
+    let node_dir = tempfile::tempdir().unwrap();
     let server = Server::start(&test, dir.path()).await;
     let identity = joined(&server, &test, node_dir.path()).await;
     let node = identity.node;
@@ -73,11 +77,15 @@ async fn changed_node_facts_are_reported_within_the_session() {
 
 #[tokio::test]
 async fn node_can_report_only_its_own_allocations() {
-    let (test, dir) = (TestEnv::new(), tempfile::tempdir().unwrap());
-    let (a_dir, b_dir) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let test = TestEnv::new();
+    let dir = tempfile::tempdir().unwrap();
+    let a_dir = tempfile::tempdir().unwrap();
+    let b_dir = tempfile::tempdir().unwrap();
     let server = Server::start(&test, dir.path()).await;
-    let (a, b) = (joined(&server, &test, a_dir.path()).await, joined(&server, &test, b_dir.path()).await);
-    let (alloc_a, alloc_b) = (server.store.place(a.node), server.store.place(b.node));
+    let a = joined(&server, &test, a_dir.path()).await;
+    let b = joined(&server, &test, b_dir.path()).await;
+    let alloc_a = server.store.place(a.node);
+    let alloc_b = server.store.place(b.node);
     let liar = Agent::start(a, Arc::new(FakeWorkloads::default()), &test.env);
     liar.workloads.report(status(alloc_b, 9));
     liar.workloads.report(status(alloc_a, 1));
@@ -90,10 +98,13 @@ async fn node_can_report_only_its_own_allocations() {
 
 #[tokio::test]
 async fn agent_reconnects_after_its_server_restarts() {
-    let (test, dir, node_dir) = (TestEnv::new(), tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let test = TestEnv::new();
+    let dir = tempfile::tempdir().unwrap();
+    let node_dir = tempfile::tempdir().unwrap();
     let server = Server::start(&test, dir.path()).await;
     let identity = joined(&server, &test, node_dir.path()).await;
-    let (node, address) = (identity.node, server.address);
+    let node = identity.node;
+    let address = server.address;
     let agent = Agent::start(identity, Arc::new(FakeWorkloads::default()), &test.env);
     agent.connected().await;
     let store = server.stop().await;
@@ -114,7 +125,9 @@ async fn agent_reconnects_after_its_server_restarts() {
 
 #[tokio::test]
 async fn a_silent_node_is_declared_down_and_comes_back_up() {
-    let (test, dir, node_dir) = (TestEnv::new(), tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let test = TestEnv::new();
+    let dir = tempfile::tempdir().unwrap();
+    let node_dir = tempfile::tempdir().unwrap();
     let server = Server::start(&test, dir.path()).await;
     let identity = joined(&server, &test, node_dir.path()).await;
     let node = identity.node;
@@ -123,9 +136,11 @@ async fn a_silent_node_is_declared_down_and_comes_back_up() {
     agent.stop().await;
     // Measure from the last message, which can be well before the agent stopped if stopping waited for the disk.
     let silent = server.gateway.last_heard(node).unwrap().as_duration();
-    let (stopped_at, watch) = (Instant::now(), Stopwatch::start());
+    let stopped_at = Instant::now();
+    let watch = Stopwatch::start();
     until("the node is down", || !server.store.is_up(node)).await;
-    let (took, since_stop) = (silent + stopped_at.elapsed(), watch.elapsed());
+    let took = silent + stopped_at.elapsed();
+    let since_stop = watch.elapsed();
     assert!(took > Duration::from_secs(4) && since_stop < Duration::from_secs(8), "declared down after {took:?}; the lease is 5 s");
     let agent = Agent::start(identity, Arc::new(FakeWorkloads::default()), &test.env);
     until("the node is up", || server.store.is_up(node)).await;
@@ -135,7 +150,9 @@ async fn a_silent_node_is_declared_down_and_comes_back_up() {
 
 #[tokio::test]
 async fn removed_node_is_disconnected_with_a_reason() {
-    let (test, dir, node_dir) = (TestEnv::new(), tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let test = TestEnv::new();
+    let dir = tempfile::tempdir().unwrap();
+    let node_dir = tempfile::tempdir().unwrap();
     let server = Server::start(&test, dir.path()).await;
     let identity = joined(&server, &test, node_dir.path()).await;
     let node = identity.node;
@@ -168,7 +185,9 @@ async fn removed_node_is_disconnected_with_a_reason() {
 
 #[tokio::test]
 async fn the_newest_session_of_a_node_wins() {
-    let (test, dir, node_dir) = (TestEnv::new(), tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let test = TestEnv::new();
+    let dir = tempfile::tempdir().unwrap();
+    let node_dir = tempfile::tempdir().unwrap();
     let server = Server::start(&test, dir.path()).await;
     let identity = joined(&server, &test, node_dir.path()).await;
     let first = Agent::start(identity.clone(), Arc::new(FakeWorkloads::default()), &test.env);
@@ -190,7 +209,9 @@ async fn the_newest_session_of_a_node_wins() {
 /// Simulates a cloned disk: both hosts have the key, and nothing on either shows which is the real node.
 #[tokio::test]
 async fn clone_of_a_connected_host_is_rejected() {
-    let (test, dir, node_dir) = (TestEnv::new(), tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let test = TestEnv::new();
+    let dir = tempfile::tempdir().unwrap();
+    let node_dir = tempfile::tempdir().unwrap();
     let server = Server::start(&test, dir.path()).await;
     let identity = joined(&server, &test, node_dir.path()).await;
     server.store.edit(|state| state.cluster.as_mut().unwrap().version = LEVEL);
@@ -219,7 +240,9 @@ async fn clone_of_a_connected_host_is_rejected() {
 /// Older agents keep retrying after this rejection.
 #[tokio::test]
 async fn retrying_cloned_host_causes_one_event_per_hour() {
-    let (test, dir, node_dir) = (TestEnv::new(), tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let test = TestEnv::new();
+    let dir = tempfile::tempdir().unwrap();
+    let node_dir = tempfile::tempdir().unwrap();
     let server = Server::start(&test, dir.path()).await;
     let identity = joined(&server, &test, node_dir.path()).await;
     server.store.edit(|state| state.cluster.as_mut().unwrap().version = LEVEL);
@@ -244,7 +267,9 @@ async fn retrying_cloned_host_causes_one_event_per_hour() {
 /// previous boot may still run briefly.
 #[tokio::test]
 async fn new_boot_gets_no_lease_until_the_previous_lease_expires() {
-    let (test, dir, node_dir) = (TestEnv::new(), tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let test = TestEnv::new();
+    let dir = tempfile::tempdir().unwrap();
+    let node_dir = tempfile::tempdir().unwrap();
     let server = Server::start(&test, dir.path()).await;
     let identity = joined(&server, &test, node_dir.path()).await;
     let first = Agent::start(identity.clone(), FakeWorkloads::exclusive("first"), &test.env);
@@ -263,7 +288,9 @@ async fn new_boot_gets_no_lease_until_the_previous_lease_expires() {
 
 #[tokio::test]
 async fn server_without_a_leader_disconnects_its_agents() {
-    let (test, dir, node_dir) = (TestEnv::new(), tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let test = TestEnv::new();
+    let dir = tempfile::tempdir().unwrap();
+    let node_dir = tempfile::tempdir().unwrap();
     let server = Server::start(&test, dir.path()).await;
     let identity = joined(&server, &test, node_dir.path()).await;
     let agent = Agent::start(identity, Arc::new(FakeWorkloads::default()), &test.env);
@@ -283,7 +310,9 @@ async fn server_without_a_leader_disconnects_its_agents() {
 
 #[tokio::test]
 async fn certificates_are_renewed_at_half_life_and_after_their_expiry() {
-    let (test, dir, node_dir) = (TestEnv::new(), tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let test = TestEnv::new();
+    let dir = tempfile::tempdir().unwrap();
+    let node_dir = tempfile::tempdir().unwrap();
     let server = Server::start(&test, dir.path()).await;
     let mut identity = joined(&server, &test, node_dir.path()).await;
     for (age, what) in [(13, "past half its life"), (26, "expired"), (29 * 24, "expired for weeks")] {
@@ -311,8 +340,10 @@ async fn certificates_are_renewed_at_half_life_and_after_their_expiry() {
 /// After servers and agents were off for a hundred days, all reconnect automatically except the revoked one.
 #[tokio::test]
 async fn after_a_hundred_days_off_agents_come_back_and_a_revoked_one_does_not() {
-    let (test, dir) = (TestEnv::new(), tempfile::tempdir().unwrap());
-    let (node_dir, revoked_dir) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let test = TestEnv::new();
+    let dir = tempfile::tempdir().unwrap();
+    let node_dir = tempfile::tempdir().unwrap();
+    let revoked_dir = tempfile::tempdir().unwrap();
     let server = Server::start(&test, dir.path()).await;
     let identity = joined(&server, &test, node_dir.path()).await;
     let revoked = joined(&server, &test, revoked_dir.path()).await;
@@ -331,7 +362,9 @@ async fn after_a_hundred_days_off_agents_come_back_and_a_revoked_one_does_not() 
 
 #[tokio::test]
 async fn a_node_that_is_removed_loses_its_session() {
-    let (test, dir, node_dir) = (TestEnv::new(), tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let test = TestEnv::new();
+    let dir = tempfile::tempdir().unwrap();
+    let node_dir = tempfile::tempdir().unwrap();
     let server = Server::start(&test, dir.path()).await;
     let identity = joined(&server, &test, node_dir.path()).await;
     let node = identity.node;
@@ -348,7 +381,9 @@ async fn a_node_that_is_removed_loses_its_session() {
 
 #[tokio::test]
 async fn logs_stream_with_backpressure_and_stop_when_the_reader_leaves() {
-    let (test, dir, node_dir) = (TestEnv::new(), tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let test = TestEnv::new();
+    let dir = tempfile::tempdir().unwrap();
+    let node_dir = tempfile::tempdir().unwrap();
     let server = Server::start(&test, dir.path()).await;
     let identity = joined(&server, &test, node_dir.path()).await;
     let node = identity.node;
@@ -398,7 +433,9 @@ async fn logs_stream_with_backpressure_and_stop_when_the_reader_leaves() {
 
 #[tokio::test]
 async fn older_generation_is_neither_sent_nor_accepted() {
-    let (test, dir, node_dir) = (TestEnv::new(), tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let test = TestEnv::new();
+    let dir = tempfile::tempdir().unwrap();
+    let node_dir = tempfile::tempdir().unwrap();
     let server = Server::start(&test, dir.path()).await;
     let identity = joined(&server, &test, node_dir.path()).await;
     let alloc = server.store.place(identity.node);
@@ -433,7 +470,8 @@ async fn older_generation_is_neither_sent_nor_accepted() {
     let agent = Agent::start(identity, workloads.clone(), &test.env);
     let connection = endpoint.accept().await.unwrap().await.unwrap();
     let (send, receive) = connection.accept_bi().await.unwrap();
-    let (mut reader, mut writer) = (FrameReader::new(receive, 1 << 20), FrameWriter::new(send));
+    let mut reader = FrameReader::new(receive, 1 << 20);
+    let mut writer = FrameWriter::new(send);
     let hello: Hello = match reader.next().await.unwrap() {
         Some(Message::Hello(hello)) => hello,
         other => panic!("{other:?}"),

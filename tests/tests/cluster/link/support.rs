@@ -251,9 +251,11 @@ impl Server {
             }
             tokio::time::sleep(Duration::from_millis(10)).await;
         };
-        let (stop, address) = (CancellationToken::new(), gateway.local_addr());
+        let stop = CancellationToken::new();
+        let address = gateway.local_addr();
         let task = tokio::spawn({
-            let (gateway, stop) = (gateway.clone(), stop.clone());
+            let gateway = gateway.clone();
+            let stop = stop.clone();
             async move { gateway.run(stop).await }
         });
         Server { store, gateway, identity, address, stop, task }
@@ -463,7 +465,8 @@ pub struct Agent {
 impl Agent {
     pub fn start(identity: AgentIdentity, workloads: Arc<FakeWorkloads>, env: &Env) -> Self {
         let link = Link::new(identity, workloads.handlers(), env.clone());
-        let (status, stop) = (link.status(), CancellationToken::new());
+        let status = link.status();
+        let stop = CancellationToken::new();
         let task = tokio::spawn(link.run(stop.clone()));
         Agent { workloads, status, stop, task }
     }

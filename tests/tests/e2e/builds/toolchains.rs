@@ -28,7 +28,8 @@ fn publish(mirror: &Path, version: &str) {
 fn cluster_with_mirror(cache: &Path) -> Sandbox {
     assert!(Path::new(MISE).exists(), "{MISE} is missing; run scripts/setup test");
     let mut sandbox = Sandbox::new();
-    let (mirror, port) = (sandbox.path("mirror"), free_tcp_port());
+    let mirror = sandbox.path("mirror");
+    let port = free_tcp_port();
     publish(&mirror, "96.2.0");
     publish(&mirror, "98.1.0");
     // 94.0.0 is listed, but its archive is missing.

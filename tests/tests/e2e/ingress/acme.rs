@@ -150,7 +150,8 @@ fn certificate_is_obtained_and_renewed_across_a_leader_change() {
     let leader = fixture.runtime.block_on(fixture.cluster.leader());
     fixture.cluster.servers[leader].kill();
     wait_for("a new leader", || (fixture.runtime.block_on(fixture.cluster.leader()) != leader).then_some(()));
-    let (old, http_validations) = (pebble.wait_certificate(&fixture, None), pebble.http_validations());
+    let old = pebble.wait_certificate(&fixture, None);
+    let http_validations = pebble.http_validations();
     pebble.wait_certificate(&fixture, Some(&old));
     assert_eq!(pebble.http_validations(), http_validations, "the renewal uses TLS-ALPN-01");
     assert_eq!(pebble.ca.output().matches("accounts in memory").count(), 1, "all orders and both leaders share one account");

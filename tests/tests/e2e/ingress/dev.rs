@@ -16,7 +16,8 @@ const REQUESTS: usize = 60;
 #[test]
 fn dev_serves_the_example_at_one_url_and_reports_its_traffic() {
     let mut sandbox = Sandbox::new();
-    let (port, example) = (free_tcp_port(), repo_root().join("examples/python-web"));
+    let port = free_tcp_port();
+    let example = repo_root().join("examples/python-web");
     let dev = sandbox.dev(&["--http-listen", &format!("127.0.0.1:{port}"), example.to_str().unwrap()]);
     sandbox.ready_replicas("web", 3);
     let url = format!("http://{HOST}:{port}");

@@ -11,7 +11,8 @@ const HOST: &str = "shop.example.test";
 
 /// Writes a certificate for `*.example.test`, and returns the paths of its CA, the certificate and its key.
 fn wildcard_certificate(cluster: &IngressCluster) -> [String; 3] {
-    let (ca_key, key) = (rcgen::KeyPair::generate().unwrap(), rcgen::KeyPair::generate().unwrap());
+    let ca_key = rcgen::KeyPair::generate().unwrap();
+    let key = rcgen::KeyPair::generate().unwrap();
     let mut ca = rcgen::CertificateParams::default();
     ca.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
     ca.distinguished_name.push(rcgen::DnType::CommonName, "test authority");
@@ -24,7 +25,8 @@ fn wildcard_certificate(cluster: &IngressCluster) -> [String; 3] {
 #[test]
 fn domain_belongs_to_one_project_and_is_served_with_a_supplied_certificate() {
     let cluster = IngressCluster::start(1, 2);
-    let (http, https) = (format!("http://{HOST}/cart?item=7"), format!("https://{HOST}/cart?item=7"));
+    let http = format!("http://{HOST}/cart?item=7");
+    let https = format!("https://{HOST}/cart?item=7");
     cluster.deploy("shop", &app("web", "shop", &format!("domain = \"{HOST}\"")));
     cluster.wait_served(&http, &[]);
     assert!(cluster.cli(&["domains"]).expect(0).stdout.contains(HOST));

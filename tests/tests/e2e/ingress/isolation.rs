@@ -51,7 +51,8 @@ fn exposed_port_is_reachable_only_from_its_environment_until_access_is_granted()
     let hosts = cluster.exec("shop/prod/shared-user", "cat /etc/hosts").expect(0).stdout;
     let address = hosts.lines().find(|line| line.contains(LONG_NAME)).and_then(|line| line.split_whitespace().next());
     let address = address.unwrap_or_else(|| panic!("db has no address: {hosts}"));
-    let (by_name, by_address) = (format!("{LONG_NAME}:5432"), format!("{address}:5432"));
+    let by_name = format!("{LONG_NAME}:5432");
+    let by_address = format!("{address}:5432");
     let direct = [by_address.clone(), format!("{address}:7604"), "127.0.0.1:5432".to_owned(), format!("{}:5432", cluster.address(0))];
 
     for (client, _) in CLIENTS {

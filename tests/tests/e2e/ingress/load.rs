@@ -54,15 +54,19 @@ impl Load {
     pub fn at_rate(runtime: &Runtime, nodes: &[Ipv4Addr], host: &'static str, methods: Methods, rate: u32) -> Load {
         optimus_host::open_files::raise_limit();
         let client = reqwest::Client::builder().no_proxy().timeout(WAIT_TIMEOUT).build().unwrap();
-        let (tally, in_flight) = (Arc::<Mutex<Tally>>::default(), Arc::new(Semaphore::new(IN_FLIGHT_MAX as usize)));
-        let (nodes, shared_tally, permits) = (nodes.to_vec(), Arc::clone(&tally), Arc::clone(&in_flight));
+        let tally = Arc::<Mutex<Tally>>::default();
+        let in_flight = Arc::new(Semaphore::new(IN_FLIGHT_MAX as usize));
+        let nodes = nodes.to_vec();
+        let shared_tally = Arc::clone(&tally);
+        let permits = Arc::clone(&in_flight);
         let sending = runtime.spawn(async move {
             let mut ticks = tokio::time::interval(Duration::from_secs(1) / rate);
             for (number, node) in nodes.iter().cycle().enumerate() {
                 ticks.tick().await;
                 let permit = Arc::clone(&permits).acquire_owned().await.unwrap();
                 let is_post = methods == Methods::GetAndPost && (number / nodes.len()).is_multiple_of(2);
-                let (url, body) = (format!("http://{node}/"), if is_post { format!("order {number}") } else { String::new() });
+                let url = format!("http://{node}/");
+                let body = if is_post { format!("order {number}") } else { String::new() };
                 let request = if is_post { client.post(&url).body(body.clone()) } else { client.get(&url) };
                 let tally = Arc::clone(&shared_tally);
                 tokio::spawn(async move {

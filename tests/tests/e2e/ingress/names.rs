@@ -63,7 +63,8 @@ fn traffic_between_nodes_is_encrypted_and_an_exposed_workload_can_connect_out() 
     let capture = cluster.namespace(0).run(open_capture).unwrap();
     assert_eq!(cluster.exec(CLIENT, &format!("{QUERY} | wc -c")).expect(0).stdout.trim(), (ROW.len() + 1).to_string());
     // A last datagram proves that plain text would have been seen, and that the capture is complete.
-    let (sender, control) = (UdpSocket::bind((cluster.network().client(), 0)).unwrap(), "end of the capture");
+    let sender = UdpSocket::bind((cluster.network().client(), 0)).unwrap();
+    let control = "end of the capture";
     sender.send_to(control.as_bytes(), (cluster.address(0), 9)).unwrap();
     let mut tunnelled = Vec::new();
     wait_for("the last datagram", || {

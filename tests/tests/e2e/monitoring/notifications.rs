@@ -16,7 +16,8 @@ use serde_json::{Value, json};
 
 /// Starts a server that may send to loopback addresses, and trusts the mail server's certificate.
 fn start_server(sandbox: &mut Sandbox) {
-    let (api, agent) = (format!("--api-listen=127.0.0.1:{}", sandbox.api_port), format!("--agent-listen=127.0.0.1:{}", sandbox.agent_port));
+    let api = format!("--api-listen=127.0.0.1:{}", sandbox.api_port);
+    let agent = format!("--agent-listen=127.0.0.1:{}", sandbox.agent_port);
     let data = format!("--data-dir={}", sandbox.path("server").display());
     let mut command = sandbox.command(&["server", &data, &api, &agent, "--local-webhooks"]);
     command.env("SSL_CERT_FILE", sandbox.path("mail.crt"));
@@ -138,7 +139,8 @@ impl Endpoint {
             while let Ok((stream, _)) = listener.accept().await {
                 let endpoint = self.clone();
                 let service = hyper::service::service_fn(move |request: hyper::Request<Incoming>| {
-                    let (endpoint, is_open) = (endpoint.clone(), endpoint.is_open.load(Ordering::SeqCst));
+                    let is_open = endpoint.is_open.load(Ordering::SeqCst);
+                    let endpoint = endpoint.clone();
                     async move {
                         let body = request.into_body().collect().await?.to_bytes();
                         if is_open {
@@ -160,7 +162,8 @@ impl Endpoint {
 async fn notification_arrives_although_the_leader_dies_while_the_receiver_refuses() {
     let mut cluster = Cluster::in_namespaces(3, 1).await;
     cluster.add_agent().await;
-    let (endpoint, url_file) = (Arc::new(Endpoint::default()), tempfile::NamedTempFile::new().unwrap());
+    let endpoint = Arc::new(Endpoint::default());
+    let url_file = tempfile::NamedTempFile::new().unwrap();
     fs::write(&url_file, endpoint.clone().serve(cluster.network().client().into()).await).unwrap();
     let url_flag = format!("--url-file={}", url_file.path().display());
     cluster.cli(0, &["notifications", "add", "pager", "--kind=webhook", "--group-wait=0s", &url_flag]).expect(0);

@@ -71,7 +71,9 @@ fn wait_for_log_status(sandbox: &Sandbox, what: &str, condition: impl Fn(&Value)
 #[test]
 fn otlp_export_resumes_after_an_outage_without_the_control_plane() {
     let mut sandbox = Sandbox::with_short_intervals();
-    let (server, agent, port) = (sandbox.server(), sandbox.agent(), free_tcp_port());
+    let server = sandbox.server();
+    let agent = sandbox.agent();
+    let port = free_tcp_port();
     let first = start_collector(&mut sandbox, port);
     sandbox.run(&["otlp", "set", &format!("http://127.0.0.1:{port}"), "--header", "api-key=hunter22", "--only", "shop"]).expect(0);
     let dir = sandbox.project("shop", &[("optimus.toml", PROJECT), ("web.py", WEB)]);

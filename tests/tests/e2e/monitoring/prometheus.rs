@@ -70,7 +70,8 @@ fn start_prometheus(sandbox: &mut Sandbox) -> u16 {
     let files = [("prometheus.yml", config.as_str()), ("optimus-rules.yml", rules.as_str()), ("optimus-targets.yml", targets.as_str())];
     let dir = sandbox.project("prometheus", &files);
     promtool(&["check", "config"], &dir.join("prometheus.yml"));
-    let (port, mut command) = (free_tcp_port(), Command::new("prometheus"));
+    let port = free_tcp_port();
+    let mut command = Command::new("prometheus");
     command.arg(format!("--config.file={}/prometheus.yml", dir.display())).arg(format!("--storage.tsdb.path={}/data", dir.display()));
     command.arg(format!("--web.listen-address=127.0.0.1:{port}"));
     sandbox.start_command("prometheus", command);

@@ -48,7 +48,8 @@ fn irregular_deliveries_and_force_pushes_deploy_only_the_current_head() {
     assert_eq!(deliver_and_wait(&fixture, &secret, &one), None, "a duplicate starts no run");
 
     // The deliveries of two pushes arrive in reverse order, and then the oldest is repeated.
-    let (two, three) = (fixture.commit_version("two"), fixture.commit_version("three"));
+    let two = fixture.commit_version("two");
+    let three = fixture.commit_version("three");
     fixture.host.push("main");
     assert_eq!(deliver_and_wait(&fixture, &secret, &three), Some(PipelineStatus::Succeeded));
     for late in [&two, &one] {

@@ -12,7 +12,8 @@ const GATES: [(&str, &str); 5] = [("build", "build"), ("test", "test"), ("deploy
 
 /// Kills the leader, waits for its successor, and then starts the killed server again.
 fn kill_leader(fixture: &mut Fixture) {
-    let (runtime, cluster) = (&fixture.ingress.runtime, &mut fixture.ingress.cluster);
+    let runtime = &fixture.ingress.runtime;
+    let cluster = &mut fixture.ingress.cluster;
     let old = runtime.block_on(cluster.leader());
     cluster.servers[old].kill();
     wait_for("another leader", || (runtime.block_on(cluster.leader()) != old).then_some(()));

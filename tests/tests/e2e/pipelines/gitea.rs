@@ -43,12 +43,15 @@ impl Gitea {
     /// Starts Gitea at `ip`. It may send webhooks only within that /24 network, and trusts only `ca_pem`.
     pub fn start(ip: Ipv4Addr, ca_pem: &str) -> Self {
         let dir = tempfile::tempdir().unwrap();
-        let (root, address) = (dir.path(), SocketAddr::from((ip, free_tcp_port())));
+        let root = dir.path();
+        let address = SocketAddr::from((ip, free_tcp_port()));
         fs::set_permissions(root, fs::Permissions::from_mode(0o755)).unwrap();
         // The installation directory is closed to `nobody`.
-        let (installed, program) = (installed_gitea(), root.join("gitea"));
+        let installed = installed_gitea();
+        let program = root.join("gitea");
         fs::hard_link(&installed, &program).or_else(|_| fs::copy(&installed, &program).map(drop)).unwrap();
-        let (data, config) = (root.join("data"), root.join("data/app.ini"));
+        let data = root.join("data");
+        let config = root.join("data/app.ini");
         fs::create_dir(&data).unwrap();
         let settings = include_str!("gitea.ini").replace("{data}", data.to_str().unwrap()).replace("{ip}", &ip.to_string());
         fs::write(&config, settings.replace("{port}", &address.port().to_string())).unwrap();

@@ -77,7 +77,8 @@ fn pull_request_gets_a_url_that_goes_away_on_merge() {
     let commit = fixture.commit_version("proposed");
     fixture.host.push("feature");
     let number = fixture.host.open_pull_request(&fixture.host.owner, "feature");
-    let (git_ref, environment) = (GitRef::PullRequest { number }, format!("pr-{number}"));
+    let git_ref = GitRef::PullRequest { number };
+    let environment = format!("pr-{number}");
 
     let run = fixture.wait_for_status(fixture.run_of(&git_ref, &commit), PipelineStatus::Succeeded);
     assert_eq!(progress(&run), "source:succeeded build:succeeded test:succeeded deploy:succeeded");
@@ -109,7 +110,8 @@ fn fork_needs_approval_for_each_commit_and_gets_no_secrets() {
     let commit = fixture.commit_version("forked");
     fixture.host.push_as(&guest, "patch");
     let number = fixture.host.open_pull_request(&guest, "patch");
-    let (git_ref, environment) = (GitRef::PullRequest { number }, format!("pr-{number}"));
+    let git_ref = GitRef::PullRequest { number };
+    let environment = format!("pr-{number}");
 
     let run = fixture.wait_for_run(fixture.run_of(&git_ref, &commit), "it waits for approval", |run| run.pending_approval().is_some());
     assert_eq!(progress(&run), "approve:waiting source:pending");

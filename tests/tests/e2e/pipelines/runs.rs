@@ -94,7 +94,8 @@ fn failing_test_stops_the_run_and_failing_check_rolls_back() {
     let logs = fixture.cli(&["pipelines", "logs", &format!("shop/{}", run.number)]).stdout;
     assert!(logs.contains("testing version broken"), "{logs}");
     let job = stage(&run, "test").jobs[0].key.to_string();
-    let (status, all) = (fixture.cli(&["status"]).stdout, fixture.cli(&["status", "--all"]).stdout);
+    let status = fixture.cli(&["status"]).stdout;
+    let all = fixture.cli(&["status", "--all"]).stdout;
     assert!(!status.contains(&job) && all.contains(&job) && !all.contains("degraded"), "{status}\n{all}");
 
     let run = fixture.wait_for_status(fixture.push(&fixture.commit_version("unhealthy")), PipelineStatus::Failed);

@@ -158,7 +158,8 @@ impl<H: GitHost> Fixture<H> {
 
     /// Commits the application with a project file made of `sections`, and returns the commit's hash.
     pub fn commit_app(&self, version: &str, sections: &[&str]) -> String {
-        let (file, gates) = (sections.concat(), self.gates.path().display());
+        let file = sections.concat();
+        let gates = self.gates.path().display();
         let gate = format!("while [ -e \"{gates}/$1-$(cat version)\" ]; do sleep 0.2; done\n");
         let scripts = [("gate", gate.as_str()), ("serve", SERVE), ("unit-test", UNIT_TEST), ("smoke-test", SMOKE_TEST)];
         self.host.commit(&format!("Release {version}"), &[&scripts[..], &[("optimus.toml", file.as_str()), ("version", version)]].concat())
@@ -181,7 +182,8 @@ impl<H: GitHost> Fixture<H> {
 
     /// Returns the first successful response of any server.
     fn try_get(&self, path: &str) -> Result<Value, String> {
-        let (api, mut errors) = (&self.ingress.cluster.api, Vec::new());
+        let api = &self.ingress.cluster.api;
+        let mut errors = Vec::new();
         for server in 0..api.server_count() {
             match self.ingress.runtime.block_on(api.get(server, path, REQUEST_TIMEOUT)) {
                 Ok(response) if response.is_success() => return Ok(response.body),

@@ -26,7 +26,8 @@ async fn broken_release_is_rolled_back_with_a_reason() {
     for (strategy, update) in STRATEGIES {
         for (fault, expected) in FAULTS {
             // Only the broken release gets a short deadline. It is long enough for the fault to show on a busy machine.
-            let (good, bad) = (format!("update = {{ {update} }}"), format!("update = {{ {update}, deadline = \"15s\" }}"));
+            let good = format!("update = {{ {update} }}");
+            let bad = format!("update = {{ {update}, deadline = \"15s\" }}");
             cases.push((format!("{fault}-{strategy}"), fault, good, bad, expected));
         }
     }

@@ -27,7 +27,8 @@ impl Load {
         let counted = Arc::clone(&sent);
         let running = tokio::spawn(async move {
             let mut ticks = tokio::time::interval(Duration::from_secs(1) / per_second);
-            let (mut requests, mut faults) = (JoinSet::new(), Vec::new());
+            let mut requests = JoinSet::new();
+            let mut faults = Vec::new();
             loop {
                 tokio::select! {
                     _ = &mut stopped => break,

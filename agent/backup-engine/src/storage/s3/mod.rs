@@ -79,7 +79,8 @@ impl S3Storage {
 
     /// Sends a request with a body of `size` bytes, retrying transient failures.
     fn send(&self, path: &str, size: u64, request: BuildRequest<'_>) -> io::Result<S3Response> {
-        let (mut delays, upload_time) = (retry_delays(), Duration::from_secs(size / self.throttle.min_rate(MIN_RATE)));
+        let mut delays = retry_delays();
+        let upload_time = Duration::from_secs(size / self.throttle.min_rate(MIN_RATE));
         loop {
             let result = match self.credentials.get(&self.runtime, wall_time()) {
                 Ok(credentials) => self.runtime.block_on(S3Response::receive(request(&credentials), upload_time)),
@@ -216,7 +217,8 @@ impl S3Storage {
     /// Lists the objects that start with `path`, as the rest of the key and the size.
     fn list_prefix(&self, path: &str) -> io::Result<Vec<(String, u64)>> {
         let full_prefix = format!("{}{path}", self.prefix);
-        let (mut found, mut next) = (Vec::new(), None::<String>);
+        let mut found = Vec::new();
+        let mut next = None::<String>;
         loop {
             let request = |credentials: &Credentials| {
                 let mut list = self.bucket.list_objects_v2(Some(credentials));

@@ -40,7 +40,8 @@ impl S3Response {
     pub async fn receive(request: RequestBuilder, upload_time: Duration) -> Result<Self, String> {
         let response = timeout(REQUEST_TIMEOUT + upload_time, request.send()).await;
         let mut response = response.map_err(|_| "timed out waiting for a response")?.map_err(describe_error)?;
-        let (status, started) = (response.status(), Instant::now());
+        let status = response.status();
+        let started = Instant::now();
         let seconds = response.headers().get(header::RETRY_AFTER).and_then(|value| value.to_str().ok()?.parse().ok());
         let retry_after = seconds.map(|seconds| Duration::from_secs(seconds).min(RETRY_AFTER_MAX));
         let mut body = Vec::with_capacity(response.content_length().unwrap_or(0).min(RESERVE_MAX) as usize);
@@ -74,7 +75,8 @@ pub(super) fn download_timeout(received: usize) -> Duration {
 /// Formats an error with its causes, as the innermost one is most useful. Omits the URL, which contains the signature.
 pub(super) fn describe_error(error: reqwest::Error) -> String {
     let error = error.without_url();
-    let (mut text, mut cause) = (error.to_string(), error.source());
+    let mut text = error.to_string();
+    let mut cause = error.source();
     while let Some(next) = cause {
         text = format!("{text}: {next}");
         cause = next.source();

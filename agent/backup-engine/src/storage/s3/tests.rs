@@ -19,7 +19,8 @@ fn serve(mut respond: impl FnMut(&str, String) -> (u16, String) + Send + 'static
     let url = format!("http://{}", listener.local_addr().unwrap());
     std::thread::spawn(move || {
         for stream in listener.incoming() {
-            let (mut stream, mut head) = (BufReader::new(stream.unwrap()), String::new());
+            let mut stream = BufReader::new(stream.unwrap());
+            let mut head = String::new();
             while stream.read_line(&mut head).unwrap() > 2 {}
             let head = head.to_lowercase();
             let length = head.lines().find_map(|line| line.strip_prefix("content-length: ")?.parse::<usize>().ok());
@@ -77,7 +78,8 @@ fn listing_is_read_in_any_namespace() {
 #[test]
 fn config_is_created_once_without_conditional_writes() {
     let rejected = Arc::new(AtomicU64::new(0));
-    let (count, mut stored) = (Arc::clone(&rejected), None::<String>);
+    let count = Arc::clone(&rejected);
+    let mut stored = None::<String>;
     let endpoint = serve(move |head, body| {
         if head.contains("if-none-match") {
             count.fetch_add(1, Ordering::Relaxed);

@@ -94,7 +94,8 @@ impl ContainerDriver {
 
     /// Copies an image from this node's engine to the engine `to`, as `name`.
     pub async fn copy_image_to(&self, image: &str, name: &str, to: &Engine) -> Result<(), BuildError> {
-        let (engine, images) = (&self.shared.engine, &self.shared.images);
+        let engine = &self.shared.engine;
+        let images = &self.shared.images;
         let connection = engine.connection()?;
         let id =
             images.id_of(image).await?.ok_or_else(|| BuildError::Failed(format!("image {image} was removed before it could be used")))?;

@@ -44,7 +44,8 @@ struct Step {
 impl Progress {
     /// Returns the lines to show for one status message.
     pub fn render(&mut self, status: &[u8]) -> Vec<String> {
-        let (mut lines, status) = (Vec::new(), Message(status));
+        let mut lines = Vec::new();
+        let status = Message(status);
         // A message may hold the start, the output and the end of one step, in any order.
         status.all(VERTEX).for_each(|vertex| self.start(vertex, &mut lines));
         status.all(LOG).for_each(|log| self.output(log, &mut lines));
@@ -54,7 +55,8 @@ impl Progress {
     }
 
     fn start(&mut self, vertex: Message<'_>, lines: &mut Vec<String>) {
-        let (digest, name) = (vertex.bytes(DIGEST), vertex.text(NAME));
+        let digest = vertex.bytes(DIGEST);
+        let name = vertex.text(NAME);
         let is_internal = name.starts_with("[internal]") || name == "copy /context /";
         let is_shown = vertex.all(STARTED).next().is_some() && (!is_internal || !vertex.bytes(ERROR).is_empty());
         if is_shown && self.steps.len() < STEPS_MAX && !self.steps.contains_key(digest) {
@@ -81,7 +83,8 @@ impl Progress {
         if step.failed || (step.completed && error.is_empty()) {
             return;
         }
-        (step.completed, step.failed) = (true, !error.is_empty());
+        step.completed = true;
+        step.failed = !error.is_empty();
         let result = match error.as_str() {
             "" if vertex.number(CACHED) != 0 => "CACHED".to_owned(),
             "" => format!("DONE {:.1}s", end - vertex.time(STARTED).unwrap_or(end)),

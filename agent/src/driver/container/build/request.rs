@@ -100,7 +100,8 @@ impl ImageBuild<'_> {
             Builder::BuildKit => query.append_pair("version", "2"),
             Builder::Classic => {
                 // These limits only let programs see what they may use; the cgroup around all steps enforces them.
-                let (Bytes(memory), quota) = (plan.memory, u64::from(plan.cpu.0) * PERIOD_USEC / 1000);
+                let Bytes(memory) = plan.memory;
+                let quota = u64::from(plan.cpu.0) * PERIOD_USEC / 1000;
                 let numbers = [("forcerm", 1), ("memory", memory), ("memswap", memory), ("cpuperiod", PERIOD_USEC), ("cpuquota", quota)];
                 query.append_pair("version", "1").extend_pairs(numbers.map(|(name, number)| (name, number.to_string())))
             }
@@ -115,8 +116,10 @@ fn connection_lost(error: hyper::Error) -> BuildError {
 
 /// Reads the response, which has one JSON message on each line.
 async fn read_response(response: http::Response<Incoming>, log: impl Fn(&str)) -> Result<(), BuildError> {
-    let (status, mut body) = (response.status(), response.into_body());
-    let (mut line, mut progress) = (Vec::new(), Progress::default());
+    let status = response.status();
+    let mut body = response.into_body();
+    let mut line = Vec::new();
+    let mut progress = Progress::default();
     while let Some(frame) = body.frame().await {
         let Ok(data) = frame.map_err(connection_lost)?.into_data() else { continue };
         for piece in data.split_inclusive(|byte| *byte == b'\n') {

@@ -158,7 +158,8 @@ impl OutputStore {
     }
 
     fn is_already_stored(&mut self, stream: usize, ns: u64) -> bool {
-        let (catch_up, last) = (&mut self.catch_up[stream], self.position.streams[stream]);
+        let catch_up = &mut self.catch_up[stream];
+        let last = self.position.streams[stream];
         if !catch_up.active {
             return false;
         }

@@ -97,7 +97,8 @@ pub fn run(args: Args, terminal: Terminal) -> Result<(), Failure> {
         let _owner = dir.act_as_owner(&terminal)?;
         let timeline = restore::write(restored, &root, &dir.path, &args.address, &HostEnv::new())
             .map_err(|error| failure_from_error(HEADLINE, &error))?;
-        (report.server, report.data_dir) = (Some(timeline.server), Some(dir.path.clone()));
+        report.server = Some(timeline.server);
+        report.data_dir = Some(dir.path.clone());
     }
     if terminal.json {
         terminal.json_document(&report)?;

@@ -48,7 +48,9 @@ impl ServerDir {
         // The log decides, because a server that runs as root may use a directory that another user created.
         let owner = std::fs::metadata(self.path.join("raft")).or_else(|_| std::fs::metadata(&self.path));
         let Some(owner) = owner.ok().filter(|owner| geteuid().is_root() && owner.uid() != 0) else { return Ok(None) };
-        let (uid, gid, path) = (owner.uid(), owner.gid(), self.path.display());
+        let uid = owner.uid();
+        let gid = owner.gid();
+        let path = self.path.display();
         let guard = OwnerGuard { root_gid: getegid().as_raw() };
         // SAFETY: both calls only change the credentials of this process.
         if unsafe { libc::setegid(gid) != 0 || libc::seteuid(uid) != 0 } {

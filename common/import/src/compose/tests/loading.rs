@@ -79,7 +79,8 @@ services:
         ("lib/base.yaml", "services: { base: { build: ., environment: { B: 2 } } }"),
     ];
     let result = convert(compose, &files);
-    let (web, cache) = (result.service("web"), result.service("cache"));
+    let web = result.service("web");
+    let cache = result.service("cache");
     assert_eq!(web["env"], json!({ "A": "1", "B": "2", "MODE": "live" }));
     assert_eq!(
         json!([web["run"], web["port"], web["user"], web["volumes"], web["dir"]]),

@@ -45,7 +45,9 @@ services:
   db: { image: postgres, ports: ['127.0.0.1:15432:5432'] }
   web: { image: x, environment: { PORT: 3000 }, ports: [9000, { target: 3000, published: 8080 }, '[::1]:9229:9229'] }";
     let result = convert(compose, &[]);
-    let (dns, db, web) = (result.service("dns"), result.service("db"), result.service("web"));
+    let dns = result.service("dns");
+    let db = result.service("db");
+    let web = result.service("web");
     assert_eq!(dns["ports"], json!({ "http": "auto", "p53": 53, "udp8000": 7000, "udp8001": 7001 }));
     assert_eq!(dns["container"]["ports"]["p53"], "53/tcp+udp");
     assert_eq!(json!([db["ports"], db["container"]["bind"]]), json!([{ "p5432": 15432 }, "127.0.0.1"]));
@@ -80,7 +82,8 @@ services:
   web: { image: x, volumes: ['./conf:/etc/shop:ro', '~/saves:/saves', './data:/srv/state', 'files:/files', 'inner:/files/inner'] }
 volumes: { pg_data: , files: , inner: }";
     let result = convert(compose, &[("conf/shop.ini", "colour = green"), ("init-db/1.sql", ""), ("data/app.db", "")]);
-    let (db, web) = (result.service("db"), result.service("web"));
+    let db = result.service("db");
+    let web = result.service("web");
     assert_eq!(db["volumes"], json!(["shared files at /files", "pg-data at /var/lib/postgresql/data"]));
     assert_eq!(db["container"]["mounts"], json!(["./init-db:/docker-entrypoint-initdb.d:ro"]));
     assert_eq!(web["volumes"], json!(["shared files at /files", "saves at /saves", "data at /srv/state"]));
@@ -99,7 +102,9 @@ services:
   migrate: { image: shop, command: ./migrate, restart: 'on-failure:5', depends_on: { db: { condition: service_healthy } } }
   db: { image: 'mysql:8', healthcheck: { test: mysqladmin ping, interval: 1.5s, start_period: 10m } }";
     let result = convert(compose, &[("Dockerfile", "FROM scratch AS live\nFROM scratch AS tools\n")]);
-    let (web, migrate, db) = (result.service("web"), &result.file["job"]["migrate"], result.service("db"));
+    let web = result.service("web");
+    let migrate = &result.file["job"]["migrate"];
+    let db = result.service("db");
     assert_eq!(web["build"], json!({ "dockerfile": "Dockerfile", "target": "live", "args": { "VERSION": "1" } }));
     assert_eq!(
         json!([web["after"], migrate["after"], migrate["runs"], migrate["build"]]),

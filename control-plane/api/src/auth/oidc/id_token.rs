@@ -113,7 +113,9 @@ pub fn verify(token: &str, keys: &[Jwk], expected: ExpectedClaims<'_>) -> Result
 fn check_claims(claims: &Claims, expected: ExpectedClaims<'_>) -> Result<(), IdTokenError> {
     let text = |name: &str| claims.get(name).and_then(Value::as_str);
     let seconds = |name: &str| claims.get(name).and_then(Value::as_f64);
-    let (now, skew, age_max) = (expected.now.0 as f64 / 1000.0, SKEW.0 as f64 / 1000.0, AGE_MAX.0 as f64 / 1000.0);
+    let now = expected.now.0 as f64 / 1000.0;
+    let skew = SKEW.0 as f64 / 1000.0;
+    let age_max = AGE_MAX.0 as f64 / 1000.0;
     // A login's token must have been requested by this client. In a program's token, `azp` names the program instead.
     let is_program = expected.nonce.is_none();
     let audience = match claims.get("aud") {

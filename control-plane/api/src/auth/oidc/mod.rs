@@ -197,8 +197,11 @@ fn decode_cookie(tokens: &dyn TokenBox, cookie: &str, now: Timestamp) -> Option<
         return None;
     }
     let mut parts = payload.split('.');
-    let (name, until, seed) = (parts.next()?, parts.next()?, parts.next()?);
-    let (name, until) = (Name::new(name).ok()?, Timestamp(until.parse().ok()?));
+    let name = parts.next()?;
+    let until = parts.next()?;
+    let seed = parts.next()?;
+    let name = Name::new(name).ok()?;
+    let until = Timestamp(until.parse().ok()?);
     (now < until).then(|| (name.clone(), LoginSecrets::derive(tokens, &name, &decode_base64url(seed).unwrap_or_default())))
 }
 

@@ -37,8 +37,11 @@ fn headers(cookie: &str) -> HeaderMap {
 
 #[test]
 fn login_finishes_on_any_server_but_only_in_its_browser_and_in_time() {
-    let (name, other) = (Name::new("okta").unwrap(), Name::new("keycloak").unwrap());
-    let (issuing_server, peer_server, other_cluster) = (KeyedTokenBox(1), KeyedTokenBox(1), KeyedTokenBox(2));
+    let name = Name::new("okta").unwrap();
+    let other = Name::new("keycloak").unwrap();
+    let issuing_server = KeyedTokenBox(1);
+    let peer_server = KeyedTokenBox(1);
+    let other_cluster = KeyedTokenBox(2);
     let cookie = encode_cookie(&issuing_server, &name, NOW + PENDING_LOGIN_TTL, &[7; 32]);
     let flow = LoginSecrets::derive(&issuing_server, &name, &[7; 32]);
     let check =
@@ -97,7 +100,8 @@ async fn abandoned_login_does_not_block_later_ones() {
     let (ca, _) = Ca::create(ClusterId(uuid::Uuid::from_u128(1)), &HostEnv::new()).unwrap();
     let issuer = format!("https://{}", silent.local_addr().unwrap());
     let config = Arc::new(IdentityProviderRow { issuer, ca_pem: Some(pem(ca.certificate())), ..provider() });
-    let (name, providers) = (Name::new("okta").unwrap(), OidcClient::default());
+    let name = Name::new("okta").unwrap();
+    let providers = OidcClient::default();
     let mut failed = Breaker::default();
     (0..FAILURE_THRESHOLD).for_each(|_| failed.record(false, Duration::ZERO));
     providers.breakers.lock().insert(name.clone(), failed);

@@ -51,7 +51,8 @@ pub(super) async fn respond(ctx: &Ctx, state: &State, selection: LogSelection, n
     let only_node = node.map(|node| find_node(state, node)).transpose()?.map(|node| node.id);
     let began = ctx.store().env.clock.now();
     let merge = LogMerger::new(selection.follow);
-    let (store, agents) = (ctx.store().clone(), ctx.shared.deps.agents.clone());
+    let store = ctx.store().clone();
+    let agents = ctx.shared.deps.agents.clone();
     let mut logs = AccessLogs { store, agents, selection, only_node, nodes: BTreeMap::new(), merge };
     let left_out = logs.track_nodes(state);
     if logs.nodes.is_empty() && !logs.selection.follow {
@@ -104,7 +105,9 @@ impl AccessLogs {
 
     /// Opens a stream to each tracked node that is up and has none. Returns the failures that were not reported before.
     async fn open_streams(&mut self) -> Vec<(String, AgentCallError)> {
-        let (state, agents, selection) = (self.store.state(), &*self.agents, &self.selection);
+        let state = self.store.state();
+        let agents = &*self.agents;
+        let selection = &self.selection;
         let mut opening = Vec::new();
         for (&id, log) in &self.nodes {
             if log.is_open || !state.nodes.get(&id).is_some_and(|node| node.up) {
@@ -120,7 +123,8 @@ impl AccessLogs {
             let Some(log) = self.nodes.get_mut(&id) else { continue };
             match result.unwrap_or(Err(AgentCallError::TimedOut)) {
                 Ok(receiver) => {
-                    (log.is_open, log.notified) = (true, false);
+                    log.is_open = true;
+                    log.notified = false;
                     self.merge.add(id, receiver, log.cursor.clone());
                 }
                 Err(_) if log.notified => {}
@@ -171,7 +175,8 @@ impl AccessLogs {
                 }
                 Some(MergeEvent::Ended(source)) => {
                     if let Some(log) = self.nodes.get_mut(&source.key) {
-                        (log.is_open, log.cursor) = (false, source.cursor);
+                        log.is_open = false;
+                        log.cursor = source.cursor;
                     }
                 }
                 Some(MergeEvent::Empty) => {}

@@ -71,7 +71,8 @@ impl<K: Copy + PartialEq> LogMerger<K> {
     /// Adds a stream. Pass the `cursor` of an earlier stream from the same source to skip the lines already emitted.
     pub fn add(&mut self, key: K, receiver: mpsc::Receiver<LogChunk>, mut cursor: LogCursor) {
         cursor.resume();
-        let (receiver, received_at) = (Some(receiver), Instant::now());
+        let receiver = Some(receiver);
+        let received_at = Instant::now();
         self.sources.push(Source {
             key,
             receiver,
@@ -258,7 +259,8 @@ mod tests {
     /// Follows streams that each send a line every 100 ms with the given clock offset, or nothing for `None`. Returns
     /// the longest time that a line was delayed, on the paused clock.
     async fn longest_delay(offsets: &[Option<u64>]) -> Duration {
-        let (mut merge, began) = (LogMerger::new(true), Instant::now());
+        let mut merge = LogMerger::new(true);
+        let began = Instant::now();
         for (key, &offset) in offsets.iter().enumerate() {
             let (sender, receiver) = mpsc::channel(1000);
             merge.add(key, receiver, LogCursor::default());
@@ -271,7 +273,8 @@ mod tests {
                 sender.closed().await;
             });
         }
-        let (mut left, mut longest) = (200 * offsets.iter().flatten().count(), Duration::ZERO);
+        let mut left = 200 * offsets.iter().flatten().count();
+        let mut longest = Duration::ZERO;
         while left > 0 {
             let MergeEvent::Lines(lines) = merge.next().await else { panic!("a stream ended") };
             left -= lines.len();

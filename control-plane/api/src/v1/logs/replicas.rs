@@ -123,7 +123,8 @@ impl ReplicaLogs {
         let mut poll = tokio::time::interval(POLL_INTERVAL);
         poll.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let started = Instant::now();
-        let (mut last_sent, mut last_check) = (started, started);
+        let mut last_sent = started;
+        let mut last_check = started;
         loop {
             if !self.records.is_empty() {
                 if !lines.send(&self.records).await {
@@ -171,14 +172,16 @@ impl ReplicaLogs {
     }
 
     fn track(&mut self, alloc: Arc<Alloc>, tail: Option<u32>, complete_at: Option<Instant>) {
-        let (stream, since) = (StreamState::Closed { retry_at: Instant::now() }, self.selection.since);
+        let stream = StreamState::Closed { retry_at: Instant::now() };
+        let since = self.selection.since;
         let log = ReplicaLog { alloc, stream, cursor: LogCursor::default(), since, tail, follows: false, complete_at, notified: false };
         self.replicas.insert(log.alloc.id, log);
     }
 
     /// Handles new and ended replicas, and opens the streams that are due. Returns whether more lines can arrive.
     fn check_replicas(&mut self) -> bool {
-        let (state, now) = (self.store.state(), Instant::now());
+        let state = self.store.state();
+        let now = Instant::now();
         self.finished.retain(|id| state.allocs.contains_key(id));
         for alloc in self.selection.matching_replicas(&state) {
             if self.replicas.len() < TRACKED_MAX && !self.replicas.contains_key(&alloc.id) && !self.finished.contains(&alloc.id) {
@@ -205,10 +208,12 @@ impl ReplicaLogs {
             if !is_due || self.merge.len() + self.opening.len() >= REPLICAS_MAX {
                 continue;
             }
-            (log.stream, log.follows) = (StreamState::Opening, self.selection.follow && log.complete_at.is_none_or(|at| at > now));
+            log.stream = StreamState::Opening;
+            log.follows = self.selection.follow && log.complete_at.is_none_or(|at| at > now);
             let since = log.cursor.at().or(log.since);
             let request = LogRequest { since, tail: log.tail, follow: log.follows, ..self.selection.request(id) };
-            let (agents, node) = (Arc::clone(&self.agents), log.alloc.node);
+            let agents = Arc::clone(&self.agents);
+            let node = log.alloc.node;
             self.opening.push(Box::pin(async move {
                 let opened = tokio::time::timeout(OPEN_TIMEOUT, agents.logs(node, request)).await;
                 (id, opened.unwrap_or(Err(AgentCallError::TimedOut)))
@@ -226,7 +231,8 @@ impl ReplicaLogs {
         }
         match result {
             Ok(receiver) => {
-                (log.stream, log.notified) = (StreamState::Open, false);
+                log.stream = StreamState::Open;
+                log.notified = false;
                 self.merge.add(id, receiver, log.cursor.clone());
             }
             // The node has deleted the logs of the ended replica.

@@ -65,7 +65,8 @@ pub(crate) async fn connect_repository(mut ctx: Ctx) -> Result<Response, ApiErro
 
     let is_hosted = row.settings.host != GitHostKind::Git;
     let webhook_url = is_hosted.then(|| format!("{}/v1/git-hooks/{project}", row.settings.cluster_url.as_deref().unwrap_or_default()));
-    let (repository, index) = (view::repository(row), committed.index());
+    let repository = view::repository(row);
+    let index = committed.index();
     let mut response = ConnectRepositoryResponse { repository, webhook_url, webhook_secret: None, warnings: Vec::new(), index };
     // A retry must not reveal the secret of a connection that has replaced its own.
     if !query.dry_run && row.hook_id.is_none() && (!committed.replayed || row.revision == index) {
@@ -132,7 +133,8 @@ impl Connector<'_> {
         if remote.url.is_ssh() && remote.deploy_key.is_none() {
             let DeployKey { private, public } = DeployKey::generate(&self.ctx.store().env);
             awaits_key = !self.add_deploy_key(&remote, &public, deadline).await;
-            (remote.deploy_key, public_key) = (Some(private), Some(public));
+            remote.deploy_key = Some(private);
+            public_key = Some(public);
         }
         let default_branch = self.default_branch(&remote, request.default_branch, awaits_key, deadline).await?;
 
@@ -230,7 +232,8 @@ impl Connector<'_> {
             if let Some(api) = self.git.host_api(&remote).filter(HostApi::has_token) {
                 match self.register_webhook(&api, url, &secret, deadline).await {
                     Ok(index) => {
-                        (response.repository.webhook_registered, response.index) = (true, index);
+                        response.repository.webhook_registered = true;
+                        response.index = index;
                         return Ok(());
                     }
                     Err(error) => self.warnings.push(format!("failed to register the webhook: {error}")),

@@ -121,8 +121,10 @@ impl StreamClient {
 
     /// Authenticates the client again and returns its current principal.
     fn current_principal(&self, state: &State) -> Result<Principal, AuthError> {
-        let (clock, auth) = (&self.shared.deps.store.env.clock, &self.shared.deps.auth);
-        let (now, at) = (clock.monotonic(), clock.now());
+        let clock = &self.shared.deps.store.env.clock;
+        let auth = &self.shared.deps.auth;
+        let now = clock.monotonic();
+        let at = clock.now();
         match self.principal.kind() {
             // Check the session instead of the original access token, which expires earlier.
             PrincipalKind::User(..) => auth.revalidate(&self.principal, state, at).ok_or(AuthError::Invalid),
@@ -415,7 +417,8 @@ impl StreamSession {
         if self.last_received.elapsed() > IDLE_TIMEOUT {
             return Err(StreamEnd::Bye(ByeReason::Silent));
         }
-        let (store, auth) = (&self.client.shared.deps.store, &self.client.shared.deps.auth);
+        let store = &self.client.shared.deps.store;
+        let auth = &self.client.shared.deps.auth;
         let is_fresh = !matches!(self.client.principal.kind(), PrincipalKind::User(..)) || auth.freshness.check(store).await.is_ok();
         if !is_fresh || self.client.current_principal(&store.state()).is_err() {
             return Err(StreamEnd::Bye(ByeReason::Unauthenticated));

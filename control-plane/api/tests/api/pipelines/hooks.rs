@@ -70,7 +70,8 @@ async fn only_authentic_deliveries_use_the_rate_limit() {
 #[tokio::test]
 async fn closed_pull_request_is_revived_only_if_the_host_confirms_it() {
     let shop = Connected::start().await;
-    let (opened, closed) = (pull_request("opened", 'a', false), pull_request("closed", 'a', false));
+    let opened = pull_request("opened", 'a', false);
+    let closed = pull_request("closed", 'a', false);
     assert_eq!(shop.deliver("pull_request", &opened).await["run"], 1);
     assert_eq!(shop.deliver("pull_request", &closed).await["outcome"], "closed");
     assert_eq!(shop.run(1).await["status"], "cancelled");

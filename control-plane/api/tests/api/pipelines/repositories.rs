@@ -11,7 +11,8 @@ const CLUSTER_URL: &str = "https://optimus.example";
 
 #[tokio::test]
 async fn connect_registers_the_webhook_and_disconnect_removes_it() {
-    let (server, host) = (start_upgraded().await, GitHost::start().await);
+    let server = start_upgraded().await;
+    let host = GitHost::start().await;
     let request = json!({"url": host.url(), "token": "t0ken", "webhook_url": format!("{CLUSTER_URL}/"), "directory": "./api/"});
     assert_eq!(server.post(&format!("{REPOSITORY}?dry_run=true"), &request).await.status, 200);
     assert!(host.state().hook.is_none());
@@ -46,13 +47,15 @@ async fn connect_registers_the_webhook_and_disconnect_removes_it() {
 
 #[tokio::test]
 async fn secret_is_returned_when_registration_fails_and_again_on_a_retry() {
-    let (server, host) = (start_upgraded().await, GitHost::start().await);
+    let server = start_upgraded().await;
+    let host = GitHost::start().await;
     host.state().rejects_hooks = true;
     let body = json!({"url": host.url(), "token": "t0ken", "webhook_url": CLUSTER_URL});
     let connect = async || {
         TestResponse::read(server.request("POST", REPOSITORY).header("idempotency-key", "k").json(&body).send().await.unwrap()).await
     };
-    let (first, retry) = (connect().await.json(), connect().await);
+    let first = connect().await.json();
+    let retry = connect().await;
     assert!(first["warnings"][0].as_str().unwrap().starts_with("failed to register the webhook"), "{first}");
     assert_eq!((retry.header("idempotency-replayed"), &retry.json()["webhook_secret"]), ("true", &first["webhook_secret"]));
     assert_eq!(send_delivery(&server, HOOK, first["webhook_secret"].as_str().unwrap(), "ping", "{}".into()).await.status, 200);
@@ -61,7 +64,9 @@ async fn secret_is_returned_when_registration_fails_and_again_on_a_retry() {
 
 #[tokio::test]
 async fn stored_token_is_kept_only_for_the_same_addresses() {
-    let (server, host, other) = (start_upgraded().await, GitHost::start().await, GitHost::start().await);
+    let server = start_upgraded().await;
+    let host = GitHost::start().await;
+    let other = GitHost::start().await;
     for moved in [json!({"url": other.url()}), json!({"url": host.url(), "api_url": format!("{}/api/v1", other.origin)})] {
         let first = server.post(REPOSITORY, &json!({"url": host.url(), "token": "t0ken"})).await.json();
         let updated = server.post(REPOSITORY, &json!({"url": host.url(), "environment": "staging"})).await.json();
@@ -78,9 +83,11 @@ async fn stored_token_is_kept_only_for_the_same_addresses() {
 
 #[tokio::test]
 async fn user_cannot_grant_or_take_over_a_stronger_role() {
-    let (server, host) = (start_upgraded().await, GitHost::start().await);
+    let server = start_upgraded().await;
+    let host = GitHost::start().await;
     let dan = add_member(&server, "dan", "developer", "shop").await;
-    let (plain, elevated) = (json!({"url": host.url()}), json!({"url": host.url(), "role": "operator"}));
+    let plain = json!({"url": host.url()});
+    let elevated = json!({"url": host.url(), "role": "operator"});
     post_as(&server, &dan, REPOSITORY, &elevated).await.assert_problem(403, "OPT-1103");
     post_as(&server, &dan, REPOSITORY, &json!({"url": host.url(), "role": "missing"})).await.assert_problem(404, "OPT-1104");
     assert_eq!(post_as(&server, &dan, REPOSITORY, &plain).await.json()["repository"]["connected_by"], "user:dan");
@@ -93,7 +100,8 @@ async fn user_cannot_grant_or_take_over_a_stronger_role() {
 
 #[tokio::test]
 async fn invalid_settings_and_unreadable_repositories_are_rejected() {
-    let (server, host) = (start_upgraded().await, GitHost::start().await);
+    let server = start_upgraded().await;
+    let host = GitHost::start().await;
     for (mut body, expected) in [
         (json!({"url": host.url().replace("http://", "http://ana:hush@")}), "must not contain credentials"),
         (json!({"url": host.url().replace("http://", "ftp://")}), "`url`"),

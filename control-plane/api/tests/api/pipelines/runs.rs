@@ -35,8 +35,10 @@ async fn manual_runs_start_once_and_are_listed_newest_first() {
 #[tokio::test]
 async fn fork_waits_for_a_user_who_may_approve() {
     let shop = Connected::start().await;
-    let (server, approve) = (&shop.server, format!("{RUNS}/1:approve"));
-    let (dan, oda) = (add_member(server, "dan", "developer", "shop").await, add_member(server, "oda", "operator", "shop").await);
+    let server = &shop.server;
+    let approve = format!("{RUNS}/1:approve");
+    let dan = add_member(server, "dan", "developer", "shop").await;
+    let oda = add_member(server, "oda", "operator", "shop").await;
     shop.deliver("pull_request", &pull_request("opened", 'a', true)).await;
     post_as(server, &dan, &approve, &json!({})).await.assert_problem(403, "OPT-1103");
     post_as(server, &oda, &approve, &json!({"stage": "source"})).await.assert_problem(409, "OPT-1109");
@@ -52,7 +54,9 @@ async fn fork_waits_for_a_user_who_may_approve() {
 #[tokio::test]
 async fn cancellation_wakes_a_long_poll_and_the_run_can_be_retried() {
     let shop = Connected::start().await;
-    let (server, retry, cancel) = (&shop.server, format!("{RUNS}/1:retry"), format!("{RUNS}/1:cancel"));
+    let server = &shop.server;
+    let retry = format!("{RUNS}/1:retry");
+    let cancel = format!("{RUNS}/1:cancel");
     shop.deliver("pull_request", &pull_request("opened", 'a', true)).await;
     server.post(&retry, &json!({})).await.assert_problem(409, "OPT-1109");
     let follow = async {

@@ -8,7 +8,8 @@ use crate::state::audit::truncate_utf8;
 
 impl Applier<'_> {
     pub(super) fn open_session(&mut self, id: SessionId, mut session: Session) -> ChangeResult {
-        let (at, row) = (self.at, self.user(&session.user)?);
+        let at = self.at;
+        let row = self.user(&session.user)?;
         if row.disabled {
             return Err(refused(AccessChangeError::NoSuchUser(session.user)));
         }
@@ -49,7 +50,8 @@ impl Applier<'_> {
         if session.secret_hash == next && session.before.as_ref().is_some_and(is_retry) {
             return self.done();
         }
-        let (user, address) = (session.user.clone(), session.address.clone());
+        let user = session.user.clone();
+        let address = session.address.clone();
         self.access().sessions.remove(&id);
         self.event(EventKind::AccessChanged, &format!("user/{user}"), EventDetail::TokenCopied { address }, None);
         self.done()

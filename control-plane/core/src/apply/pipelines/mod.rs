@@ -31,9 +31,10 @@ impl Applier<'_> {
                 row.credentials.known_hosts.get_or_insert(known_hosts);
             })),
             PipelineChange::Polled { heads, .. } if heads.len() > POLLED_REFS_MAX => Ok(too_many("polled refs", POLLED_REFS_MAX as u64)),
-            PipelineChange::Polled { revision, heads } => {
-                Ok(self.update_repository(project, Some(revision), |row| (row.heads, row.poll_failure) = (Some(Arc::new(heads)), None)))
-            }
+            PipelineChange::Polled { revision, heads } => Ok(self.update_repository(project, Some(revision), |row| {
+                row.heads = Some(Arc::new(heads));
+                row.poll_failure = None;
+            })),
             PipelineChange::PollFailed { revision, error } => {
                 Ok(self.update_repository(project, Some(revision), |row| set_failure(&mut row.poll_failure, at, Some(error))))
             }

@@ -33,7 +33,8 @@ impl Applier<'_> {
 
     pub(super) fn create_pipeline_run(&mut self, repository: &Repository, request: NewPipelineRun) -> ApplyResult {
         let NewPipelineRun { git_ref, sha, pull_request, reopened: _, trigger, by } = request;
-        let (project, number) = (&repository.project, repository.newest_run + 1);
+        let project = &repository.project;
+        let number = repository.newest_run + 1;
         // Only the newest run of a ref fetches its head, so that a later run never has an older commit.
         let is_replaced = |run: &PipelineRun| run.git_ref == git_ref && run.source.is_none() && !run.is_requested();
         let replaced = self.unfinished_runs(project, is_replaced);
@@ -109,7 +110,9 @@ impl Applier<'_> {
         }
         add_note(&mut run.stages[from], self.at, decision("retried", by, None));
         run.checkpoints.retain(|position, _| (*position as usize) < from);
-        (run.attempt, run.status, run.ended_at) = (run.attempt + 1, PipelineStatus::Queued, None);
+        run.attempt += 1;
+        run.status = PipelineStatus::Queued;
+        run.ended_at = None;
         Ok(self.put_pipeline_run(run))
     }
 
@@ -167,7 +170,8 @@ impl Applier<'_> {
             self.pipeline_event(&run.project, &format!("pipeline run {} of {} {message}", run.number, run.git_ref));
         }
         run.revision = self.index;
-        let (project, has_ended) = (run.project.clone(), !run.is_live());
+        let project = run.project.clone();
+        let has_ended = !run.is_live();
         self.state.pipelines.runs.insert((project.clone(), run.number), Arc::new(run));
         if has_ended {
             self.evict_pipeline_runs(&project);
@@ -178,7 +182,9 @@ impl Applier<'_> {
     /// Evicts the oldest finished runs. Skipped runs, pull requests and pushes are counted separately, so that one kind
     /// cannot displace the history of another.
     fn evict_pipeline_runs(&mut self, project: &Name) {
-        let (mut skipped, mut pull_requests, mut pushes) = (0, 0, 0);
+        let mut skipped = 0;
+        let mut pull_requests = 0;
+        let mut pushes = 0;
         let mut evicted = Vec::new();
         for run in self.state.pipeline_runs(project).rev().filter(|run| !run.is_live()) {
             let (count, kept) = match (run.did_nothing(), &run.pull_request) {

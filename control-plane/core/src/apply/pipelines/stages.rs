@@ -17,7 +17,8 @@ impl Applier<'_> {
         let is_current = run.current_stage().is_some_and(|(current, _)| current == position);
         let is_aborting = run.aborting == Some(position);
         let Some(stage) = run.stages.get_mut(position as usize).filter(|_| is_current || is_aborting) else { return Ok(self.unchanged()) };
-        let (kind, is_active) = (stage.spec.kind, stage.status.is_active());
+        let kind = stage.spec.kind;
+        let is_active = stage.status.is_active();
         match step {
             StageStep::Record(record) => return Ok(self.record_stage(run, position, record)),
             StageStep::Aborted => run.aborting = None,
@@ -101,7 +102,9 @@ impl Applier<'_> {
     /// Replaces the run of a fork whose head is no longer the approved commit.
     fn request_new_approval(&mut self, run: PipelineRun, sha: String) -> ChangeResult {
         let repository = self.connected_repository(&run.project)?;
-        let (git_ref, pull_request, trigger) = (run.git_ref.clone(), run.pull_request.clone(), run.trigger);
+        let git_ref = run.git_ref.clone();
+        let pull_request = run.pull_request.clone();
+        let trigger = run.trigger;
         self.supersede_run(run, repository.newest_run + 1);
         self.create_pipeline_run(&repository, NewPipelineRun { git_ref, sha: Some(sha), pull_request, reopened: false, trigger, by: None });
         Ok(self.done())

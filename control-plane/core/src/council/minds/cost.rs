@@ -26,11 +26,14 @@ fn lower_limits(snapshot: &CouncilSnapshot, facts: &WorkloadFacts) -> Option<Pro
     // A limit is oversized at twice the right size, and stays so down to one and a half times.
     let halves = if snapshot.open.contains(&Topic::LowerLimits) { 3 } else { 4 };
     let oversized = |sizing: Option<ResourceSizing>, saving_min: u64| {
-        let (ResourceSizing { current, history, .. }, size) = (sizing?, sizing?.recommended?);
+        let ResourceSizing { current, history, .. } = sizing?;
+        let size = sizing?.recommended?;
         let saving = current.saturating_sub(size.limit);
         (current * 2 >= size.limit.saturating_mul(halves) && saving * 4 >= saving_min * halves).then_some((size, history))
     };
-    let (mut to, mut evidence, mut checks) = (facts.limits, Vec::new(), Vec::new());
+    let mut to = facts.limits;
+    let mut evidence = Vec::new();
+    let mut checks = Vec::new();
     let is_growing = snapshot.outlook.forecasts.iter().any(|forecast| forecast.kind == ForecastKind::Memory && forecast.full_at.is_some());
     if let Some((size, history)) = oversized(snapshot.outlook.memory, MEMORY_SAVING_MIN).filter(|_| !is_growing) {
         to = to.with_memory(Bytes(size.limit));
@@ -43,7 +46,8 @@ fn lower_limits(snapshot: &CouncilSnapshot, facts: &WorkloadFacts) -> Option<Pro
         evidence.extend(describe("CPU", Gauge::ReplicaCpu, facts.limits.cpu.0.into(), size, history));
         checks.push(OutcomeCheck::AtMost { metric: Gauge::ThrottledPercent, percent: THROTTLING_MAX });
     }
-    let (summary, action) = ("Lower the limits: replicas use a small part of them.", CouncilAction::Resize { from: facts.limits, to });
+    let summary = "Lower the limits: replicas use a small part of them.";
+    let action = CouncilAction::Resize { from: facts.limits, to };
     (to != facts.limits).then(|| Proposal::action(Topic::LowerLimits, summary, evidence, action, checks))
 }
 

@@ -22,7 +22,9 @@ fn raise_cpu(facts: &WorkloadFacts) -> Option<Proposal> {
 
 fn unusual_load(snapshot: &CouncilSnapshot) -> Option<Proposal> {
     let load = snapshot.outlook.unusual_load.filter(|_| changeable(snapshot).is_some())?;
-    let (metric, value, expected) = (load.metric, load.value.get(), load.expected.get());
+    let metric = load.metric;
+    let value = load.value.get();
+    let expected = load.expected.get();
     let (direction, next_step) = match value > expected {
         true => ("high", "Check where the load comes from, and add replicas if it is legitimate."),
         false => ("low", "Check that clients can still reach the workload."),

@@ -34,7 +34,8 @@ fn snapshot(change: impl FnOnce(&mut WorkloadFacts, &mut Outlook)) -> CouncilSna
     };
     let mut outlook = Outlook::default();
     change(&mut facts, &mut outlook);
-    let (subject, workload) = (CouncilSubject::Cluster, Some(facts));
+    let subject = CouncilSubject::Cluster;
+    let workload = Some(facts);
     CouncilSnapshot { subject, at: NOW, index: 1, weights: Default::default(), open: Default::default(), outlook, workload }
 }
 
@@ -43,7 +44,8 @@ fn finding(cause: Cause, remedy: Option<Remedy>) -> Vec<Finding> {
 }
 
 fn forecast(kind: ForecastKind, days: u64) -> Vec<Forecast> {
-    let (used_percent, percent_per_day) = (Finite::new(80.0), Finite::new(5.0));
+    let used_percent = Finite::new(80.0);
+    let percent_per_day = Finite::new(5.0);
     vec![Forecast { kind, name: "a".into(), used_percent, percent_per_day, full_at: Some(NOW + Span(days * DAY.0)) }]
 }
 

@@ -106,18 +106,22 @@ pub(super) fn noisy_neighbor(_: &Case<'_>, replica: &Replica<'_>) -> Option<Proo
     }
     // Without a failing check, only severe contention is a problem.
     let threshold = if times_out { PRESSURE_PERCENT } else { 2 * PRESSURE_PERCENT };
-    let (name, node) = (replica.alloc.name(), &replica.node.facts.name);
+    let name = replica.alloc.name();
+    let node = &replica.node.facts.name;
     let fix = "move one of the workloads with `anti_affinity` or `constraints`, or lower the neighbor's limit";
     let throughput = |series: &Series| series.typical(Metric::IoRead).unwrap_or(0) + series.typical(Metric::IoWrite).unwrap_or(0);
-    let (own_io, host_io) = (throughput(&replica.usage), throughput(&replica.host));
+    let own_io = throughput(&replica.usage);
+    let host_io = throughput(&replica.host);
     let stalled = pressure_percent(&replica.usage, Metric::PressureIo).filter(|percent| *percent >= threshold);
     if let Some(percent) = stalled.filter(|_| replica.spec.resources.io.is_unlimited() && host_io >= IO_HEAVY.max(4 * own_io)) {
-        let (own, host) = (Bytes(own_io).human(), Bytes(host_io).human());
+        let own = Bytes(own_io).human();
+        let host = Bytes(host_io).human();
         let evidence = format!("{name} waits for I/O {percent}% of the time, and causes {own}/s of the node's {host}/s");
         let proof = Proof::new(Cause::NoisyNeighbor, Medium, format!("other processes saturate the disk of {node}"), fix);
         return Some(proof.evidence(Metrics, evidence));
     }
-    let (used, host_used) = (replica.usage.typical(Metric::Cpu)?, replica.host.typical(Metric::Cpu)?);
+    let used = replica.usage.typical(Metric::Cpu)?;
+    let host_used = replica.host.typical(Metric::Cpu)?;
     let is_throttled = pressure_percent(&replica.usage, Metric::CpuThrottled).is_some_and(|percent| percent >= THROTTLED_PERCENT);
     if is_throttled || used * 10 < u64::from(replica.spec.resources.cpu.0) || host_used < 3 * used {
         return None;

@@ -80,7 +80,9 @@ fn symptoms(case: &Case<'_>, replica: &Replica<'_>) -> Vec<Evidence> {
             1 => "; 1 restart".to_owned(),
             count => format!("; {count} restarts"),
         };
-        let (name, release, node) = (replica.alloc.name(), replica.alloc.release, &replica.node.facts.name);
+        let name = replica.alloc.name();
+        let release = replica.alloc.release;
+        let node = &replica.node.facts.name;
         Evidence { source: EvidenceSource::Status, text: format!("{name} (release {release}, on {node}): {}{restarts}", describe(failure)) }
     });
     let errors = case.error_percent.map(|percent| format!("{percent:.0}% of the requests get a 5xx response"));

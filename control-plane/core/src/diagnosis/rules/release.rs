@@ -37,7 +37,9 @@ pub(super) fn attribute(case: &Case<'_>, replica: &Replica<'_>, proof: Proof) ->
 }
 
 fn bad_release(case: &Case<'_>, replica: &Replica<'_>) -> Option<Proof> {
-    let (state, key, number) = (case.state, &case.workload.key, replica.alloc.release);
+    let state = case.state;
+    let key = &case.workload.key;
+    let number = replica.alloc.release;
     let deployment = recent_deployment(state, case.workload, case.now).filter(|d| d.release == number && d.trigger != "rollback")?;
     let previous = deployment.from_release?;
     let previous_worked = state.deployments_of(key).any(|d| d.release == previous && d.phase == DeploymentPhase::Succeeded)
@@ -45,8 +47,10 @@ fn bad_release(case: &Case<'_>, replica: &Replica<'_>) -> Option<Proof> {
     if !previous_worked || !case.is_failing(replica) {
         return None;
     }
-    let (old, new) = (state.release(key, previous)?, state.release(key, number)?);
-    let (configuration, program) = (configuration_changes(old, new), program_change(old, new));
+    let old = state.release(key, previous)?;
+    let new = state.release(key, number)?;
+    let configuration = configuration_changes(old, new);
+    let program = program_change(old, new);
     let (cause, what) = match program {
         Some(_) => (Cause::BadRelease, "fails"),
         None if configuration.is_empty() => return None, // A restart or a new limit changed nothing that can be rolled back.
@@ -85,9 +89,12 @@ fn configuration_changes(old: &Release, new: &Release) -> Vec<String> {
 
 /// Names the main difference apart from the configuration and the settings that are applied in place.
 fn program_change(old: &Release, new: &Release) -> Option<&'static str> {
-    let (old, mut new) = (&*old.spec, (*new.spec).clone());
-    (new.env, new.secrets) = (old.env.clone(), old.secrets.clone());
-    (new.inside.files, new.inside.env_references) = (old.inside.files.clone(), old.inside.env_references.clone());
+    let old = &*old.spec;
+    let mut new = (*new.spec).clone();
+    new.env = old.env.clone();
+    new.secrets = old.secrets.clone();
+    new.inside.files = old.inside.files.clone();
+    new.inside.env_references = old.inside.env_references.clone();
     let changes = [
         (old.driver != new.driver, "the image or container settings"),
         (old.artifact != new.artifact || old.build != new.build, "the code"),

@@ -30,7 +30,8 @@ const PIDS_LIMIT_MAX: u32 = 4_194_304;
 fn steady_growth(samples: &[u64]) -> Option<(u64, u64)> {
     let parts = samples.rchunks_exact((samples.len() / LEAK_PARTS).max(2)).take(LEAK_PARTS - 1);
     let floors: Vec<u64> = parts.filter_map(|part| part.iter().min().copied()).collect();
-    let (last, first) = (*floors.first()?, *floors.get(LEAK_PARTS - 2)?);
+    let last = *floors.first()?;
+    let first = *floors.get(LEAK_PARTS - 2)?;
     let step_min = (last.checked_sub(first)? / (3 * floors.len() as u64)).max(1);
     floors.windows(2).all(|pair| pair[0] >= pair[1] + step_min).then_some((first, last))
 }
@@ -41,9 +42,11 @@ pub(super) fn memory_leak(case: &Case<'_>, replica: &Replica<'_>) -> Option<Proo
     if replica.spec.kind == Kind::Job || (replica.failure.is_some() && !was_killed) {
         return None;
     }
-    let (samples, step) = (&replica.memory.0, replica.memory.1);
+    let samples = &replica.memory.0;
+    let step = replica.memory.1;
     let (first, last) = steady_growth(samples)?;
-    let (limit, current) = (replica.spec.resources.memory_limit, *samples.last()?);
+    let limit = replica.spec.resources.memory_limit;
+    let current = *samples.last()?;
     let observed = Span(step.0 * samples.len() as u64);
     let grew_for = Span(step.0 * (samples.len() / LEAK_PARTS).max(2) as u64 * (LEAK_PARTS as u64 - 2));
     let left = Span((limit.0.saturating_sub(current) as f64 / (last - first) as f64 * grew_for.0 as f64) as u64);
@@ -53,7 +56,8 @@ pub(super) fn memory_leak(case: &Case<'_>, replica: &Replica<'_>) -> Option<Proo
     if observed < LEAK_SPAN_MIN || last - first < limit.0 / 20 || !is_threat {
         return None;
     }
-    let (name, key) = (replica.alloc.name(), &case.workload.key);
+    let name = replica.alloc.name();
+    let key = &case.workload.key;
     let growth = format!("the memory of {name} grew steadily from {} to {} in {grew_for}", Bytes(first).human(), Bytes(last).human());
     let fix = "find the leak with a heap profiler; a higher limit only delays the kill";
     let proof = if was_killed {
@@ -95,7 +99,8 @@ pub(super) fn out_of_memory(case: &Case<'_>, replica: &Replica<'_>) -> Option<Pr
 }
 
 pub(super) fn disk_full(case: &Case<'_>, replica: &Replica<'_>) -> Option<Proof> {
-    let (logged, node) = (case.log_error(replica, &[LogError::NoSpace]), &replica.node.facts.name);
+    let logged = case.log_error(replica, &[LogError::NoSpace]);
+    let node = &replica.node.facts.name;
     let cannot_write = match &replica.failure {
         Some(Reason::VolumeFull { volume, .. }) => {
             let fix = "delete data from the volume, or raise its size in `volumes`";
@@ -163,7 +168,8 @@ pub(super) fn cpu_throttling(case: &Case<'_>, replica: &Replica<'_>) -> Option<P
         None => replica.spec.kind != Kind::Job && replica.usage.samples(Metric::CpuThrottled).len() >= THROTTLED_SAMPLES_MIN,
         Some(failure) => matches!(failure, Reason::NotReady { .. } | Reason::LivenessFailed { .. } | Reason::TimedOut { .. }),
     };
-    let (limit, used) = (replica.spec.resources.cpu, replica.usage.typical(Metric::Cpu)?);
+    let limit = replica.spec.resources.cpu;
+    let used = replica.usage.typical(Metric::Cpu)?;
     let percent = (replica.usage.typical(Metric::CpuThrottled)? / 10).min(100);
     // Usage far below the limit means that the samples are from before the limit was raised.
     if !is_affected || percent < THROTTLED_PERCENT || used * 10 < u64::from(limit.0) * 6 {

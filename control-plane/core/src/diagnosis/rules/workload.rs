@@ -14,7 +14,8 @@ use crate::diagnosis::symptoms;
 const BUILD_LINES_SHOWN: usize = 5;
 
 pub(super) fn blocked(case: &Case<'_>) -> Option<Proof> {
-    let ((reason, release), key) = (case.problem.as_ref()?, &case.workload.key);
+    let (reason, release) = case.problem.as_ref()?;
+    let key = &case.workload.key;
     let spec = &case.state.release(key, *release)?.spec;
     let unschedulable = || {
         let fix = format!("`optimus explain {key}` lists the failed checks; relax them, or add capacity");

@@ -302,7 +302,8 @@ fn a_pool_is_packed_or_spread() {
 fn loaded_and_failed_nodes_rank_last() {
     let mut cluster = Cluster::with(2, |n, facts| facts.load = if n == 0 { 750 } else { 0 });
     assert_eq!(cluster.place("web", &spec(""), 1), [1]);
-    let (web, key) = (spec(""), key("web"));
+    let web = spec("");
+    let key = key("web");
     let failed_nodes = [node_id(1)];
     let mut view = SchedulerView::new(&cluster.state, NOW);
     let (node, _) =
@@ -354,7 +355,8 @@ fn most_selective_device_request_is_served_first() {
 #[test]
 fn preemption_picks_fewest_and_lowest_victims() {
     let preempt = |cluster: &mut Cluster, lines: &str| {
-        let (spec, key) = (spec(lines), key("vip"));
+        let spec = spec(lines);
+        let key = key("vip");
         let request = cluster.request(&key, &spec);
         SchedulerView::new(&cluster.state, NOW).plan_preemption(request)
     };
@@ -390,7 +392,8 @@ fn fixed_port_of_higher_priority_blocks_preemption() {
     let mut cluster = Cluster::new(1);
     cluster.put("high", &spec("cpu = 1\nport = 80\npriority = 90"), node_id(0));
     cluster.put("low", &spec("cpu = 1\npriority = 10"), node_id(0));
-    let (vip, vip_key) = (spec("cpu = 1\nport = 80\npriority = 90"), key("vip"));
+    let vip = spec("cpu = 1\nport = 80\npriority = 90");
+    let vip_key = key("vip");
     let request = cluster.request(&vip_key, &vip);
     assert_eq!(SchedulerView::new(&cluster.state, NOW).plan_preemption(request), PreemptionDecision::None);
     let mut cluster = Cluster::new(1);
@@ -401,12 +404,14 @@ fn fixed_port_of_higher_priority_blocks_preemption() {
 
 #[test]
 fn preemption_searches_past_many_full_nodes() {
-    let (mut cluster, close) = (Cluster::new(600), spec("cpu = 4\npriority = 85"));
+    let mut cluster = Cluster::new(600);
+    let close = spec("cpu = 4\npriority = 85");
     for n in 0..599 {
         cluster.put("close", &close, node_id(n));
     }
     let low = cluster.put("low", &spec("cpu = 4\npriority = 10"), node_id(599));
-    let (vip, vip_key) = (spec("cpu = 4\npriority = 90"), key("vip"));
+    let vip = spec("cpu = 4\npriority = 90");
+    let vip_key = key("vip");
     let request = cluster.request(&vip_key, &vip);
     assert_eq!(SchedulerView::new(&cluster.state, NOW).plan_preemption(request), PreemptionDecision::Preempt(vec![low]));
 }
@@ -417,10 +422,12 @@ fn no_preemption_beyond_quota() {
     for n in 0..2 {
         cluster.put(&format!("low{n}"), &spec("cpu = 4\npriority = 10"), node_id(n));
     }
-    let (vip, vip_key) = (spec("cpu = 4\npriority = 90"), WorkloadKey { environment: name("prod"), ..key("vip") });
+    let vip = spec("cpu = 4\npriority = 90");
+    let vip_key = WorkloadKey { environment: name("prod"), ..key("vip") };
     let scope = QuotaKey { project: name("shop"), environment: Some(name("prod")) };
     cluster.state.quotas.insert(scope, Arc::new(Quota { copies: Some(1), ..Quota::default() }));
-    let (first, second) = (cluster.request(&vip_key, &vip), cluster.request(&vip_key, &vip));
+    let first = cluster.request(&vip_key, &vip);
+    let second = cluster.request(&vip_key, &vip);
     let mut view = SchedulerView::new(&cluster.state, NOW);
     assert!(matches!(view.plan_preemption(first), PreemptionDecision::Preempt(victims) if victims.len() == 1));
     assert_eq!(view.plan_preemption(second), PreemptionDecision::None, "the quota allows only one replica");

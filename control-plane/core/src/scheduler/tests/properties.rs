@@ -147,7 +147,8 @@ proptest! {
                 cluster.put(&workload, &spec, node_id(0));
             }
         }
-        let (vip, vip_key) = (text(cpu, memory, priority, fixed), key("vip"));
+        let vip = text(cpu, memory, priority, fixed);
+        let vip_key = key("vip");
         let request = cluster.request(&vip_key, &vip);
         let fits_without = |ended: &[AllocId]| {
             let mut rest = Cluster { state: cluster.state.clone(), ids: 0 };

@@ -14,7 +14,8 @@ fn env_or(name: &str, default: u64) -> u64 {
 /// OPTIMUS_COMPACTION_SIZE=256` to measure a large log.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn purge_frees_disk_space_during_writes() {
-    let (count, length) = (env_or("OPTIMUS_COMPACTION_ENTRIES", 400), env_or("OPTIMUS_COMPACTION_SIZE", 100_000) as usize);
+    let count = env_or("OPTIMUS_COMPACTION_ENTRIES", 400);
+    let length = env_or("OPTIMUS_COMPACTION_SIZE", 100_000) as usize;
     let dir = tempfile::tempdir().unwrap();
     let disk: Arc<dyn Disk> = Arc::new(optimus_host::disk::HostDisk::open(dir.path()).unwrap());
     let mut o = open_on(disk.clone(), IoMode::Threads, None).await.unwrap();
@@ -32,7 +33,8 @@ async fn purge_frees_disk_space_during_writes() {
     for _ in 0..50 {
         times.push(write(&mut o).await);
     }
-    let (before, slowest_before) = (size(&*disk), *times.iter().max().unwrap());
+    let before = size(&*disk);
+    let slowest_before = *times.iter().max().unwrap();
     o.gate.send_replace(Some(count));
     let kept = count / 10;
     let purging = std::time::Instant::now();
@@ -45,7 +47,8 @@ async fn purge_frees_disk_space_during_writes() {
         times.push(write(&mut o).await);
     }
     times.sort();
-    let (after, took) = (size(&*disk), purging.elapsed());
+    let after = size(&*disk);
+    let took = purging.elapsed();
     println!(
         "{count} entries of {length} bytes: {before} bytes, {after} after {took:?} and {} writes; purge {purge:?}, slowest write {:?}, \
          median {:?}, slowest before {slowest_before:?}",
@@ -167,7 +170,8 @@ async fn log_changes_during_compaction_are_preserved() {
                 1 => o.store.purge(id(1, 60)).await.unwrap(),
                 // Queue both in one group, so that the log extends past the copied range when the copy resumes.
                 3 => {
-                    let ((cut, cut_done), (append, append_done)) = (oneshot::channel(), oneshot::channel());
+                    let (cut, cut_done) = oneshot::channel();
+                    let (append, append_done) = oneshot::channel();
                     o.store.queue.send(Op::Truncate(20, cut)).await.unwrap();
                     o.store.queue.send(Op::Append((20..120).map(|i| entry(2, i, 100)).collect(), append)).await.unwrap();
                     cut_done.await.unwrap().unwrap();

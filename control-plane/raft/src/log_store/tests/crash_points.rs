@@ -59,7 +59,8 @@ impl Script {
             }
             2..=6 => {
                 let next = self.last().map_or(0, |l| l.index + 1);
-                let (count, size) = (1 + self.roll(5), [20, 200, 3000, 20_000][self.roll(4) as usize]);
+                let count = 1 + self.roll(5);
+                let size = [20, 200, 3000, 20_000][self.roll(4) as usize];
                 let entries: Vec<Entry> = (next..next + count).map(|i| entry(self.term(), i, size)).collect();
                 o.store.blocking_append(entries.clone()).await.unwrap();
                 self.model.log.extend(entries.into_iter().map(|e| (e.log_id.index, e)));
@@ -115,7 +116,8 @@ impl Script {
 fn receive(receiver: &SnapshotReceiver, meta: &SnapshotMeta, content: &[u8], max_chunks: usize) -> bool {
     let mut bytes = crate::snapshots::seal_head(meta, content);
     bytes.extend_from_slice(content);
-    let (total, hash) = (bytes.len() as u64, *blake3::hash(content).as_bytes());
+    let total = bytes.len() as u64;
+    let hash = *blake3::hash(content).as_bytes();
     let key = SnapshotKey { id: meta.snapshot_id.clone(), last: meta.last_log_id, hash, total };
     let vote = Vote::new_committed(meta.last_log_id.unwrap().leader_id.term, NODE);
     bytes.chunks(1000).enumerate().take(max_chunks).any(|(n, chunk)| {
@@ -142,7 +144,8 @@ async fn every_crash_point(seed: u64, steps: usize) -> usize {
     let journal = disk.journal();
     assert_eq!(journal.len() as u64, disk.changes());
     let renamed = |name: &str| journal.iter().filter(|c| matches!(c, Change::Rename { from, .. } if from == name)).count();
-    let (compacted, received) = (renamed(tables::COMPACTING), renamed(crate::snapshots::RECEIVING));
+    let compacted = renamed(tables::COMPACTING);
+    let received = renamed(crate::snapshots::RECEIVING);
     assert!(compacted > 2 && received > 2, "seed {seed}: {compacted} compactions, {received} snapshots received");
 
     let replayed = MemDisk::new();

@@ -87,7 +87,8 @@ struct RecordingTransport {
 
 impl PeerTransport for RecordingTransport {
     fn call(&self, _: Peer, _: PeerRpc, _: Bytes, _: Duration) -> BoxFuture<'static, Result<Bytes, PeerError>> {
-        let (disk, written) = (self.disk.clone(), self.written.clone());
+        let disk = self.disk.clone();
+        let written = self.written.clone();
         Box::pin(async move {
             *written.lock() = Some(disk.changes());
             std::future::pending().await
@@ -404,7 +405,8 @@ async fn a_changed_byte_anywhere_is_refused_or_harmless() {
     let disk = filled_disk().await;
     let expected = all_entries(&mut open(&disk.fork()).await.store).await;
     let length = disk.open(tables::FILE).unwrap().len().unwrap();
-    let (mut refused, mut harmless) = (0, 0);
+    let mut refused = 0;
+    let mut harmless = 0;
     // Every byte of the header, then the rest with a step that is coprime to the page size.
     for at in (0..512).chain((512..length).step_by(997)) {
         let corrupted = disk.fork();

@@ -6,7 +6,8 @@ use super::*;
 async fn server_with_another_id_is_rejected() {
     let fixture = Fixture::new();
     let echo = Arc::new(Echo::default());
-    let (three, one) = (fixture.start(3, echo.clone()), fixture.caller(1));
+    let three = fixture.start(3, echo.clone());
+    let one = fixture.caller(1);
     fixture.server(2);
     let reason = expect_refusal(&one, &Peer { id: 2, addr: three.addr.to_string() }).await;
     assert!(reason.contains("server/3") && reason.contains("expected server/2"), "{reason}");
@@ -51,9 +52,11 @@ async fn caller_without_a_certificate_or_with_the_callees_is_refused() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn servers_of_another_cluster_are_refused_by_both_ends() {
-    let (fixture, other) = (Fixture::new(), Fixture::new());
+    let fixture = Fixture::new();
+    let other = Fixture::new();
     let echo = Arc::new(Echo::default());
-    let (two, one) = (fixture.start(2, echo.clone()), fixture.caller(1));
+    let two = fixture.start(2, echo.clone());
+    let one = fixture.caller(1);
     append(&one, &two.peer(), "of this cluster").await.unwrap();
 
     // The caller refuses a foreign server's certificate.
@@ -72,7 +75,8 @@ async fn servers_of_another_cluster_are_refused_by_both_ends() {
     let key = Key::generate().unwrap();
     let secret = Key::generate().unwrap();
     let ca_key = secret.to_pkcs8();
-    let (mut fixture, twin_cluster) = (fixture, ClusterId(HostEnv::new().new_id()));
+    let mut fixture = fixture;
+    let twin_cluster = ClusterId(HostEnv::new().new_id());
     let self_signed = {
         let mut params = rcgen::CertificateParams::default();
         params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Constrained(0));
@@ -94,7 +98,8 @@ async fn servers_of_another_cluster_are_refused_by_both_ends() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn members_connect_after_a_hundred_days_offline() {
     let fixture = Fixture::new();
-    let (two, one) = (fixture.start(2, Arc::new(Echo::default())), fixture.caller(1));
+    let two = fixture.start(2, Arc::new(Echo::default()));
+    let one = fixture.caller(1);
     fixture.advance_days(100);
     append(&one, &two.peer(), "both certificates have expired").await.unwrap();
 }
@@ -104,7 +109,8 @@ async fn members_connect_after_a_hundred_days_offline() {
 async fn not_yet_valid_certificate_is_accepted_only_with_a_pinned_key() {
     let fixture = Fixture::new();
     fixture.advance_days(1);
-    let (two, one) = (fixture.start(2, Arc::new(Echo::default())), fixture.caller(1));
+    let two = fixture.start(2, Arc::new(Echo::default()));
+    let one = fixture.caller(1);
     fixture.clock.0.store(0, Ordering::Relaxed);
     append(&one, &two.peer(), "both certificates are not valid yet").await.unwrap();
     fixture.pins.set(1, [0; 32]);
@@ -115,7 +121,8 @@ async fn not_yet_valid_certificate_is_accepted_only_with_a_pinned_key() {
 /// Calls with expired certificates, while the verifying end has `key` pinned for the caller (`ours`) or the callee.
 async fn call_with_expired_certificates(ours: bool, key: Option<[u8; 32]>) -> Result<Bytes, PeerError> {
     let fixture = Fixture::new();
-    let (first, second) = (fixture.server(1), fixture.server(2));
+    let first = fixture.server(1);
+    let second = fixture.server(2);
     let pins = |server: u64| {
         let table = PinTable::new([]);
         for n in 1..=2 {
@@ -148,7 +155,8 @@ async fn expired_certificate_is_accepted_only_with_a_pinned_key() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn key_that_differs_from_the_pin_is_refused() {
     let fixture = Fixture::new();
-    let (two, one) = (fixture.start(2, Arc::new(Echo::default())), fixture.caller(1));
+    let two = fixture.start(2, Arc::new(Echo::default()));
+    let one = fixture.caller(1);
     for server in 1..=2 {
         fixture.pins.set(server, [0; 32]);
     }
@@ -160,7 +168,8 @@ async fn key_that_differs_from_the_pin_is_refused() {
 async fn removed_server_is_refused_from_its_next_call_on() {
     let fixture = Fixture::new();
     let echo = Arc::new(Echo::default());
-    let (two, one) = (fixture.start(2, echo.clone()), fixture.caller(1));
+    let two = fixture.start(2, echo.clone());
+    let one = fixture.caller(1);
     append(&one, &two.peer(), "a member").await.unwrap();
     fixture.pins.remove(1);
     let before = echo.calls();
@@ -184,14 +193,16 @@ async fn ca_is_rotated_without_downtime() {
     let mut fixture = Fixture::new();
     let old = fixture.ca.certificate().to_vec();
     let echo = Arc::new(Echo::default());
-    let (two, one) = (fixture.start(2, echo.clone()), fixture.caller(1));
+    let two = fixture.start(2, echo.clone());
+    let one = fixture.caller(1);
     append(&one, &two.peer(), "under the old one").await.unwrap();
 
     let (next, _) = Ca::create(fixture.cluster, &fixture.env).unwrap();
     let next_der = next.certificate().to_vec();
     fixture.roots.replace(&[&old, &next_der]).unwrap();
     fixture.ca = next;
-    let (three, four) = (fixture.start(3, echo.clone()), fixture.caller(4));
+    let three = fixture.start(3, echo.clone());
+    let four = fixture.caller(4);
     append(&one, &three.peer(), "old calls new").await.unwrap();
     append(&four, &two.peer(), "new calls old").await.unwrap();
 

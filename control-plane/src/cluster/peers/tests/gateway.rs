@@ -11,7 +11,9 @@ use crate::store::memory::memory_store;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn servers_reach_each_other_on_the_agent_port() {
-    let (dir, second, env) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap(), HostEnv::new());
+    let dir = tempfile::tempdir().unwrap();
+    let second = tempfile::tempdir().unwrap();
+    let env = HostEnv::new();
     let store = memory_store(env.clone());
     let names = |server| ServerNames { server, names: vec![] };
     let one = Identity::bootstrap(dir.path(), &store, &names(1)).await.unwrap();
@@ -27,11 +29,13 @@ async fn servers_reach_each_other_on_the_agent_port() {
             GatewayConfig { listen: (Ipv4Addr::LOCALHOST, 0).into(), advertise: vec![], admin: AdminToken::generate(&*env.entropy) };
         Gateway::bind_with_peers(store.clone(), two.clone(), config, serving).unwrap()
     };
-    let (gateway, alone) = (bind(Some(serving)), bind(None));
+    let gateway = bind(Some(serving));
+    let alone = bind(None);
     let stop = CancellationToken::new();
     let running: Vec<_> = [&gateway, &alone]
         .map(|gateway| {
-            let (gateway, stop) = (gateway.clone(), stop.clone());
+            let gateway = gateway.clone();
+            let stop = stop.clone();
             tokio::spawn(async move { gateway.run(stop).await })
         })
         .into();

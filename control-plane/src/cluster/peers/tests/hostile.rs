@@ -33,7 +33,8 @@ async fn close_code(connection: &Connection) -> u64 {
 async fn garbage_closes_only_its_own_connection() {
     let fixture = Fixture::new();
     let echo = Arc::new(Echo::default());
-    let (two, one) = (fixture.start(2, echo.clone()), fixture.caller(1));
+    let two = fixture.start(2, echo.clone());
+    let one = fixture.caller(1);
     append(&one, &two.peer(), "before").await.unwrap();
     let garbage = [
         b"GET / HTTP/1.1\r\n\r\n".to_vec(),

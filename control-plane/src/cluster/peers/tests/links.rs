@@ -10,7 +10,8 @@ type Calls = Vec<tokio::task::JoinHandle<Result<Bytes, PeerError>>>;
 async fn bodies_of_any_size_round_trip_over_one_connection() {
     let fixture = Fixture::new();
     let echo = Arc::new(Echo::default());
-    let (two, one) = (fixture.start(2, echo.clone()), fixture.caller(1));
+    let two = fixture.start(2, echo.clone());
+    let one = fixture.caller(1);
     for length in [0, 1, 4, 5, 1200, 70_000, (256 << 10) + 1, 5 << 20] {
         let body: Bytes = (0..length).map(|i| (i * 7 % 251) as u8).collect::<Vec<_>>().into();
         let response = one.call(two.peer(), PeerRpc::Append, body.clone(), TTL).await.unwrap();
@@ -27,7 +28,8 @@ async fn bodies_of_any_size_round_trip_over_one_connection() {
 async fn a_body_that_is_too_long_is_refused_before_it_is_sent() {
     let fixture = Fixture::new();
     let echo = Arc::new(Echo::default());
-    let (two, one) = (fixture.start(2, echo.clone()), fixture.caller(1));
+    let two = fixture.start(2, echo.clone());
+    let one = fixture.caller(1);
     for (kind, length) in [(PeerRpc::Append, BODY_MAX + 1), (PeerRpc::Snapshot, SNAPSHOT_CHUNK_MAX + 1)] {
         let refused = one.call(two.peer(), kind, vec![0; length].into(), TTL).await;
         assert!(matches!(refused, Err(PeerError::Refused(_))), "{refused:?}");
@@ -39,10 +41,12 @@ async fn a_body_that_is_too_long_is_refused_before_it_is_sent() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn many_calls_at_once_share_one_dial() {
     let fixture = Fixture::new();
-    let (two, one) = (fixture.start(2, Arc::new(Echo::default())), fixture.caller(1));
+    let two = fixture.start(2, Arc::new(Echo::default()));
+    let one = fixture.caller(1);
     let calls: Calls = (0..300)
         .map(|_| {
-            let (one, peer) = (one.clone(), two.peer());
+            let one = one.clone();
+            let peer = two.peer();
             tokio::spawn(async move { append(&one, &peer, "all at once").await })
         })
         .collect();
@@ -68,7 +72,8 @@ async fn appends_reuse_a_stream_and_late_responses_are_discarded() {
     let peer = Peer { id: 2, addr: endpoint.local_addr().unwrap().to_string() };
     let one = fixture.caller(1);
     let call = |body: &'static str, ttl: Duration| {
-        let (one, peer) = (one.clone(), peer.clone());
+        let one = one.clone();
+        let peer = peer.clone();
         tokio::spawn(async move { one.call(peer, PeerRpc::Append, Bytes::from_static(body.as_bytes()), ttl).await })
     };
     let first = call("first", TTL);
@@ -94,7 +99,8 @@ async fn appends_reuse_a_stream_and_late_responses_are_discarded() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn slow_responses_do_not_trigger_a_redial() {
     let fixture = Fixture::new();
-    let (two, one) = (fixture.start(2, Arc::new(Echo::default())), fixture.caller(1));
+    let two = fixture.start(2, Arc::new(Echo::default()));
+    let one = fixture.caller(1);
     append(&one, &two.peer(), "first").await.unwrap();
     for _ in 0..6 {
         let late = one.call(two.peer(), PeerRpc::Propose, Bytes::from_static(b"never answered"), Duration::from_millis(100)).await;
@@ -112,8 +118,8 @@ fn caller_without_idle_timeout(fixture: &Fixture, peer: &Peer) -> Arc<QuicPeers>
     transport.max_idle_timeout(None);
     let mut config = caller.client_config(peer.id).unwrap();
     config.transport_config(Arc::new(transport));
-    let (link, stop) =
-        (Link::new(peer, caller.endpoint.clone(), config, Arc::default(), caller.settings.env.clone()), caller.stop.child_token());
+    let link = Link::new(peer, caller.endpoint.clone(), config, Arc::default(), caller.settings.env.clone());
+    let stop = caller.stop.child_token();
     caller.tasks.spawn(link.clone().run(stop.clone()));
     caller.links().insert(peer.id, (link, stop));
     caller
@@ -169,7 +175,8 @@ async fn a_call_waits_for_a_server_that_is_about_to_start() {
     let peer = Peer { id: 2, addr: addr.to_string() };
     let early = one.call(peer.clone(), PeerRpc::Vote, Bytes::from_static(b"early"), Duration::from_millis(50)).await;
     assert_eq!(early, Err(PeerError::Timeout));
-    let (caller, to) = (one.clone(), peer.clone());
+    let caller = one.clone();
+    let to = peer.clone();
     let call = tokio::spawn(async move { append(&caller, &to, "patient").await });
     let _two = TestServer::start(settings, Arc::new(Echo::default()), Some(addr));
     assert_eq!(call.await.unwrap().unwrap(), "patient");
@@ -179,13 +186,15 @@ async fn a_call_waits_for_a_server_that_is_about_to_start() {
 async fn a_server_that_moved_is_called_at_its_new_address() {
     let fixture = Fixture::new();
     let echo = Arc::new(Echo::default());
-    let (old, one) = (fixture.start(2, Arc::new(Echo::default())), fixture.caller(1));
+    let old = fixture.start(2, Arc::new(Echo::default()));
+    let one = fixture.caller(1);
     append(&one, &old.peer(), "here").await.unwrap();
     let moved = TestServer::start(old.settings.clone(), echo.clone(), None);
     // Calls go to the old address until the new one answers; then all go there.
     eventually("the new address is used", || {
         moved.accepted() > 0 || {
-            let (one, peer) = (one.clone(), moved.peer());
+            let one = one.clone();
+            let peer = moved.peer();
             tokio::spawn(async move { append(&one, &peer, "there").await });
             false
         }
@@ -200,7 +209,9 @@ async fn a_server_that_moved_is_called_at_its_new_address() {
 async fn servers_that_swapped_addresses_are_found_by_their_certificates() {
     let fixture = Fixture::new();
     let echoes = [Arc::new(Echo::default()), Arc::new(Echo::default())];
-    let (two, three, one) = (fixture.start(2, echoes[0].clone()), fixture.start(3, echoes[1].clone()), fixture.caller(1));
+    let two = fixture.start(2, echoes[0].clone());
+    let three = fixture.start(3, echoes[1].clone());
+    let one = fixture.caller(1);
     one.hints().set_configured([three.peer().addr, two.peer().addr].into_iter());
     until_answered(&one, &Peer { id: 2, addr: three.peer().addr }).await;
     assert!(echoes[0].calls() > 0 && echoes[1].calls() == 0, "only server 2 may receive its calls");
@@ -210,7 +221,8 @@ async fn servers_that_swapped_addresses_are_found_by_their_certificates() {
 async fn server_is_found_at_the_address_that_it_announced() {
     let fixture = Fixture::new();
     let silent = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
-    let (two, one) = (fixture.start(2, Arc::new(Echo::default())), fixture.caller(1));
+    let two = fixture.start(2, Arc::new(Echo::default()));
+    let one = fixture.caller(1);
     one.hints().set_announced(2, two.peer().addr);
     let registered = Peer { id: 2, addr: silent.local_addr().unwrap().to_string() };
     assert_eq!(append(&one, &registered, "moved").await.unwrap(), "moved");
@@ -219,7 +231,8 @@ async fn server_is_found_at_the_address_that_it_announced() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn calls_fail_immediately_after_close() {
     let fixture = Fixture::new();
-    let (two, one) = (fixture.start(2, Arc::new(Echo::default())), fixture.caller(1));
+    let two = fixture.start(2, Arc::new(Echo::default()));
+    let one = fixture.caller(1);
     append(&one, &two.peer(), "first").await.unwrap();
     one.close_endpoint().await;
     assert!(expect_refusal(&one, &two.peer()).await.contains("stopping"));
@@ -230,13 +243,16 @@ async fn calls_fail_immediately_after_close() {
 /// latency.
 async fn appends_beside_a_snapshot(at_once: usize) -> (Duration, Vec<Duration>) {
     let fixture = Fixture::new();
-    let (two, one) = (fixture.start(2, Arc::new(Echo::default())), fixture.caller(1));
+    let two = fixture.start(2, Arc::new(Echo::default()));
+    let one = fixture.caller(1);
     append(&one, &two.peer(), "warm").await.unwrap();
     let chunk = Bytes::from(vec![7u8; 4 << 20]);
     let started = Instant::now();
     let senders: Vec<_> = (0..at_once)
         .map(|_| {
-            let (one, peer, chunk) = (one.clone(), two.peer(), chunk.clone());
+            let one = one.clone();
+            let peer = two.peer();
+            let chunk = chunk.clone();
             tokio::spawn(async move {
                 for _ in 0..8 / at_once {
                     let response = one.call(peer.clone(), PeerRpc::Snapshot, chunk.clone(), Duration::from_secs(60)).await;
@@ -257,7 +273,9 @@ async fn appends_beside_a_snapshot(at_once: usize) -> (Duration, Vec<Duration>) 
     }
     let all = started.elapsed();
     waits.sort();
-    let (count, median, worst) = (waits.len(), waits[waits.len() / 2], waits[waits.len() - 1]);
+    let count = waits.len();
+    let median = waits[waits.len() / 2];
+    let worst = waits[waits.len() - 1];
     println!("32 MiB there and back, {at_once} parts at once, in {all:?}; {count} appends beside it: median {median:?}, worst {worst:?}");
     (all, waits)
 }

@@ -106,7 +106,9 @@ impl Fixture {
     }
 
     fn settings(&self, number: u64, certificate: Arc<FixedCertificate>) -> PeerSettings {
-        let (roots, pins, env) = (self.roots.clone(), self.pins.clone(), self.env.clone());
+        let roots = self.roots.clone();
+        let pins = self.pins.clone();
+        let env = self.env.clone();
         PeerSettings { cluster: self.cluster, server: number, roots, certificate, pins, env }
     }
 
@@ -174,11 +176,16 @@ impl TestServer {
     fn serve_with(settings: PeerSettings, server: PeerServer, at: Option<SocketAddr>, secret: &[u8; 32]) -> Self {
         let (runtime, endpoint) = listen(&settings, at, secret);
         let addr = endpoint.local_addr().unwrap();
-        let (accepted, overtaken, serving) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicUsize::new(0)), server.clone());
-        let (all, idle) = (accepted.clone(), overtaken.clone());
+        let accepted = Arc::new(AtomicUsize::new(0));
+        let overtaken = Arc::new(AtomicUsize::new(0));
+        let serving = server.clone();
+        let all = accepted.clone();
+        let idle = overtaken.clone();
         runtime.spawn(async move {
             while let Some(incoming) = endpoint.accept().await {
-                let (serving, all, idle) = (serving.clone(), all.clone(), idle.clone());
+                let serving = serving.clone();
+                let all = all.clone();
+                let idle = idle.clone();
                 tokio::spawn(async move {
                     if let Ok(connection) = incoming.await {
                         all.fetch_add(1, Ordering::Relaxed);
