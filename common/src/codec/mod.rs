@@ -8,8 +8,12 @@
 //! **Disk** ([`envelope`]): `magic "OPT1" | kind u16 | version u16 | length u32 | payload | crc32`, with the payload in
 //! MessagePack with field names, so that fields with defaults can be added.
 
+mod msgpack;
+
 use bincode::config;
 use serde::{Serialize, de::DeserializeOwned};
+
+pub use msgpack::MsgpackReadError;
 
 /// Maximum frame size. A desired set of 1,000 allocations is well below it.
 pub const FRAME_MAX: usize = 8 << 20;
@@ -87,8 +91,6 @@ const MSGPACK_LENIENT_DEPTH_MAX: usize = 1024;
 
 /// An error from the MessagePack encoder.
 pub type MsgpackWriteError = rmp_serde::encode::Error;
-/// An error from the MessagePack decoder.
-pub type MsgpackReadError = rmp_serde::decode::Error;
 
 /// Encodes `value` as MessagePack with field names.
 pub fn to_msgpack<T: Serialize>(value: &T) -> Vec<u8> {
@@ -108,7 +110,7 @@ pub fn try_write_msgpack<T: Serialize>(bytes: &mut Vec<u8>, value: &T) -> Result
 
 /// Decodes MessagePack. Trailing bytes are an error.
 pub fn from_msgpack<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
-    match read_msgpack(bytes, MSGPACK_DEPTH_MAX) {
+    match msgpack::read(bytes, MSGPACK_DEPTH_MAX) {
         Ok((value, 0)) => Ok(value),
         Ok((_, trailing)) => Err(DecodeError::Trailing(trailing)),
         Err(error) => Err(DecodeError::Payload(error.to_string())),
@@ -118,16 +120,7 @@ pub fn from_msgpack<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError>
 /// Decodes MessagePack from the Raft log. It allows deeper nesting than [`from_msgpack`] and ignores trailing bytes,
 /// because a committed command that one release accepts and another refuses would stop servers.
 pub fn from_msgpack_lenient<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, MsgpackReadError> {
-    read_msgpack(bytes, MSGPACK_LENIENT_DEPTH_MAX).map(|(value, _)| value)
-}
-
-/// Returns the value and the number of bytes after it. This is the only MessagePack reader, because every further
-/// reader type would compile the `Deserialize` code of all stored types again.
-fn read_msgpack<T: DeserializeOwned>(mut bytes: &[u8], depth_max: usize) -> Result<(T, usize), MsgpackReadError> {
-    let mut reader = rmp_serde::Deserializer::new(&mut bytes);
-    reader.set_max_depth(depth_max);
-    let value = T::deserialize(&mut reader)?;
-    Ok((value, bytes.len()))
+    msgpack::read(bytes, MSGPACK_LENIENT_DEPTH_MAX).map(|(value, _)| value)
 }
 
 /// Encodes `value` as MessagePack inside a disk envelope.
