@@ -94,7 +94,9 @@ pub(crate) fn parse<T: DeserializeOwned + Serialize>(bytes: &[u8]) -> Result<T, 
 fn round_trip_with<T: DeserializeOwned + Serialize>(given: &Value, pointer: &str, other: Value) -> Option<Value> {
     let mut probe = given.clone();
     *probe.pointer_mut(pointer)? = other;
-    serde_json::to_value(serde_json::from_value::<T>(probe).ok()?).ok()
+    // Decoding the `Value` directly would compile a second decoder for every request type.
+    let bytes = serde_json::to_vec(&probe).ok()?;
+    serde_json::to_value(serde_json::from_slice::<T>(&bytes).ok()?).ok()
 }
 
 /// Returns whether brackets nest deeper than `limit`, in one pass and without allocating.
