@@ -9,9 +9,13 @@ use optimus_tests::harness::repo_root;
 
 /// The names of all crates that a workspace crate depends on, including itself.
 fn dependency_tree(package: &str) -> Vec<String> {
+    dependency_tree_with(package, &[])
+}
+
+fn dependency_tree_with(package: &str, options: &[&str]) -> Vec<String> {
     let cargo = std::env::var("CARGO").unwrap_or_else(|_| "cargo".into());
     let args = ["tree", "--offline", "--package", package, "--edges", "normal", "--prefix", "none", "--format", "{p}"];
-    let output = Command::new(cargo).args(args).current_dir(repo_root()).output().unwrap();
+    let output = Command::new(cargo).args(args).args(options).current_dir(repo_root()).output().unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     let text = String::from_utf8(output.stdout).unwrap();
     let names: Vec<String> = text.lines().filter_map(|l| l.split(' ').next()).map(str::to_owned).collect();
@@ -49,6 +53,42 @@ fn proxy_does_not_depend_on_the_agent_or_the_control_plane() {
 fn importers_depend_only_on_common_and_detect() {
     let own: BTreeSet<String> = dependency_tree("optimus-import").into_iter().filter(|name| name.starts_with("optimus")).collect();
     assert_eq!(Vec::from_iter(own), ["optimus-common", "optimus-detect", "optimus-import"]);
+}
+
+/// Editing a REST type must not recompile these crates or their tests.
+#[test]
+fn raft_and_the_node_crates_do_not_depend_on_rest_types() {
+    for package in ["optimus-raft", "optimus-agent", "optimus-proxy", "optimus-backup-engine"] {
+        let names = dependency_tree_with(package, &["--edges", "dev,build"]);
+        assert!(!names.contains(&"optimus-api-types".into()), "{package} depends on the REST types");
+    }
+}
+
+/// A REST type in the state would turn an API addition into a change of the stored format.
+#[test]
+fn replicated_state_imports_no_rest_type() {
+    let src = repo_root().join("control-plane/core/src");
+    let imported = module_dependencies(&src).into_iter().filter(|(from, _)| from == "state").map(|(_, to)| to);
+    let guarded: Vec<String> = imported.chain(["lib", "state", "apply"].map(String::from)).collect();
+    assert!(guarded.contains(&"access".into()), "the state's imports were not found");
+
+    let mut importers = production_code(&src, &src);
+    importers.retain(|_, code| code.contains("optimus_api_types"));
+    assert!(importers.contains_key("view/workloads.rs"), "the views' imports were not found");
+    importers.retain(|path, _| guarded.iter().any(|module| identifiers(path).next() == Some(module)));
+    assert!(importers.is_empty(), "these files import REST types: {:?}", importers.keys());
+}
+
+#[test]
+fn pipelines_do_not_depend_on_the_http_server() {
+    assert_no_dependency_on("optimus-pipelines", &["optimus-api", "axum"]);
+}
+
+#[test]
+fn client_build_has_no_server_agent_or_proxy() {
+    let names = dependency_tree_with("optimus", &["--no-default-features"]);
+    let own: BTreeSet<&str> = names.iter().filter_map(|name| name.strip_prefix("optimus-")).collect();
+    assert_eq!(Vec::from_iter(own), ["api-types", "common", "detect", "host", "import"]);
 }
 
 #[test]
@@ -94,8 +134,8 @@ fn first_segments(text: &str) -> Vec<&str> {
     starts.into_iter().filter_map(|start| identifiers(start).next()).collect()
 }
 
-/// Returns the top-level modules that depend on themselves through other modules.
-fn modules_in_cycles(src: &Path) -> Vec<String> {
+/// Returns each pair of top-level modules of which the first depends on the second, directly or indirectly.
+fn module_dependencies(src: &Path) -> Vec<(String, String)> {
     let mut files = production_code(src, src);
     let root: String = ["main.rs", "lib.rs"].into_iter().filter_map(|name| files.remove(name)).collect();
     // Maps each name in the crate root to its module: the modules themselves, and the items imported from them.
@@ -120,7 +160,12 @@ fn modules_in_cycles(src: &Path) -> Vec<String> {
         let sources: Vec<&str> = edges.iter().filter(|(_, to)| to == via).map(|(from, _)| *from).collect();
         edges.extend(sources.iter().flat_map(|from| targets.iter().map(move |to| (*from, *to))));
     }
-    edges.into_iter().filter(|(from, to)| from == to).map(|(module, _)| module.to_owned()).collect()
+    edges.into_iter().map(|(from, to)| (from.to_owned(), to.to_owned())).collect()
+}
+
+/// Returns the top-level modules that depend on themselves through other modules.
+fn modules_in_cycles(src: &Path) -> Vec<String> {
+    module_dependencies(src).into_iter().filter(|(from, to)| from == to).map(|(module, _)| module).collect()
 }
 
 #[test]
