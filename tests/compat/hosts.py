@@ -13,6 +13,8 @@ from typing import Any
 
 # A private file system. The path is fixed, because stored data may refer to it.
 ROOT = Path("/mnt")
+# The files that a fixture holds beside its data directories.
+KEPT = ROOT / "kept"
 DEADLINE = 120
 API_PORT = 7600
 
@@ -35,6 +37,12 @@ def until(description: str, check: Callable[[], object]) -> None:
         if time.monotonic() > end:
             raise Failure(f"timed out waiting until {description}: {last}")
         time.sleep(0.2)
+
+
+def shifted_clock(seconds: int) -> dict[str, str]:
+    """Returns the environment variables that shift a program's date."""
+    faketime = next(Path("/usr/lib").glob("*/faketime/libfaketimeMT.so.1"))
+    return {"LD_PRELOAD": str(faketime), "FAKETIME": f"{seconds:+}", "FAKETIME_DONT_FAKE_MONOTONIC": "1", "NO_FAKE_STAT": "1"}
 
 
 class Host:
@@ -63,6 +71,9 @@ class Host:
             "server": ["--api-listen", self.api, "--agent-listen", f"{address}:7601", "--local-webhooks"],
             "agent": ["--name", self.name, "--address", address, "--ports", f"2{self.number}000-2{self.number}999"],
         }[role]
+        if role == "agent":
+            # The hosts share one network, so each proxy listens only on its own address.
+            flags += [f"--{name}-listen={address}:{port}" for name, port in (("http", 80), ("https", 443), ("tunnel", 7602))]
         with (self.dir / f"{role}.log").open("ab") as log:
             command = [f"{self.dir}/bin/optimus", role, "--data-dir", f"{self.dir}/{role}", *flags, *extra]
             self.daemons[role] = subprocess.Popen(command, env=self.env, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
@@ -100,6 +111,8 @@ def sandbox(binaries: Path) -> Iterator[list[Host]]:
         os.execvp("unshare", ["unshare", "--net", "--mount-proc", "--pid", "--kill-child", sys.executable, "-B", *sys.argv])
     subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
     subprocess.run(["mount", "-t", "tmpfs", "-o", "mode=755", "tmpfs", ROOT], check=True)
+    # libfaketime leaves semaphores that are named after pids, and pids repeat in every namespace.
+    subprocess.run(["mount", "-t", "tmpfs", "tmpfs", "/dev/shm"], check=True)
     hosts: list[Host] = []
     try:
         yield hosts

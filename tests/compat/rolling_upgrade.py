@@ -3,13 +3,15 @@
 
   rolling_upgrade.py RELEASED BINARIES
 
-Fails if a replica restarts, a request to one fails, or a write is refused after any step.
+Fails if a replica restarts, a request to one fails (directly or through any node's ingress), or a write is refused after any step.
+The two builds may have the same version number and the same cluster version.
 """
 
 import http.client
 import sys
 import threading
 import time
+from contextlib import suppress
 from pathlib import Path
 
 sys.dont_write_bytecode = True
@@ -26,15 +28,16 @@ cpu = 0.1
 memory = "32M"
 """
 WORKLOAD = "/v1/projects/shop/envs/prod/workloads/web"
+DOMAIN = "web.prod.shop.localhost"
 
 
-def fetch(address: str, host: str = "localhost") -> str:
+def fetch(address: str, domain: str = DOMAIN) -> str:
     connection = http.client.HTTPConnection(address, timeout=30)
     try:
-        connection.request("GET", "/page", headers={"Host": host})
+        connection.request("GET", "/page", headers={"Host": domain})
         return connection.getresponse().read().decode()
     except (OSError, http.client.HTTPException) as error:
-        return repr(error)
+        return f"{address}: {error!r}"
     finally:
         connection.close()
 
@@ -50,6 +53,29 @@ def versions(host: Host, role: str) -> list[str]:
     return [row["version"] for row in host.get("/v1/cluster")["servers"] if row["alive"] and row["role"] != "learner"]
 
 
+def ingress(host: Host) -> str:
+    return f"127.0.0.{host.number}:80"
+
+
+def is_proxy_upgraded(host: Host) -> bool:
+    """Returns whether the host's only proxy runs the installed binary."""
+    is_installed = []
+    for process in Path("/proc").glob("[0-9]*"):
+        with suppress(OSError):  # The process may have exited.
+            if f"\0proxy\0--dir\0{host.dir}/".encode() in (process / "cmdline").read_bytes():
+                is_installed.append((process / "exe").samefile(host.dir / "bin/optimus"))
+    return is_installed == [True]
+
+
+def is_cluster_version_current(host: Host) -> bool:
+    cluster = host.get("/v1/cluster")
+    return {row["level"] for row in cluster["servers"]} == {cluster["version"]}
+
+
+def expect_page(hosts: list[Host], domain: str) -> None:
+    until(f"every ingress serves {domain}", lambda: all(fetch(ingress(host), domain) == "hello" for host in hosts))
+
+
 def start_cluster(hosts: list[Host]) -> None:
     first = hosts[0]
     first.start("server")
@@ -62,7 +88,20 @@ def start_cluster(hosts: list[Host]) -> None:
     (ROOT / "project").mkdir()
     (ROOT / "project/optimus.toml").write_text(PROJECT)
     (ROOT / "project/page").write_text("hello")
+    first.cli("domains", "set", "--acme", "off", "--base-domain", "localhost")
     first.cli("deploy", ROOT / "project", "--env", "prod")
+    expect_page(hosts, DOMAIN)
+
+
+def restart(host: Host, role: str, expected_versions: list[str]) -> None:
+    host.stop(role)
+    host.start(role)
+    until(f"the {role} of {host.name} is back", lambda: sorted(versions(host, role)) == sorted(expected_versions))
+    if role == "agent":
+        until(f"the new proxy of {host.name} has replaced the old one", lambda: is_proxy_upgraded(host))
+    # An unchanged version number does not show that the agents have reconnected, but a command in each replica does.
+    for replica in range(REPLICAS):
+        until(f"web-{replica} runs a command", lambda: host.cli("exec", f"shop/prod/web-{replica}", "--", "cat", "page"))  # noqa: B023
 
 
 def upgrade(hosts: list[Host], binaries: Path) -> None:
@@ -72,21 +111,13 @@ def upgrade(hosts: list[Host], binaries: Path) -> None:
     for role in ("server", "agent"):
         for done, host in enumerate(hosts, 1):
             host.install(binaries)
-            host.stop(role)
-            # One machine has only one port 80 to give.
-            listen = [f"--{name}-listen=127.0.0.{host.number}:{port}" for name, port in (("http", 80), ("https", 443), ("tunnel", 7602))]
-            host.start(role, *(listen if role == "agent" else []))
-            expected = [False] * (3 - done) + [True] * done
-            until(f"the {role} of {host.name} is back", lambda: sorted(v != old_version for v in versions(host, role)) == expected)  # noqa: B023
+            new_version = host.cli("--version").split()[1]
+            restart(host, role, [new_version] * done + [old_version] * (len(hosts) - done))
             for writer in hosts:
                 writer.cli("secret", "set", "shop/prod/UNUSED", stdin=f"{role} {done}")
             until("the same replicas are ready", lambda: replicas(host) == before)  # noqa: B023
             print(f"upgraded the {role} of {host.name}", flush=True)
-
-    # The new features work for replicas that the old release started.
-    until("the cluster version is raised", lambda: hosts[0].run("domains", "set", "--base-domain", "localhost").returncode == 0)
-    for host in hosts:
-        until(f"the ingress of {host.name} answers", lambda: fetch(f"127.0.0.{host.number}", "web.prod.shop.localhost") == "hello")  # noqa: B023
+    until("the cluster version is the highest that the servers support", lambda: is_cluster_version_current(hosts[0]))
     assert replicas(hosts[0]) == before
 
 
@@ -99,6 +130,7 @@ def main() -> None:
         start_cluster(hosts)
         addresses = [url.removeprefix("http://") for url in hosts[0].get(WORKLOAD)["endpoints"]]
         assert len(addresses) == REPLICAS, addresses
+        addresses += map(ingress, hosts)
         answers: list[str] = []
         stop = threading.Event()
 
@@ -113,6 +145,9 @@ def main() -> None:
         stop.set()
         client.join()
         assert set(answers) == {"hello"}, set(answers)
+        # The new proxies must also accept new routes to the replicas that the old release started.
+        hosts[0].cli("domains", "set", "--base-domain", "upgraded.localhost")
+        expect_page(hosts, "web.prod.shop.upgraded.localhost")
         print(f"no replica restarted, and all {len(answers)} requests succeeded")
 
 
