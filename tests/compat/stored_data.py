@@ -10,6 +10,7 @@ A fixture holds the data directories of a one-host cluster, its throw-away keys,
 import hashlib
 import json
 import random
+import shutil
 import subprocess
 import sys
 import time
@@ -17,10 +18,11 @@ from pathlib import Path
 from typing import Any
 
 sys.dont_write_bytecode = True
-from hosts import ROOT, Failure, Host, sandbox, until  # noqa: E402
+import blog  # noqa: E402
+import peers  # noqa: E402
+from hosts import KEPT, ROOT, Failure, Host, sandbox, shifted_clock, until  # noqa: E402
 
 HERE = Path(__file__).resolve().parent
-KEPT = ROOT / "kept"
 WEB = "shop/prod/web"
 SECRET, PASSWORD = "pässword of the database", "password of a throw-away user"
 BLOB = random.Random(1).randbytes(20_000)
@@ -60,11 +62,15 @@ ANSWERS = [
 # Human-readable text may change between releases.
 TEXT_FIELDS = {"message", "text", "summary", "hint"}
 # The fixture is opened at this age, whatever the date. The node's certificate has expired by then, and must be renewed.
+# Silences, dismissals and metric history have not.
 AGE = 2 * 24 * 3600
 
 
 def create(host: Host, name: str) -> None:
     KEPT.mkdir()
+    # The node reports the tools in its PATH, and the fixture must not record the user's directories.
+    host.env["PATH"] = "/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
+    peers.start()
     host.start("server")
     host.start("agent", "--join", host.cli("nodes", "join-token").strip())
     until("the node is up", lambda: host.is_up(host.name))
@@ -94,6 +100,7 @@ def create(host: Host, name: str) -> None:
     (KEPT / "api-key").write_text(host.cli("access", "keys", "add", "ci", "--user", "releaser", "--only", "view", "--in", "shop/prod"))
     host.cli("webhooks", "set", "pager", "--filter", "kind = backup_failed", "--sign", stdin="http://127.0.0.1:9/hook")
     host.cli("stop", WEB)
+    paths = ANSWERS + blog.create(host)
 
     (KEPT / "ca.pem").write_text(host.get("/v1/cluster")["ca_pem"])
     (KEPT / "passphrase").write_text(PASSWORD)
@@ -101,7 +108,7 @@ def create(host: Host, name: str) -> None:
     host.cli("cluster", "root-key", "export", "--data-dir", host.dir / "server", "--to", KEPT / "root-key.age", *encrypted)
     host.cli("cluster", "snapshot", "--to", KEPT / "state.age", *encrypted)
     (KEPT / "audit.jsonl").write_text(host.cli("audit", "export"))
-    (KEPT / "answers.json").write_text(json.dumps({path: host.get(path) for path in ANSWERS}))
+    (KEPT / "answers.json").write_text(json.dumps({path: host.get(path) for path in paths}))
     (KEPT / "time").write_text(str(int(time.time())))
     host.stop("agent")
     host.stop("server")
@@ -113,12 +120,37 @@ def require_kept(before: Any, now: Any, path: str) -> None:
     """Fails unless `now` holds everything in `before`."""
     if isinstance(before, dict) and isinstance(now, dict):
         for key in before.keys() - TEXT_FIELDS:
+            if key == "reason" and isinstance(before[key], str):
+                continue  # A reason is either text or an object with a code.
             require_kept(before[key], now.get(key), f"{path}/{key}")
     elif isinstance(before, list) and isinstance(now, list) and len(before) == len(now):
         for index, (old, new) in enumerate(zip(before, now, strict=True)):
             require_kept(old, new, f"{path}/{index}")
     elif before != now:
         raise Failure(f"{path} was {before!r}, and is now {now!r}")
+
+
+def expect_answers(host: Host) -> None:
+    for path, before in json.loads((KEPT / "answers.json").read_text()).items():
+        if "items" in before:
+            del before["index"]  # the Raft index of the read
+        if path == "/v1/ingress":
+            del before["nodes"]  # the status of running agents
+        require_kept(before, host.get(path), path)
+
+
+def check_snapshot(host: Host) -> None:
+    """Runs a server on the exported snapshot. It holds the encoded state, whereas the Raft log holds commands."""
+    data = host.dir / "server"
+    original = data.rename(host.dir / "original")
+    keys = ("--passphrase-file", KEPT / "passphrase", "--root-key", KEPT / "root-key.age")
+    host.cli("cluster", "restore", KEPT / "state.age", *keys, "--data-dir", data)
+    host.start("server")
+    expect_answers(host)
+    host.stop("server")
+    shutil.rmtree(data)
+    shutil.rmtree(host.dir / "config")
+    original.rename(data)
 
 
 def expect_replica(host: Host, edition: int, blob: bytes) -> None:
@@ -129,17 +161,16 @@ def expect_replica(host: Host, edition: int, blob: bytes) -> None:
 
 def check(host: Host, fixture: Path) -> None:
     subprocess.run(["tar", "-C", ROOT, "--numeric-owner", "-xpf", fixture], check=True)
-    offset = int((KEPT / "time").read_text()) + AGE - int(time.time())
-    faketime = next(Path("/usr/lib").glob("*/faketime/libfaketimeMT.so.1"))
-    host.env |= {"LD_PRELOAD": str(faketime), "FAKETIME": f"{offset:+}", "FAKETIME_DONT_FAKE_MONOTONIC": "1", "NO_FAKE_STAT": "1"}
+    host.env |= shifted_clock(int((KEPT / "time").read_text()) + AGE - int(time.time()))
+    peers.start()
+    check_snapshot(host)
     host.start("server")
-    for path, before in json.loads((KEPT / "answers.json").read_text()).items():
-        if "items" in before:
-            del before["index"]  # the Raft index of the read
-        require_kept(before, host.get(path), path)
+    expect_answers(host)
     host.start("agent")
     until("the node is up", lambda: host.is_up(host.name))
     assert len(host.get("/v1/nodes")["items"]) == 1
+    if blog.is_in_fixture():
+        blog.start_check(host)
 
     # A start needs the node's label, the uploaded files, the secret and the volume.
     host.cli("restart", WEB)
@@ -162,8 +193,8 @@ def check(host: Host, fixture: Path) -> None:
     old, new = ([json.loads(line) for line in text.splitlines()[1:]] for text in exports)
     assert 10 < len(old) < len(new)
     require_kept(old, new[: len(old)], "audit")
-    keys = ("--passphrase-file", KEPT / "passphrase", "--root-key", KEPT / "root-key.age")
-    host.cli("cluster", "restore", KEPT / "state.age", *keys, "--data-dir", ROOT / "restored")
+    if blog.is_in_fixture():
+        blog.finish_check(host)
 
 
 def main() -> None:
