@@ -74,8 +74,8 @@ pub struct ResourceMaximum {
     /// The maximum memory limit per replica.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub memory: Option<Bytes>,
-    #[serde(default, alias = "replicas", skip_serializing_if = "Option::is_none")]
-    pub copies: Option<u32>,
+    #[serde(rename = "copies", default, alias = "replicas", skip_serializing_if = "Option::is_none")]
+    pub replicas: Option<u32>,
 }
 
 /// A recurring freeze that starts on a cron schedule and lasts for a fixed duration. Its text form is `0 18 * * 5 for
@@ -104,23 +104,38 @@ pub struct FrozenUntil {
     pub why: Option<String>,
 }
 
-/// A resource for which a workload exceeds its environment's maximum. `asked` is the requested amount and `most` is the
-/// maximum.
+/// A resource for which a workload exceeds its environment's maximum.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MaximumExceeded {
-    Cpu { asked: Millicores, most: Millicores },
-    Memory { asked: Bytes, most: Bytes },
-    Copies { asked: u32, most: u32 },
+    Cpu {
+        #[serde(rename = "asked")]
+        requested: Millicores,
+        #[serde(rename = "most")]
+        limit: Millicores,
+    },
+    Memory {
+        #[serde(rename = "asked")]
+        requested: Bytes,
+        #[serde(rename = "most")]
+        limit: Bytes,
+    },
+    #[serde(rename = "Copies")]
+    Replicas {
+        #[serde(rename = "asked")]
+        requested: u32,
+        #[serde(rename = "most")]
+        limit: u32,
+    },
 }
 
 impl fmt::Display for MaximumExceeded {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            MaximumExceeded::Cpu { asked: requested, most: limit } => write!(f, "cpu: requested {requested}, maximum {limit}"),
-            MaximumExceeded::Memory { asked: requested, most: limit } => {
+            MaximumExceeded::Cpu { requested, limit } => write!(f, "cpu: requested {requested}, maximum {limit}"),
+            MaximumExceeded::Memory { requested, limit } => {
                 write!(f, "memory: requested {}, maximum {}", requested.human(), limit.human())
             }
-            MaximumExceeded::Copies { asked: requested, most: limit } => write!(f, "replicas: requested {requested}, maximum {limit}"),
+            MaximumExceeded::Replicas { requested, limit } => write!(f, "replicas: requested {requested}, maximum {limit}"),
         }
     }
 }
@@ -175,14 +190,14 @@ impl EnvironmentRules {
 
     /// Returns the first resource that exceeds the maximum, if any.
     pub fn exceeded_maximum(&self, resources: &Resources, copies: u32) -> Option<MaximumExceeded> {
-        let ResourceMaximum { cpu, memory, copies: limit } = self.maximum;
+        let ResourceMaximum { cpu, memory, replicas: limit } = self.maximum;
         if let Some(limit) = cpu.filter(|limit| resources.cpu > *limit) {
-            return Some(MaximumExceeded::Cpu { asked: resources.cpu, most: limit });
+            return Some(MaximumExceeded::Cpu { requested: resources.cpu, limit });
         }
         if let Some(limit) = memory.filter(|limit| resources.memory_limit > *limit) {
-            return Some(MaximumExceeded::Memory { asked: resources.memory_limit, most: limit });
+            return Some(MaximumExceeded::Memory { requested: resources.memory_limit, limit });
         }
-        limit.filter(|limit| copies > *limit).map(|limit| MaximumExceeded::Copies { asked: copies, most: limit })
+        limit.filter(|limit| copies > *limit).map(|limit| MaximumExceeded::Replicas { requested: copies, limit })
     }
 
     /// Returns the rules' errors as (field, message) pairs.

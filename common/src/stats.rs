@@ -18,13 +18,13 @@ macro_rules! figures {
             /// unavailable.
             pub fn since(&self, before: &ResourceStats) -> Vec<StatChange> {
                 let mut changes = Vec::new();
-                $(if self.$name != before.$name { changes.push(StatChange { figure: $id, value: self.$name }); })+
+                $(if self.$name != before.$name { changes.push(StatChange { metric: $id, value: self.$name }); })+
                 changes
             }
 
             /// Applies changes from [`ResourceStats::since`]. Unknown field numbers from a newer agent are ignored.
             pub fn take(&mut self, changes: &[StatChange]) {
-                for StatChange { figure, value } in changes {
+                for StatChange { metric: figure, value } in changes {
                     match figure { $($id => self.$name = *value,)+ _ => {} }
                 }
             }
@@ -75,7 +75,8 @@ figures! {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StatChange {
     /// The field's number in [`ResourceStats`].
-    pub figure: u8,
+    #[serde(rename = "figure")]
+    pub metric: u8,
     pub value: Option<u64>,
 }
 
@@ -96,7 +97,7 @@ mod tests {
         let after = ResourceStats { cpu_usec: Some(6), memory: Some(7), fds: None, ..ResourceStats::default() };
         let mut changes = after.since(&before);
         assert_eq!(changes.len(), 2);
-        changes.push(StatChange { figure: 250, value: Some(1) }); // a field from a newer agent
+        changes.push(StatChange { metric: 250, value: Some(1) }); // a field from a newer agent
         let mut applied = before;
         applied.take(&changes);
         assert_eq!(applied, after);

@@ -6,7 +6,7 @@
 //!   WalOffer, a line of JSON     ──►       identifies the replica, checks whether the file is already archived
 //!                                ◄──       WalResponse, a line of JSON
 //!   after Send: chunks           ──►       each is a length (u32, little endian) and that many bytes; the last is empty
-//!                                ◄──       WalResponse::Kept, once the file is durable
+//!                                ◄──       WalResponse::Stored, once the file is durable
 //! ```
 //! The sender encrypts each file. The agent never has the decryption key.
 //!
@@ -82,11 +82,13 @@ pub enum WalResponse {
         recipient: String,
     },
     /// The file is already archived with the same content.
-    There,
+    #[serde(rename = "there")]
+    AlreadyArchived,
     /// No backup exists that the file could continue.
     Unneeded,
     /// The file is stored durably.
-    Kept,
+    #[serde(rename = "kept")]
+    Stored,
     Refused {
         why: String,
     },

@@ -48,9 +48,9 @@ fn dispatch(engine: &dyn Engine, task: &WorkerTask) -> Result<BackupTaskOutput, 
         WorkerTask::Snapshots => engine.snapshots().map(BackupTaskOutput::Snapshots),
         WorkerTask::List { snapshot, path } => engine.list(snapshot, path),
         WorkerTask::Restore(request) => engine.restore(request).map(BackupTaskOutput::Restored),
-        WorkerTask::Check { part } => engine.check(*part),
-        WorkerTask::Forget { snapshots, hold, log, last } => {
-            let forgotten = engine.forget_and_prune(snapshots, *hold, *last)?;
+        WorkerTask::Check { subset: part } => engine.check(*part),
+        WorkerTask::Forget { snapshots, retain_for, wal: log, last } => {
+            let forgotten = engine.forget_and_prune(snapshots, *retain_for, *last)?;
             if let Some((name, oldest)) = log {
                 let _ = engine.trim_log(name, *oldest); // retried on the next prune
             }
@@ -58,6 +58,6 @@ fn dispatch(engine: &dyn Engine, task: &WorkerTask) -> Result<BackupTaskOutput, 
         }
         WorkerTask::Usage => engine.usage().map(BackupTaskOutput::Usage),
         WorkerTask::Copy(request) => engine.copy(request),
-        WorkerTask::Take(_) => Err(BackupFailure::new(FailureKind::Refused, "WAL collection is not a repository task")),
+        WorkerTask::CollectWal(_) => Err(BackupFailure::new(FailureKind::Refused, "WAL collection is not a repository task")),
     }
 }

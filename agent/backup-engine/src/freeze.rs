@@ -37,7 +37,7 @@ pub(crate) fn thaw_helper() -> Command {
 /// Asks the agent which cgroups must be frozen now, if `freeze` names a query file. Switches that lift this process's
 /// own limits are kept.
 pub fn refresh_targets(freeze: &FreezeParams) -> io::Result<FreezeParams> {
-    let Some(query_file) = &freeze.now else { return Ok(freeze.clone()) };
+    let Some(query_file) = &freeze.refresh_path else { return Ok(freeze.clone()) };
     fs::write(query_file, "")?;
     let deadline = Instant::now() + REPLY_TIMEOUT;
     let reply = loop {
@@ -107,16 +107,16 @@ impl Drop for ThawHelper {
 
 impl FreezeGuard {
     pub fn start(freeze: &FreezeParams, helper: ThawHelper) -> Result<FreezeGuard, FreezeError> {
-        let FreezeParams { switches, at_most, now: _ } = freeze;
+        let FreezeParams { switches, timeout, refresh_path: _ } = freeze;
         let since = Instant::now();
         let expired = Arc::new(AtomicBool::new(false));
         let (stop_sender, stop_receiver) = mpsc::channel();
         let timer = std::thread::spawn({
             let switches = switches.clone();
-            let at_most = at_most.as_duration();
+            let timeout = timeout.as_duration();
             let expired = expired.clone();
             move || {
-                if stop_receiver.recv_timeout(at_most) == Err(mpsc::RecvTimeoutError::Timeout) {
+                if stop_receiver.recv_timeout(timeout) == Err(mpsc::RecvTimeoutError::Timeout) {
                     expired.store(true, Ordering::Release);
                 }
                 let _ = thaw(&switches); // the helper retries

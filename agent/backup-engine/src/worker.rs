@@ -70,7 +70,7 @@ pub fn follow() -> io::Result<()> {
     set_on_stdin_close(stop.clone());
     let mut report = |unarchived: Option<&UnarchivedChanges>| emit(&unarchived);
     if let ContinuousTask::Sqlite(request) | ContinuousTask::Postgres(request) = &request {
-        let log = request.log.clone();
+        let log = request.wal_dir.clone();
         std::thread::spawn(move || {
             loop {
                 std::thread::sleep(TRIM_INTERVAL);
@@ -81,7 +81,7 @@ pub fn follow() -> io::Result<()> {
     match &request {
         ContinuousTask::Sqlite(request) => sqlite::follow::follow(request, &stop, &clock, &mut report),
         ContinuousTask::Postgres(request) => wal::follow::follow(request, &stop, &clock, &mut report),
-        ContinuousTask::Log(request) => ship::ship(request, &stop, &clock, &mut report),
+        ContinuousTask::ShipWal(request) => ship::ship(request, &stop, &clock, &mut report),
     }
     Ok(())
 }
@@ -145,9 +145,9 @@ fn with_progress(job: &WorkerJob) -> Result<BackupTaskOutput, BackupFailure> {
         }
     });
     let outcome = match &job.task {
-        WorkerTask::Take(request) => {
+        WorkerTask::CollectWal(request) => {
             wal::collect::collect_pending(request).map(|files| BackupTaskOutput::Shipped { files }).map_err(|error| {
-                BackupFailure::new(FailureKind::Storage, format!("failed to archive the WAL in {}: {error}", request.log.display()))
+                BackupFailure::new(FailureKind::Storage, format!("failed to archive the WAL in {}: {error}", request.wal_dir.display()))
             })
         }
         task => {

@@ -23,7 +23,7 @@ pub fn describe(state: &State, running: Option<Reason>) -> (Phase, Option<Reason
 /// running.
 pub fn final_state(phase: Phase, reason: Option<Reason>) -> State {
     let reason = match reason {
-        Some(Reason::AfterStopRuns { last }) => *last,
+        Some(Reason::AfterStopRunning { last }) => *last,
         other => other.unwrap_or(Reason::StopRequested),
     };
     if phase == Phase::Failed { State::Failed { reason } } else { State::Stopped { reason } }

@@ -95,9 +95,9 @@ impl Backups {
         let volumes = volumes.iter().map(|name| BackupSource { name: name.to_string(), path: volumes_dir.join(name.as_str()) }).collect();
         let request = match policy.continuous {
             Some(ContinuousDatabase::Postgres) => {
-                ContinuousTask::Postgres(WalWatchParams { log, volumes, inbox: Some(wal_inbox(&self.data_dir, key)) })
+                ContinuousTask::Postgres(WalWatchParams { wal_dir: log, volumes, inbox: Some(wal_inbox(&self.data_dir, key)) })
             }
-            _ => ContinuousTask::Sqlite(WalWatchParams { log, volumes, inbox: None }),
+            _ => ContinuousTask::Sqlite(WalWatchParams { wal_dir: log, volumes, inbox: None }),
         };
         let followed = self.run_follow_worker(&request, BackupLimits::default(), stop, unsaved).await;
         followed.map_err(|error| format!("the backup worker failed: {error}"))

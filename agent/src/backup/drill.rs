@@ -72,10 +72,10 @@ impl Backups {
     fn replay_from_destination(&self, request: &BackupRequest, until: Timestamp) -> Result<(ReplayParams, Option<Spool>), String> {
         if BackupDestination::is_local(request.to.as_deref()) {
             let wal = self.wal_dir(&request.workload, request.to.as_deref())?;
-            return Ok((ReplayParams { wal, until, far: None, goes_on: false }, None));
+            return Ok((ReplayParams { wal, until, remote_name: None, continues_archiving: false }, None));
         }
         let (wal, spool) = self.scratch_wal_dir(request)?;
-        Ok((ReplayParams { wal, until, far: Some(request.workload.workload.to_string()), goes_on: false }, Some(spool)))
+        Ok((ReplayParams { wal, until, remote_name: Some(request.workload.workload.to_string()), continues_archiving: false }, Some(spool)))
     }
 
     pub(super) async fn drill(
@@ -166,8 +166,8 @@ async fn run_check(
         Err(error) => Err(format!("could not be started: {}", error.reason)),
         Ok(run) => {
             let ended = tokio::select! {
-                ended = tokio::time::timeout(drill.within.as_duration(), run.wait()) => {
-                    ended.map_err(|_| format!("timed out after {}", drill.within))
+                ended = tokio::time::timeout(drill.timeout.as_duration(), run.wait()) => {
+                    ended.map_err(|_| format!("timed out after {}", drill.timeout))
                 }
                 () = cancel_drill.cancelled() => Err("was cancelled".to_owned()),
             };
@@ -202,9 +202,9 @@ async fn run_check(
 fn to_check_spec(mut spec: WorkloadSpec, argv: Vec<String>) -> WorkloadSpec {
     spec.run = optimus_common::spec::CommandLine::Argv(argv);
     spec.ports = vec![];
-    spec.placement.given = vec![];
-    spec.inside.before = vec![];
-    spec.inside.before_stop = None;
+    spec.placement.assigned_devices = vec![];
+    spec.runtime.before = vec![];
+    spec.runtime.before_stop = None;
     spec.backup = None;
     spec
 }

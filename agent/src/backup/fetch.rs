@@ -64,12 +64,12 @@ impl Backups {
         let chunk_sender = out.clone();
         let packed = tokio::task::spawn_blocking(move || {
             let _spool = spool;
-            let send_chunk = |bytes| chunk_sender.blocking_send(BackupEvent::Piece(bytes)).is_ok();
+            let send_chunk = |bytes| chunk_sender.blocking_send(BackupEvent::Chunk(bytes)).is_ok();
             ConfinedDir::open(&target)?
                 .pack(&inner, BufWriter::with_capacity(STREAM_CHUNK_MAX, CallbackWriter { chunk_max: STREAM_CHUNK_MAX, send: send_chunk }))
         });
         match packed.await {
-            Ok(Ok(())) => BackupEvent::Done(BackupTaskOutput::Restored(RestoreSummary { place: String::new(), ..restored })),
+            Ok(Ok(())) => BackupEvent::Done(BackupTaskOutput::Restored(RestoreSummary { location: String::new(), ..restored })),
             Ok(Err(error)) => failed(FailureKind::Refused, format!("{path}: {error}")),
             Err(error) => failed(FailureKind::Refused, error.to_string()),
         }

@@ -89,7 +89,7 @@ impl<'a> FreezeCoordinator<'a> {
 
     /// Returns the initial freeze settings for the worker.
     pub fn initial_freeze(&self) -> FreezeParams {
-        FreezeParams { switches: self.targets.lock().switches.clone(), at_most: self.at_most, now: Some(self.query_path()) }
+        FreezeParams { switches: self.targets.lock().switches.clone(), timeout: self.at_most, refresh_path: Some(self.query_path()) }
     }
 
     /// Answers the worker's queries. Never returns.
@@ -163,7 +163,7 @@ mod tests {
         let alloc = Arc::new(desired(1, &spec));
         let spool = Spool::new(dir.path().join("stop")).unwrap();
         let coordinator = FreezeCoordinator::new(spool, &alloc.key, &registry, Span::secs(10)).unwrap();
-        let query = coordinator.initial_freeze().now.unwrap();
+        let query = coordinator.initial_freeze().refresh_path.unwrap();
         fs::write(&query, "").unwrap();
         let answered = async {
             while fs::read(&query).unwrap().is_empty() {

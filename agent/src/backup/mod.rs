@@ -178,13 +178,13 @@ impl Backups {
     ) -> watch::Receiver<BackupEvent> {
         let mut requests = self.requests.lock();
         if let Some(tracked) = requests.get(&request.id) {
-            if request.called_off {
+            if request.cancelled {
                 tracked.cancel.cancel();
             }
             return tracked.events.clone();
         }
         // A cancelled restore still runs: a previous agent may have completed it, or left part of it behind.
-        if request.called_off && !matches!(request.task, BackupOperation::Restore { .. }) {
+        if request.cancelled && !matches!(request.task, BackupOperation::Restore { .. }) {
             return watch::channel(BackupEvent::Failed(cancelled())).1;
         }
         while requests.len() >= REQUESTS_MAX {
@@ -195,7 +195,7 @@ impl Backups {
             requests.remove(&finished_id);
         }
         let (requester, receiver) = Requester::new();
-        if request.called_off {
+        if request.cancelled {
             requester.cancel.cancel();
         }
         requests.insert(request.id, TrackedRequest { events: receiver.clone(), cancel: requester.cancel.clone() });
@@ -238,18 +238,18 @@ impl Backups {
             BackupOperation::Restore { .. } => return self.restore(request, repository, requester_handle).await,
             BackupOperation::Undo { restore, directories } => return self.undo(request, *restore, directories).await,
             BackupOperation::Drill(drill) => return self.drill(request, drill, repository, drill_target, ctx, requester_handle).await,
-            BackupOperation::Fetch { .. } | BackupOperation::Log { .. } => {
+            BackupOperation::Fetch { .. } | BackupOperation::ShipWal { .. } => {
                 return failed(FailureKind::Refused, "this operation cannot be queued");
             }
             BackupOperation::List { snapshot, path } => WorkerTask::List { snapshot: snapshot.clone(), path: path.clone() },
-            BackupOperation::Check { part } => WorkerTask::Check { part: *part },
-            BackupOperation::Forget { snapshots, hold, oldest, last } => {
+            BackupOperation::Check { subset: part } => WorkerTask::Check { subset: *part },
+            BackupOperation::Forget { snapshots, retain_for, oldest, last } => {
                 let log = oldest.map(|oldest| (request.workload.workload.to_string(), oldest));
-                WorkerTask::Forget { snapshots: snapshots.clone(), hold: *hold, log, last: *last }
+                WorkerTask::Forget { snapshots: snapshots.clone(), retain_for: *retain_for, wal: log, last: *last }
             }
             BackupOperation::Usage => WorkerTask::Usage,
-            BackupOperation::Copy { snapshots, to, way, first } => {
-                match self.repository_at(request, Some(to), way.as_ref(), *first, &mut tunnels) {
+            BackupOperation::Copy { snapshots, to, access, first } => {
+                match self.repository_at(request, Some(to), access.as_ref(), *first, &mut tunnels) {
                     Ok(to) => {
                         let workload = request.workload.to_string();
                         WorkerTask::Copy(CopyParams { snapshots: snapshots.clone(), to, may_create: *first, workload })
@@ -286,7 +286,7 @@ impl Backups {
         else {
             return failed(FailureKind::Refused, "not a backup request");
         };
-        let wal = match continuous.then(|| self.wal_dir(&order.workload, order.log_to.as_deref())).transpose() {
+        let wal = match continuous.then(|| self.wal_dir(&order.workload, order.wal_destination.as_deref())).transpose() {
             Ok(wal) => wal,
             Err(why) => return failed(FailureKind::Storage, why),
         };
@@ -355,7 +355,7 @@ impl Backups {
         drop(coordinator);
         if *continuous
             && matches!(outcome, BackupEvent::Done(BackupTaskOutput::Backup(_)))
-            && let Err(error) = self.mark_wal_started(&order.workload, order.log_to.as_deref())
+            && let Err(error) = self.mark_wal_started(&order.workload, order.wal_destination.as_deref())
         {
             tracing::warn!(workload = %order.workload, %error, "failed to record the start of the WAL archive; an unmounted archive disk will not be detected");
         }
@@ -383,7 +383,7 @@ impl Backups {
             if *in_place && until.is_some() {
                 self.record_restore_in_wal(request); // the previous agent may have died before this
             }
-            return BackupEvent::Done(BackupTaskOutput::Restored(RestoreSummary { place: done, ..RestoreSummary::default() }));
+            return BackupEvent::Done(BackupTaskOutput::Restored(RestoreSummary { location: done, ..RestoreSummary::default() }));
         }
         if *in_place && !*dry_run {
             let disk = if self.volumes_dir.is_dir() { &self.volumes_dir } else { &self.data_dir };
@@ -413,16 +413,16 @@ impl Backups {
         let restore = RestoreParams { snapshot, paths, target, dry_run: *dry_run, replay, durable: true };
         let pending = if until.is_some() && *dry_run { self.unarchived_since(request, volumes).await } else { None };
         let mut restored = self.run_job(WorkerJob { repository, task: WorkerTask::Restore(restore) }, requester).await;
-        if let BackupEvent::Done(BackupTaskOutput::Restored(RestoreSummary { reached: Some(reached), .. })) = &mut restored {
+        if let BackupEvent::Done(BackupTaskOutput::Restored(RestoreSummary { replay_end: Some(reached), .. })) = &mut restored {
             // Unarchived WAL matters only if the archive ends before the target time.
             reached.pending = pending.filter(|since| reached.next.is_none() && until.is_some_and(|until| *since < until));
         }
         match restored {
             BackupEvent::Done(BackupTaskOutput::Restored(mut restored)) if !*dry_run => match blocking(&place, Staging::commit).await {
                 Ok(place) => {
-                    restored.place = place;
+                    restored.location = place;
                     if let Some(reason) = collect_error {
-                        restored.place += &format!("; changes that the database had not archived yet are not included: {reason}");
+                        restored.location += &format!("; changes that the database had not archived yet are not included: {reason}");
                     }
                     if *in_place && until.is_some() {
                         self.record_restore_in_wal(request);
@@ -444,7 +444,7 @@ impl Backups {
 
     /// Marks the restore in the WAL archive: the database's later writes belong to a new timeline.
     fn record_restore_in_wal(&self, order: &BackupRequest) {
-        let recorded = self.wal_dir(&order.workload, order.log_to.as_deref()).map(|wal| wal::mark_restored(&wal, order.number));
+        let recorded = self.wal_dir(&order.workload, order.wal_destination.as_deref()).map(|wal| wal::mark_restored(&wal, order.number));
         if let Ok(Err(error)) = recorded {
             tracing::warn!(workload = %order.workload, %error, "failed to record the restore in the WAL archive; a later restore may choose the wrong timeline");
         }
@@ -460,11 +460,12 @@ impl Backups {
         let place = Staging::new(self.volumes(&order.workload, None), order, true).with_directories(directories).for_restore(restore);
         match blocking(&place, Staging::undo).await {
             Ok(place) => {
-                let recorded = self.wal_dir(&order.workload, order.log_to.as_deref()).map(|wal| wal::mark_undone(&wal, order.number));
+                let recorded =
+                    self.wal_dir(&order.workload, order.wal_destination.as_deref()).map(|wal| wal::mark_undone(&wal, order.number));
                 if let Ok(Err(error)) = recorded {
                     tracing::warn!(workload = %order.workload, %error, "failed to record the undo in the WAL archive; a later restore may choose the wrong timeline");
                 }
-                BackupEvent::Done(BackupTaskOutput::Restored(RestoreSummary { place, ..RestoreSummary::default() }))
+                BackupEvent::Done(BackupTaskOutput::Restored(RestoreSummary { location: place, ..RestoreSummary::default() }))
             }
             Err(error) => failed(FailureKind::Storage, format!("failed to put the previous data back: {error}")),
         }
@@ -516,7 +517,7 @@ impl Backups {
         if let Err(reason) = dump::load(runs, &load.load, &target.join(dump::FILE).join(dump::FILE)).await {
             return refused(format!("the `backup.load` command {reason}; the previous data is in {}", safety_dump.display()));
         }
-        restored.place =
+        restored.location =
             format!("loaded by the `backup.load` command; the previous data is kept in {} until the next restore", safety_dump.display());
         BackupEvent::Done(BackupTaskOutput::Restored(restored))
     }
@@ -530,15 +531,15 @@ impl Backups {
         continues_archiving: bool,
     ) -> Result<(Option<ReplayParams>, Option<Spool>), String> {
         let Some(until) = until else { return Ok((None, None)) };
-        let log = self.wal_dir(&request.workload, request.log_to.as_deref())?;
+        let log = self.wal_dir(&request.workload, request.wal_destination.as_deref())?;
         let is_wal_with_backups =
             BackupDestination::is_local(request.to.as_deref()) && self.wal_dir(&request.workload, request.to.as_deref())? == log;
         let remote = (!is_wal_with_backups).then(|| request.workload.workload.to_string());
         if continues_archiving || is_wal_with_backups || log.join(RECIPIENT).exists() {
-            return Ok((Some(ReplayParams { wal: log, until, far: remote, goes_on: continues_archiving }), None));
+            return Ok((Some(ReplayParams { wal: log, until, remote_name: remote, continues_archiving }), None));
         }
         let (wal, spool) = self.scratch_wal_dir(request)?;
-        Ok((Some(ReplayParams { wal, until, far: remote, goes_on: continues_archiving }), Some(spool)))
+        Ok((Some(ReplayParams { wal, until, remote_name: remote, continues_archiving }), Some(spool)))
     }
 
     /// Creates a temporary directory for WAL downloaded from a backup's destination.

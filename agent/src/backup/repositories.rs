@@ -20,7 +20,7 @@ pub(super) type Tunnels = JoinSet<()>;
 impl Backups {
     /// Returns the repository that a request refers to.
     pub(super) fn repository(&self, request: &BackupRequest, tunnels: &mut Tunnels) -> Result<RepositoryConfig, String> {
-        self.repository_at(request, request.to.as_deref(), request.way.as_ref(), request.first, tunnels)
+        self.repository_at(request, request.to.as_deref(), request.access.as_ref(), request.first, tunnels)
     }
 
     /// Returns the environment's repository at the destination `to`. With `may_create`, the repository may not exist
@@ -34,12 +34,12 @@ impl Backups {
         tunnels: &mut Tunnels,
     ) -> Result<RepositoryConfig, String> {
         let storage = self.resolve_storage(request, to, access, may_create, tunnels)?;
-        let BackupRequest { password, former, recovery, share, lost, .. } = request;
+        let BackupRequest { password, previous_passwords, recovery, limits, abandoned_runs, .. } = request;
         let password = password.clone();
-        let former = former.clone();
+        let previous_passwords = previous_passwords.clone();
         let recovery = recovery.clone();
-        let lost = lost.clone();
-        Ok(RepositoryConfig { site: storage, password, former, recovery, share: *share, lost })
+        let abandoned_runs = abandoned_runs.clone();
+        Ok(RepositoryConfig { storage, password, previous_passwords, recovery, limits: *limits, abandoned_runs })
     }
 
     pub(super) fn resolve_storage(
@@ -55,8 +55,8 @@ impl Backups {
         let base_dir = match (to.map(BackupDestination::parse).transpose()?, access) {
             (None, _) => self.local_backups_dir.clone(),
             (Some(BackupDestination::Directory(to)), _) => require_mounted(&to)?,
-            (Some(BackupDestination::Node(_)), Some(RepositoryAccess::Here)) => {
-                return Ok(RepositoryStorage::Kept(self.hosted_repository_dir(project, environment)));
+            (Some(BackupDestination::Node(_)), Some(RepositoryAccess::Local)) => {
+                return Ok(RepositoryStorage::Hosted(self.hosted_repository_dir(project, environment)));
             }
             (Some(BackupDestination::Node(name)), Some(RepositoryAccess::Servers)) => {
                 // One request may open several tunnels, each with its own socket.

@@ -194,7 +194,7 @@ fn check_existing(dir: &Path, offer: &WalOffer) -> Option<WalResponse> {
     }
     let checksum = fs::read_to_string(dir.join(format!("{}.sha256", offer.name))).unwrap_or_default();
     if checksum.split_whitespace().next() == Some(offer.sha256.as_str()) {
-        return Some(WalResponse::There);
+        return Some(WalResponse::AlreadyArchived);
     }
     let why = format!("{} is already archived with different content: two database servers are writing to the same timeline", offer.name);
     Some(WalResponse::Refused { why })
@@ -261,7 +261,7 @@ fn commit_file(temp_file: &Path, dir: &Path, offer: &WalOffer) -> io::Result<Wal
         linked => linked?,
     }
     File::open(dir)?.sync_all()?;
-    Ok(WalResponse::Kept)
+    Ok(WalResponse::Stored)
 }
 
 /// A temporary file, removed on drop.
@@ -318,8 +318,8 @@ mod tests {
         let sealed = dir.path().join("000000010000000000000001.zst.age");
         let truncated = push(dir.path(), &offer("aa"), &[b"he"]).await;
         assert!(truncated.is_err() && fs::read_dir(dir.path()).unwrap().count() == 0, "a truncated push must not leave any file");
-        assert_eq!(push(dir.path(), &offer("aa"), &[b"he", b"llo", b""]).await.unwrap(), WalResponse::Kept);
-        assert_eq!(push(dir.path(), &offer("aa"), &[b"again", b""]).await.unwrap(), WalResponse::There);
+        assert_eq!(push(dir.path(), &offer("aa"), &[b"he", b"llo", b""]).await.unwrap(), WalResponse::Stored);
+        assert_eq!(push(dir.path(), &offer("aa"), &[b"again", b""]).await.unwrap(), WalResponse::AlreadyArchived);
         assert!(matches!(push(dir.path(), &offer("bb"), &[b"other", b""]).await.unwrap(), WalResponse::Refused { .. }));
         assert_eq!(fs::read(&sealed).unwrap(), b"hello");
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 2);

@@ -79,7 +79,7 @@ impl Backups {
         destinations: &[WalDestination],
         runtime: &Runtime,
     ) -> BackupEvent {
-        let log = match self.writable_wal_dir(&request.workload, request.log_to.as_deref()) {
+        let log = match self.writable_wal_dir(&request.workload, request.wal_destination.as_deref()) {
             Ok(log) => log,
             Err(reason) => return failed(FailureKind::Storage, reason),
         };
@@ -98,12 +98,12 @@ impl Backups {
                 ))
             })
         };
-        let (lagging_since, begins) = match status.await.map_err(io::Error::other).flatten() {
-            Ok((Some(_), lagging_since, begins)) => (lagging_since, begins),
+        let (lagging_since, continuous_since) = match status.await.map_err(io::Error::other).flatten() {
+            Ok((Some(_), lagging_since, continuous_since)) => (lagging_since, continuous_since),
             Ok((None, ..)) => {
                 let not_started = UnarchivedChanges { since: Timestamp(0), why: "WAL archiving starts with the next backup".into() };
                 let backlog = Some(WalBacklog { unarchived: Some(not_started), ..WalBacklog::default() });
-                return BackupEvent::Done(BackupTaskOutput::Logged { unsaved: None, begins: None, backlog });
+                return BackupEvent::Done(BackupTaskOutput::WalStatus { unarchived: None, continuous_since: None, backlog });
             }
             Err(error) => return failed(FailureKind::Storage, format!("{}: {error}", log.display())),
         };
@@ -113,12 +113,16 @@ impl Backups {
         });
         let ship = |destination: &WalDestination| Some((destination.to.clone(), self.ship(request, destination, runtime)?));
         let unshipped: BTreeMap<String, UnarchivedChanges> = destinations.iter().filter_map(ship).collect();
-        if unshipped.is_empty() && !destinations.is_empty() && !BackupDestination::is_local(request.log_to.as_deref()) {
+        if unshipped.is_empty() && !destinations.is_empty() && !BackupDestination::is_local(request.wal_destination.as_deref()) {
             self.trim_shipped(request, &log).await;
         }
         let unarchived = local_lag.or_else(|| self.follower_problem(&request.workload));
         let unsaved = unarchived.iter().chain(unshipped.values()).min_by_key(|unsaved| unsaved.since).cloned();
-        BackupEvent::Done(BackupTaskOutput::Logged { unsaved, begins, backlog: Some(WalBacklog { unarchived, unshipped }) })
+        BackupEvent::Done(BackupTaskOutput::WalStatus {
+            unarchived: unsaved,
+            continuous_since,
+            backlog: Some(WalBacklog { unarchived, unshipped }),
+        })
     }
 
     /// Removes old local files. Call it only when all destinations have them.
@@ -130,7 +134,7 @@ impl Backups {
         }
         let clear_before = Some(timestamp(SystemTime::now() - LOCAL_RETENTION));
         let done = self
-            .run_collect_job(order, CollectWalParams { inbox: None, volumes: vec![], log: log.to_owned(), system: 0, clear_before })
+            .run_collect_job(order, CollectWalParams { inbox: None, volumes: vec![], wal_dir: log.to_owned(), system: 0, clear_before })
             .await;
         if let Err(why) = done.and_then(|()| fs::write(stamp, "").map_err(|error| error.to_string())) {
             tracing::warn!(workload = %order.workload, why, "failed to remove local WAL files that were already shipped");
@@ -143,7 +147,7 @@ impl Backups {
 
     /// Returns since when the database in these volumes has had unarchived writes.
     pub(super) async fn unarchived_since(&self, request: &BackupRequest, volumes: &[Name]) -> Option<Timestamp> {
-        let log = self.wal_dir(&request.workload, request.log_to.as_deref()).ok()?;
+        let log = self.wal_dir(&request.workload, request.wal_destination.as_deref()).ok()?;
         let volumes = self.volume_paths(&request.workload, volumes);
         let found = tokio::task::spawn_blocking(move || {
             let archived_at = last_archived_at(&log).ok()??;
@@ -154,13 +158,13 @@ impl Backups {
 
     /// Archives the WAL that the database in these volumes has not archived itself, whether or not it is running.
     pub(super) async fn collect_unarchived(&self, request: &BackupRequest, volumes: &[Name]) -> Result<(), String> {
-        let log = self.writable_wal_dir(&request.workload, request.log_to.as_deref())?;
+        let log = self.writable_wal_dir(&request.workload, request.wal_destination.as_deref())?;
         let volumes = self.volume_paths(&request.workload, volumes);
         self.collect_inbox(request, &log, &volumes).await?;
         if !log.join(RECIPIENT).exists() {
             return Ok(()); // there is no backup to continue
         }
-        self.run_collect_job(request, CollectWalParams { inbox: None, log, system: 0, volumes, clear_before: None }).await
+        self.run_collect_job(request, CollectWalParams { inbox: None, wal_dir: log, system: 0, volumes, clear_before: None }).await
     }
 
     /// Archives the files that containerized replicas have put in the inbox.
@@ -176,14 +180,14 @@ impl Backups {
         let system = tokio::task::spawn_blocking(system).await.ok().flatten().unwrap_or(0);
         self.run_collect_job(
             request,
-            CollectWalParams { inbox: Some(inbox), log: log.to_owned(), system, volumes: vec![], clear_before: None },
+            CollectWalParams { inbox: Some(inbox), wal_dir: log.to_owned(), system, volumes: vec![], clear_before: None },
         )
         .await
     }
 
     async fn run_collect_job(&self, request: &BackupRequest, params: CollectWalParams) -> Result<(), String> {
-        let repository = RepositoryConfig::in_directory(&params.log, request.password.clone()); // this task never opens it
-        match self.run_job(WorkerJob { repository, task: WorkerTask::Take(params) }, &Requester::new().0).await {
+        let repository = RepositoryConfig::in_directory(&params.wal_dir, request.password.clone()); // this task never opens it
+        match self.run_job(WorkerJob { repository, task: WorkerTask::CollectWal(params) }, &Requester::new().0).await {
             BackupEvent::Done(_) => Ok(()),
             BackupEvent::Failed(failure) => Err(failure.message),
             _ => Err("the backup worker ended without a result".into()),
@@ -235,7 +239,7 @@ impl Backups {
                     Ok(()) = wanted.changed(), if !stop.is_cancelled() => {
                         last_request_at = clock.monotonic();
                         let (new_request, new_destination) = &*wanted.borrow_and_update();
-                        if (new_destination, new_request.share, &new_request.log_to) != (&destination, order.share, &order.log_to) {
+                        if (new_destination, new_request.limits, &new_request.wal_destination) != (&destination, order.limits, &order.wal_destination) {
                             stop.cancel();
                         }
                     }
@@ -264,11 +268,12 @@ impl Backups {
         missing: &Mutex<Option<UnarchivedChanges>>,
     ) -> Result<(), String> {
         let mut tunnels = Tunnels::new();
-        let site = self.resolve_storage(request, Some(&destination.to), destination.way.as_ref(), false, &mut tunnels)?;
-        let log = self.wal_dir(&request.workload, request.log_to.as_deref())?;
+        let storage = self.resolve_storage(request, Some(&destination.to), destination.access.as_ref(), false, &mut tunnels)?;
+        let log = self.wal_dir(&request.workload, request.wal_destination.as_deref())?;
         let name = request.workload.workload.to_string();
-        let shipping = ContinuousTask::Log(WalShippingParams { log, name, site, from: destination.from, rate: request.share.rate });
-        let shipped = self.run_follow_worker(&shipping, request.share, stop, missing).await;
+        let shipping =
+            ContinuousTask::ShipWal(WalShippingParams { wal_dir: log, name, storage, from: destination.from, rate: request.limits.rate });
+        let shipped = self.run_follow_worker(&shipping, request.limits, stop, missing).await;
         shipped.map_err(|error| format!("the backup worker failed: {error}"))
     }
 }

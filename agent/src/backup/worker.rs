@@ -39,7 +39,7 @@ impl Backups {
         // Run this same binary, even if its path has since been replaced.
         let mut command = tokio::process::Command::new("/proc/self/exe");
         command.arg(WORKER_SUBCOMMAND).stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true);
-        let backup_limits = if matches!(job.task, WorkerTask::Restore(_)) { BackupLimits::default() } else { job.repository.share };
+        let backup_limits = if matches!(job.task, WorkerTask::Restore(_)) { BackupLimits::default() } else { job.repository.limits };
         let mut worker = self.spawn_worker(&mut command, backup_limits)?;
         if let (WorkerTask::Backup(BackupParams { freeze: Some(freeze), .. }), Some(group)) = (&mut job.task, &worker.group) {
             // Lift the worker's limits while the workload is frozen for it.

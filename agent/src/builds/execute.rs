@@ -63,7 +63,7 @@ pub(super) async fn run_build(builds: &Arc<Builds>, order: &BuildJob, progress: 
         Err(ExecuteError::NodeFault(why)) => {
             log.log_message(u32::MAX, &format!("this node could not run the build: {why}"));
             tracing::warn!(build = %order.id, why, "build failed because of a node error");
-            BuildUpdate::Broken(why)
+            BuildUpdate::NodeFailed(why)
         }
     }
 }
@@ -280,7 +280,7 @@ impl BuildExecutor<'_> {
         let file = build_sandbox.dir.join(sandbox::ARTIFACT);
         let dir = self.job.dir.clone();
         let to = file.clone();
-        let leave_out = self.job.plan.leave_out.clone();
+        let leave_out = self.job.plan.exclude.clone();
         let tools = build_sandbox.tools.versions();
         let packed = blocking(move || {
             // A process that outlived its step could modify files while they are packed.

@@ -127,7 +127,7 @@ impl Builds {
     pub fn handle_request(self: &Arc<Self>, request: BuildRequest, runtime: &Runtime) -> Option<watch::Receiver<BuildUpdate>> {
         let mut tracked = self.tracked.lock();
         let job = match request {
-            BuildRequest::Make(job) => *job,
+            BuildRequest::Start(job) => *job,
             BuildRequest::Stop(id) => {
                 if let Some(tracked_build) = tracked.get(&id) {
                     tracked_build.cancel.cancel();
@@ -137,7 +137,7 @@ impl Builds {
         };
         // A build that failed through a node fault is run again: the scheduler has chosen to retry it here.
         if let Some(existing) =
-            tracked.get(&job.id).filter(|tracked_build| !matches!(*tracked_build.updates.borrow(), BuildUpdate::Broken(_)))
+            tracked.get(&job.id).filter(|tracked_build| !matches!(*tracked_build.updates.borrow(), BuildUpdate::NodeFailed(_)))
         {
             return Some(existing.updates.clone());
         }
@@ -169,10 +169,10 @@ impl Builds {
             };
             let final_update = tokio::select! {
                 final_update = execute::run_build(&this, &job, &updates_tx, &env) => final_update,
-                () = cancel_token.cancelled() => BuildUpdate::Broken("the build was cancelled".into()),
-                () = abandoned => BuildUpdate::Broken("no server is following the build any more".into()),
-                () = detach.cancelled() => BuildUpdate::Broken("the agent stopped".into()),
-                () = leave.cancelled() => BuildUpdate::Broken("the agent stopped".into()),
+                () = cancel_token.cancelled() => BuildUpdate::NodeFailed("the build was cancelled".into()),
+                () = abandoned => BuildUpdate::NodeFailed("no server is following the build any more".into()),
+                () = detach.cancelled() => BuildUpdate::NodeFailed("the agent stopped".into()),
+                () = leave.cancelled() => BuildUpdate::NodeFailed("the agent stopped".into()),
             };
             this.clean_up(job.id).await;
             updates_tx.send_replace(final_update);

@@ -38,7 +38,7 @@ impl BackupRequests {
         if let BackupOperation::Fetch { snapshot, path } = &request.task {
             return backups.fetch(&request, snapshot, path, out).await;
         }
-        if let BackupOperation::Log { volumes, places: destinations } = &request.task {
+        if let BackupOperation::ShipWal { volumes, destinations } = &request.task {
             return backups.maintain_wal(&request, volumes, destinations, &self.ctx.runtime, out).await;
         }
         let workload_allocs = self.manager.allocs_of(&request.workload);

@@ -51,13 +51,14 @@ pub struct AllocRecord {
     /// The current or most recent attempt.
     pub attempt: u32,
     /// Number of consecutive restarts.
-    pub row: u32,
+    #[serde(rename = "row")]
+    pub consecutive_restarts: u32,
     /// Attempts that were interrupted by an agent crash before anything ran. They do not count as restarts.
     #[serde(default)]
     pub skipped: u32,
     /// Final phase of the allocation (stopped or failed), if `attempt` is its `after_stop` hook.
-    #[serde(default)]
-    pub over: Option<Phase>,
+    #[serde(rename = "over", default)]
+    pub final_phase: Option<Phase>,
     pub status: AllocStatus,
 }
 

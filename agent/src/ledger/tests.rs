@@ -41,7 +41,7 @@ fn record(n: u128) -> AllocRecord {
         volumes: vec![],
         child_oom_kills: None,
     };
-    AllocRecord { attempt: 3, row: 2, skipped: 0, over: None, status }
+    AllocRecord { attempt: 3, consecutive_restarts: 2, skipped: 0, final_phase: None, status }
 }
 
 fn sealer(dir: &Path, env: &Env) -> Sealer {

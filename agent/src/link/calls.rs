@@ -42,11 +42,11 @@ pub(super) async fn serve(handlers: Arc<Handlers>, send: quinn::SendStream, rece
         Ok(Ok(Some(Message::BuildLogRequest(request)))) => {
             logs::stream_response(|out| handlers.builds.build_log(request, out), &mut writer).await
         }
-        Ok(Ok(Some(Message::BuildRequestFrame(BuildRequestFrame { ask: build_request })))) => match build_request.decode() {
+        Ok(Ok(Some(Message::BuildRequestFrame(BuildRequestFrame { request: build_request })))) => match build_request.decode() {
             Ok(build_request) => build(&handlers, build_request, &mut writer).await,
             Err(error) => refuse(&mut writer, code::BAD_REQUEST.code, error.to_string()).await,
         },
-        Ok(Ok(Some(Message::BackupRequestFrame(BackupRequestFrame { order: backup_request })))) => match backup_request.decode() {
+        Ok(Ok(Some(Message::BackupRequestFrame(BackupRequestFrame { request: backup_request })))) => match backup_request.decode() {
             Ok(backup_request) => backup(&handlers, backup_request, &mut writer).await,
             Err(error) => refuse(&mut writer, code::BAD_REQUEST.code, error.to_string()).await,
         },
@@ -87,7 +87,7 @@ pub(super) async fn refuse(writer: &mut FrameWriter, code: &str, message: String
 
 /// Serves an attach session: relays input and output, and finally sends the exit status.
 async fn attach(handlers: &Handlers, request: Attach, mut reader: FrameReader, mut writer: FrameWriter) {
-    let Attach { alloc, ask: attach_request } = request;
+    let Attach { alloc, request: attach_request } = request;
     let (input_tx, from_client) = mpsc::channel(CHUNK_QUEUE_MAX);
     let (to_client, mut output_rx) = mpsc::channel(CHUNK_QUEUE_MAX);
     reader.set_limit(STREAM_CHUNK_MAX + CHUNK_OVERHEAD);
@@ -133,7 +133,7 @@ async fn backup(handlers: &Handlers, backup_request: BackupRequest, writer: &mut
     let producing = handlers.backups.backup(backup_request, updates_tx);
     let sending = async {
         while let Some(event) = updates_rx.recv().await {
-            writer.send(BackupEventFrame { line: Blob::encode(&event) }).await?;
+            writer.send(BackupEventFrame { event: Blob::encode(&event) }).await?;
         }
         writer.finish()
     };
@@ -152,7 +152,7 @@ async fn build(handlers: &Handlers, request: BuildRequest, writer: &mut FrameWri
                 () = writer.stopped() => return Ok(()),
             };
             match update {
-                Some(update) => writer.send(BuildUpdateFrame { word: Blob::encode(&update) }).await?,
+                Some(update) => writer.send(BuildUpdateFrame { update: Blob::encode(&update) }).await?,
                 None => return writer.finish(),
             }
         }

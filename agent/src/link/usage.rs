@@ -99,7 +99,7 @@ mod tests {
         assert_eq!(encoder.next(first), None, "unchanged readings must produce no report");
         let usage = encoder.next(vec![(Subject::Host, reading(2, 5)), (Subject::Alloc(a), reading(2, 9))]).unwrap();
         assert_eq!(usage.host, []);
-        assert_eq!(usage.allocs, [AllocUsage { alloc: a, changes: vec![StatChange { figure: 1, value: Some(9) }] }]);
+        assert_eq!(usage.allocs, [AllocUsage { alloc: a, changes: vec![StatChange { metric: 1, value: Some(9) }] }]);
         assert_eq!(usage.gone, [b]);
     }
 }

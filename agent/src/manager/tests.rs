@@ -361,7 +361,7 @@ async fn logs_of_unknown_allocation_are_refused() {
 
 fn spec_with_after_stop(kind: spec::Kind) -> WorkloadSpec {
     let mut spec = WorkloadSpec { kind, ..spec(&["a"]) };
-    spec.inside.after_stop = Some(spec::CommandLine::Argv(vec!["clean-up".into()]));
+    spec.runtime.after_stop = Some(spec::CommandLine::Argv(vec!["clean-up".into()]));
     spec
 }
 
@@ -374,7 +374,7 @@ async fn after_stop_runs_once_before_final_status_is_reported() {
     node.mock.exit(a.id, 1);
     node.until(a.id, "started again, and not cleaned up after", |s| s.phase == Phase::Running && s.restarts == 1).await;
     node.accept(2, vec![DesiredAlloc { run: false, ..a.clone() }]).await;
-    let runs_after_stop = |s: &AllocStatus| s.phase == Phase::Stopping && matches!(s.reason, Some(Reason::AfterStopRuns { .. }));
+    let runs_after_stop = |s: &AllocStatus| s.phase == Phase::Stopping && matches!(s.reason, Some(Reason::AfterStopRunning { .. }));
     let reported = node.until(a.id, "cleaning up", runs_after_stop).await;
     assert_eq!((reported.reason.as_ref().map(Reason::root_cause), reported.started_at), (Some(&Reason::StopRequested), None));
     let hook_started = |mock: &MockDriver| mock.starts() == 3 && mock.alive() == 1;
@@ -400,7 +400,7 @@ async fn after_stop_runs_for_job_that_ended_while_agent_was_down() {
     node.detach().await;
     node.mock.exit(a.id, 3);
     node.start().await;
-    node.until(a.id, "cleaning up", |s| matches!(s.reason, Some(Reason::AfterStopRuns { .. }))).await;
+    node.until(a.id, "cleaning up", |s| matches!(s.reason, Some(Reason::AfterStopRunning { .. }))).await;
     // Neither a stop request nor the hook's success changes the job's result.
     node.accept(2, vec![DesiredAlloc { run: false, ..a.clone() }]).await;
     node.until_mock("it has begun", |mock| mock.starts() == 2 && mock.exit(a.id, 0)).await;
@@ -436,15 +436,15 @@ fn cancelled_request(task: BackupOperation) -> BackupRequest {
         number: 1,
         workload: desired(1, &spec(&["a"])).key,
         to: None,
-        way: None,
-        log_to: None,
+        access: None,
+        wal_destination: None,
         first: false,
         password: SecretValue::new("x".to_owned()).unwrap(),
-        former: vec![],
+        previous_passwords: vec![],
         recovery: None,
-        share: Default::default(),
-        lost: vec![],
-        called_off: true,
+        limits: Default::default(),
+        abandoned_runs: vec![],
+        cancelled: true,
         task,
     }
 }
@@ -499,7 +499,7 @@ async fn restore_completed_by_previous_agent_is_not_cancelled() {
     let mut events = backups.begin(request, vec![], None, &node.manager().ctx.for_backups());
     let last =
         tokio::time::timeout(DEADLINE, events.wait_for(|line| !matches!(line, BackupEvent::Progress(_)))).await.unwrap().unwrap().clone();
-    assert!(matches!(&last, BackupEvent::Done(BackupTaskOutput::Restored(done)) if done.place.contains("in place")), "{last:?}");
+    assert!(matches!(&last, BackupEvent::Done(BackupTaskOutput::Restored(done)) if done.location.contains("in place")), "{last:?}");
     let log = node.dir.path().join("backups/p/dev/wal/web");
     assert!(log.join("restored-1").exists(), "a restore must start a new WAL timeline, whichever agent completed it");
 }

@@ -88,7 +88,7 @@ impl Conditions {
         }
         self.jump = self.jump.filter(|(_, at)| monotonic.saturating_sub(*at) < JUMP_REPORT_DURATION);
 
-        let condition = |kind: &str, what: String| NodeCondition { kind: kind.to_owned(), what };
+        let condition = |kind: &str, what: String| NodeCondition { kind: kind.to_owned(), message: what };
         let mut raised = Vec::new();
         if self.disk_full {
             raised.push(condition("disk_full", "the disk is full; no new replicas will be scheduled".to_owned()));
@@ -172,7 +172,7 @@ mod tests {
         let later = |seconds: u64, ahead: i64| Sample { wall: Timestamp(at(seconds).wall.0.saturating_add_signed(ahead)), ..at(seconds) };
         assert!(conditions.update(later(10, 900)).is_empty(), "a small clock correction must not count as a jump");
         let reported = conditions.update(later(20, 3_600_900));
-        assert_eq!(reported[0].what, "the clock jumped 3600s ahead");
+        assert_eq!(reported[0].message, "the clock jumped 3600s ahead");
         assert_eq!(conditions.update(later(30, 3_600_900)), reported, "the condition text must stay constant");
         assert!(conditions.update(later(700, 3_600_900)).is_empty());
     }

@@ -18,7 +18,7 @@ const SERVICE_VARIABLES_MAX: usize = 256;
 /// Whether a run gets a hosts file on a node that has service names.
 pub fn wants_hosts_file(spec: &WorkloadSpec) -> bool {
     let is_left_alone = match &spec.driver {
-        Driver::Process => spec.inside.sandbox == Some(SandboxProfile::None),
+        Driver::Process => spec.runtime.sandbox == Some(SandboxProfile::None),
         Driver::Container(container) => container.network == ContainerNetwork::None,
     };
     (!is_left_alone || !spec.network.expose.is_empty()) && !mounts_over(spec, HOSTS_PATH)
@@ -27,7 +27,7 @@ pub fn wants_hosts_file(spec: &WorkloadSpec) -> bool {
 /// Whether one of the workload's own files, mounts or volumes provides `path`.
 pub fn mounts_over(spec: &WorkloadSpec, path: &str) -> bool {
     let covers = |target: &str| Path::new(path).starts_with(target);
-    spec.inside.files.values().filter_map(|file| file.at.as_deref()).any(covers)
+    spec.runtime.files.values().filter_map(|file| file.at.as_deref()).any(covers)
         || spec.placement.mounts.iter().any(|mount| covers(&mount.path))
         || matches!(&spec.driver, Driver::Container(container) if container.mounts.iter().any(|mount| covers(&mount.target)))
 }
@@ -79,7 +79,7 @@ mod tests {
         assert_eq!(service_variables(&state, &caller, &spec), only("main-db:5432"));
         state.host_entries = "127.0.1.1 main-db\n".into();
         assert_eq!(service_variables(&state, &caller, &spec), only("main-db.dev.p.internal:5432"));
-        spec.inside.sandbox = Some(SandboxProfile::None);
+        spec.runtime.sandbox = Some(SandboxProfile::None);
         assert_eq!(service_variables(&state, &caller, &spec), only("127.70.0.2:5432"));
     }
 
@@ -87,7 +87,7 @@ mod tests {
     fn unsandboxed_process_gets_a_hosts_file_only_if_it_exposes_ports() {
         let mut spec = spec(&[]);
         assert!(wants_hosts_file(&spec));
-        spec.inside.sandbox = Some(SandboxProfile::None);
+        spec.runtime.sandbox = Some(SandboxProfile::None);
         assert!(!wants_hosts_file(&spec));
         spec.network.expose = vec![ExposedPort { name: "main".parse().unwrap(), port: 5432 }];
         assert!(wants_hosts_file(&spec));
@@ -97,7 +97,7 @@ mod tests {
     fn workloads_own_hosts_file_wins() {
         let mut spec = spec(&[]);
         let file = ConfigFile { at: Some(HOSTS_PATH.into()), ..ConfigFile::from_template(String::new()).unwrap() };
-        spec.inside.files.insert("hosts".into(), file);
+        spec.runtime.files.insert("hosts".into(), file);
         assert!(!wants_hosts_file(&spec));
     }
 }

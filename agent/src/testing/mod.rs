@@ -75,7 +75,7 @@ pub fn spec(argv: &[&str]) -> WorkloadSpec {
         dir: None,
         env: BTreeMap::new(),
         user: None,
-        copies: None,
+        replicas: None,
         ports: vec![],
         resources: Resources {
             cpu: Millicores(500),
@@ -91,7 +91,7 @@ pub fn spec(argv: &[&str]) -> WorkloadSpec {
         logs: Logs { size: Bytes::mib(8), age: None },
         secrets: vec![],
         secret_values: BTreeMap::new(),
-        inside: Default::default(),
+        runtime: Default::default(),
         labels: BTreeMap::new(),
         placement: Default::default(),
         schedule: None,

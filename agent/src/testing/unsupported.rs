@@ -101,7 +101,7 @@ impl BackupHandler for Unsupported {
 impl BuildHandler for Unsupported {
     fn build(&self, _request: BuildRequest, out: mpsc::Sender<BuildUpdate>) -> BoxFuture<'_, ()> {
         Box::pin(async move {
-            let _ = out.send(BuildUpdate::Broken("this agent does not support builds".to_owned())).await; // the requester may be gone
+            let _ = out.send(BuildUpdate::NodeFailed("this agent does not support builds".to_owned())).await; // the requester may be gone
         })
     }
     fn build_log(&self, request: BuildLogRequest, _out: mpsc::Sender<LogChunk>) -> BoxFuture<'_, Result<(), LogError>> {

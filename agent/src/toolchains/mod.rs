@@ -162,7 +162,7 @@ impl Toolchains {
         if let Some(plan) = &spec.build {
             self.scan_once().await;
             for mut optional in Requirement::for_build(plan) {
-                optional.preferred = plan.made.as_ref().and_then(|made| made.tools.get(&optional.tool).cloned());
+                optional.preferred = plan.provenance.as_ref().and_then(|made| made.tools.get(&optional.tool).cloned());
                 if required.iter().all(|other| other.tool != optional.tool) && self.best(&optional, |_| true).is_some() {
                     required.push(optional);
                 }

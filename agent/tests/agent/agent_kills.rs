@@ -303,7 +303,8 @@ fn disk_usage_near_limit_is_reported_and_above_limit_restarts() {
     let near = writes(1, 1_990_000);
     let beyond = writes(2, 3_000_000);
     node.add_desired([near.clone(), beyond.clone()]);
-    let reported = node.until(near.id, "told", |s| matches!(s.reason.as_ref().map(Reason::root_cause), Some(Reason::OverDisk { .. })));
+    let reported =
+        node.until(near.id, "told", |s| matches!(s.reason.as_ref().map(Reason::root_cause), Some(Reason::DiskNearlyFull { .. })));
     assert_eq!((reported.phase, reported.restarts), (Phase::Running, 0));
     node.until(beyond.id, "restarted", |s| s.restarts > 0);
     let looked = until("the restarted replica has logged again", || Some(node.logs(beyond.id, None)).filter(|lines| lines.len() > 1));
@@ -322,8 +323,8 @@ fn sidecars_start_before_and_stop_after_workload_then_after_stop_runs() {
     let proxy = format!("trap 'echo proxy ends; exit 0' TERM; echo proxy; sleep 0.3; touch {up}; while :; do sleep 0.05; done");
     let crashes_once = format!("echo again; [ -e {up}2 ] || {{ touch {up}2; exit 1; }}; exec sleep 1000");
     let sidecar = |name: &str, run: &str, ready: Option<CommandLine>| Sidecar { name: name.parse().unwrap(), run: shell(run).run, ready };
-    spec.inside.sidecars = vec![sidecar("proxy", &proxy, command(&format!("[ -e {up} ]"))), sidecar("restless", &crashes_once, None)];
-    spec.inside.after_stop = Some(shell(&format!("echo cleans up; rm {up} {up}2; exit 5")).run);
+    spec.runtime.sidecars = vec![sidecar("proxy", &proxy, command(&format!("[ -e {up} ]"))), sidecar("restless", &crashes_once, None)];
+    spec.runtime.after_stop = Some(shell(&format!("echo cleans up; rm {up} {up}2; exit 5")).run);
     let alloc = replica(1, &spec);
     node.add_desired([alloc.clone()]);
     let read_logs = |node: &Node| node.logs(alloc.id, None);
@@ -352,7 +353,7 @@ fn sidecars_end_when_the_main_program_exits() {
     let run =
         shell(&format!("exec 2>/dev/null; trap 'echo beside ends; exit 0' TERM; touch {}; while :; do sleep 0.05; done", up.display())).run;
     let ready = Some(shell(&format!("[ -e {} ]", up.display())).run);
-    spec.inside.sidecars = vec![Sidecar { name: "beside".parse().unwrap(), run, ready }];
+    spec.runtime.sidecars = vec![Sidecar { name: "beside".parse().unwrap(), run, ready }];
     let alloc = replica(1, &spec);
     node.add_desired([alloc.clone()]);
     let ended = node.until(alloc.id, "done", |s| s.phase == Phase::Stopped);
@@ -365,7 +366,7 @@ fn after_stop_runs_for_failed_and_lost_jobs() {
     let mut node = Node::new();
     let job = |n, line: &str| {
         let mut spec = WorkloadSpec { kind: Kind::Job, ..shell(line) };
-        spec.inside.after_stop = Some(shell("echo cleans up").run);
+        spec.runtime.after_stop = Some(shell("echo cleans up").run);
         replica(n, &spec)
     };
     let fails = job(1, "exit 3");
@@ -390,16 +391,16 @@ fn before_and_before_stop_hooks_run_and_strict_sandbox_limits_writes() {
     let mut node = Node::new();
     let hook_output = node.dir.path().join("said");
     let mut spec = shell("echo main; exec sleep 1000");
-    spec.inside.before = vec![shell("echo first").run, shell("echo second; [ $(id -u) = 0 ]").run];
-    spec.inside.before_stop = Some(shell(&format!("echo goodbye > {}", hook_output.display())).run);
+    spec.runtime.before = vec![shell("echo first").run, shell("echo second; [ $(id -u) = 0 ]").run];
+    spec.runtime.before_stop = Some(shell(&format!("echo goodbye > {}", hook_output.display())).run);
     spec.health.readiness = Some(probe(Check::Command { argv: vec!["true".into()] }));
     let with_hooks = replica(1, &spec);
     let mut strict =
         shell("touch $TMPDIR/mine && echo wrote its own; touch /var/tmp/optimus-test 2>&1; unshare -U true 2>&1; exec sleep 1000");
-    strict.inside.sandbox = Some(optimus_common::spec::SandboxProfile::Strict);
+    strict.runtime.sandbox = Some(optimus_common::spec::SandboxProfile::Strict);
     let strict = replica(2, &strict);
     let mut failing = shell("echo never");
-    failing.inside.before = vec![shell("echo no luck; exit 9").run];
+    failing.runtime.before = vec![shell("echo no luck; exit 9").run];
     let failing = replica(3, &failing);
     node.add_desired([with_hooks.clone(), strict.clone(), failing.clone()]);
     node.ready(with_hooks.id);

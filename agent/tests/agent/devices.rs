@@ -46,7 +46,7 @@ fn node_with_devices() -> (Node, PathBuf) {
 
 fn with_device(id: &str, spec: WorkloadSpec) -> WorkloadSpec {
     let mut spec = spec;
-    spec.placement.given = vec![AssignedDevice { kind: "acme/fpga/x1".into(), id: id.into() }];
+    spec.placement.assigned_devices = vec![AssignedDevice { kind: "acme/fpga/x1".into(), id: id.into() }];
     spec
 }
 

@@ -39,7 +39,7 @@ pub fn agent_process() {
     let began = dir.join("began");
     let line = format!("trap 'exit 0' TERM; echo $$ >> {}; while :; do sleep 0.05; done", began.display());
     let mut spec = shell(&line);
-    spec.inside.after_stop = Some(shell(&format!("echo once >> {}", dir.join("cleaned").display())).run);
+    spec.runtime.after_stop = Some(shell(&format!("echo once >> {}", dir.join("cleaned").display())).run);
     let alloc = DesiredAlloc { run: wanted == "run", ..desired(1, &spec) };
     let allocs = if wanted == "none" { vec![] } else { vec![alloc] };
     let generation = ["run", "stop", "none"].iter().position(|w| *w == wanted).unwrap() as u64 + 1;

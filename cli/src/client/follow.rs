@@ -317,7 +317,7 @@ pub async fn deployment_failure(client: &Client, progress: &Progress, request_id
 /// Returns the replica that caused the failure: the one named in the reason, or else the first that is not ready.
 fn failing_replica(progress: &Progress) -> Option<&Allocation> {
     let named = match progress.deployment.reason.as_ref().map(|reason| &reason.detail) {
-        Some(Reason::DeadlinePassed { copy: Some(replica), .. }) => progress.new_replicas().find(|other| other.name == *replica),
+        Some(Reason::DeadlinePassed { replica: Some(replica), .. }) => progress.new_replicas().find(|other| other.name == *replica),
         _ => None,
     };
     named

@@ -57,7 +57,7 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
     let ConfigCommand::Render { path, file: wanted, scope } = &args.what;
     let (request, _) = deploy::build_request(path, scope, None, &terminal).await?;
     let spec = &request.spec;
-    let with_files = spec.workloads.iter().filter(|(_, workload)| !workload.inside.files.is_empty());
+    let with_files = spec.workloads.iter().filter(|(_, workload)| !workload.runtime.files.is_empty());
     let mut with_files = with_files.peekable();
     if with_files.peek().is_none() {
         terminal.note("the project has no config files\n  hint: `optimus explain files` describes how to add them");
@@ -73,7 +73,7 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
     for (name, workload) in with_files {
         let key = WorkloadKey { project: spec.project.clone(), environment: spec.environment.clone(), workload: name.clone() };
         let context = template_context(&key, workload, &inputs);
-        for (file, config_file) in workload.inside.files.iter().filter(|(file, _)| wanted.as_ref().is_none_or(|wanted| wanted == *file)) {
+        for (file, config_file) in workload.runtime.files.iter().filter(|(file, _)| wanted.as_ref().is_none_or(|wanted| wanted == *file)) {
             let text = config_template::render(&config_file.template, &context).map_err(|cause| {
                 let failure = Failure::usage(format!("cannot render file {file} of {name}")).because(cause);
                 failure.hint("`optimus explain files` lists the template variables")
@@ -132,7 +132,7 @@ fn template_context(key: &WorkloadKey, spec: &WorkloadSpec, inputs: &TemplateInp
         project: key.project.to_string(),
         environment: key.environment.to_string(),
         workload: key.workload.to_string(),
-        copy: TemplateReplica {
+        replica: TemplateReplica {
             id: replica.map_or_else(|| uuid::Uuid::nil().to_string(), |replica| replica.id.to_string()),
             name: replica.map_or_else(|| format!("{}-0", key.workload), |replica| replica.name.clone()),
             index: replica.map_or(0, |replica| replica.index),

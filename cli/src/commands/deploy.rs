@@ -355,8 +355,8 @@ async fn dry_run(session: &Session, request: &DeployRequest) -> Result<(), Failu
             let mut wanted = wanted.clone();
             let mut spec = (*deployed.spec).clone();
             // The workload may have been scaled since. A file without `copies` keeps the current count.
-            spec.copies = Some(deployed.copies_wanted);
-            wanted.copies = wanted.copies.or(spec.copies);
+            spec.replicas = Some(deployed.copies_wanted);
+            wanted.replicas = wanted.replicas.or(spec.replicas);
             diff_json("", &json(&spec)?, &json(&wanted)?, &mut changes);
         }
         let verdict = match deployed {

@@ -144,9 +144,9 @@ impl RulesArgs {
             memory_request: if limit.is_some() { request } else { memory_request },
             memory_limit: limit.or(memory_limit),
         };
-        let ResourceMaximum { cpu, memory, copies } = rules.maximum;
+        let ResourceMaximum { cpu, memory, replicas } = rules.maximum;
         rules.maximum =
-            ResourceMaximum { cpu: self.max_cpu.or(cpu), memory: self.max_memory.or(memory), copies: self.max_copies.or(copies) };
+            ResourceMaximum { cpu: self.max_cpu.or(cpu), memory: self.max_memory.or(memory), replicas: self.max_copies.or(replicas) };
         rules
     }
 }
@@ -302,7 +302,7 @@ fn show(session: &Session, environment: &Environment) -> Result<(), Failure> {
         ("default", "memory", size(memory_limit)),
         ("maximum", "cpu", maximum.cpu.map(|cpu| cpu.to_string())),
         ("maximum", "memory", size(&maximum.memory)),
-        ("maximum", "replicas", maximum.copies.map(|copies| copies.to_string())),
+        ("maximum", "replicas", maximum.replicas.map(|copies| copies.to_string())),
     ];
     for (label, resource, value) in limits {
         if let Some(value) = value {

@@ -59,7 +59,7 @@ pub fn run(args: &Args, terminal: &Terminal) -> Result<(), Failure> {
                 format!("{}/{}/{workload}", parsed.spec.project, parsed.spec.environment),
                 match &spec.autoscale {
                     Some(policy) => format!("{}..{}", policy.min, policy.max),
-                    None => spec.copies.map_or_else(|| "unchanged".to_owned(), |copies| copies.to_string()),
+                    None => spec.replicas.map_or_else(|| "unchanged".to_owned(), |copies| copies.to_string()),
                 },
                 resources.cpu.to_string(),
                 if resources.memory_request == resources.memory_limit {

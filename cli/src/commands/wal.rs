@@ -39,7 +39,7 @@ pub fn run(args: &Args) -> Result<(), Failure> {
             .hint("run this inside a replica whose project file sets backup = { continuous = \"postgres\" }")
     })?;
     match push(&socket, file).map_err(|error| failed(error.to_string()))? {
-        WalResponse::Kept | WalResponse::There | WalResponse::Unneeded => Ok(()),
+        WalResponse::Stored | WalResponse::AlreadyArchived | WalResponse::Unneeded => Ok(()),
         WalResponse::Refused { why: cause } => Err(failed(escape_control(&cause))),
         WalResponse::Send { .. } => Err(failed("the agent requested the segment twice".into())),
     }

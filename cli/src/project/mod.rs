@@ -172,7 +172,7 @@ impl ProjectFile {
     /// Loads templates from their own files into the spec.
     fn read_templates(&self, parsed: &mut ParsedProject) -> Result<(), Failure> {
         for spec in parsed.spec.workloads.values_mut() {
-            for file in spec.inside.files.values_mut().filter(|file| file.is_unread()) {
+            for file in spec.runtime.files.values_mut().filter(|file| file.is_unread()) {
                 let path = file.source.clone().unwrap_or_default();
                 let failed = |cause: String| {
                     Failure::usage(format!("cannot use template {path} referenced by {}", self.display_name)).because(cause)

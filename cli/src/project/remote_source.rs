@@ -227,7 +227,7 @@ mod tests {
         let source = ProjectFile::new("x".into(), text, "/srv".into());
         let parsed = source.parse(None, None).unwrap();
         let spec = &parsed.spec.workloads[&web];
-        assert_eq!((parsed.spec.project, spec.copies, spec.ports.len()), (shop, Some(2), 1));
+        assert_eq!((parsed.spec.project, spec.replicas, spec.ports.len()), (shop, Some(2), 1));
     }
 
     #[test]

@@ -76,7 +76,7 @@ fn time_in(reason: &Reason) -> Option<Timestamp> {
         Reason::NodeDown { since, .. } | Reason::Paused { since, .. } => Some(*since),
         Reason::CrashLoop { next_start, .. } => Some(*next_start),
         Reason::DeadlinePassed { last: Some(inner), .. }
-        | Reason::NothingToGoBackTo { last: inner, .. }
+        | Reason::NoRollbackTarget { last: inner, .. }
         | Reason::LastLine { reason: inner, .. } => time_in(inner),
         _ => None,
     }

@@ -83,7 +83,7 @@ fn failed(phase: DeploymentPhase, from: Option<u64>) -> Deployment {
     let mut failed = deployment(1, "shop/dev/web", phase, 0);
     failed.from_release = from;
     failed.reason =
-        reason(&Reason::DeadlinePassed { deadline: Span::secs(30), copy: Some("web-0".into()), last: Some(Box::new(not_ready())) });
+        reason(&Reason::DeadlinePassed { deadline: Span::secs(30), replica: Some("web-0".into()), last: Some(Box::new(not_ready())) });
     failed
 }
 
@@ -186,7 +186,7 @@ fn failing_command_is_reported_with_its_exit_status() {
             };
             let mut failed = deployment(1, "shop/dev/web", DeploymentPhase::Failed, 0);
             failed.reason =
-                reason(&Reason::DeadlinePassed { deadline: Span::secs(30), copy: Some("web-0".into()), last: Some(Box::new(last)) });
+                reason(&Reason::DeadlinePassed { deadline: Span::secs(30), replica: Some("web-0".into()), last: Some(Box::new(last)) });
             failed
         },
         |_| vec![broken_replica()],

@@ -22,7 +22,7 @@ fn api(workloads: Vec<Workload>) -> FakeApi {
         free: "22 GiB".into(),
         shortfall: Some("42 GiB".into()),
         permanent: n == 0,
-        detail: InfeasibleReason::Memory { asked: Bytes(64 << 30), free: Bytes(22 << 30) },
+        detail: InfeasibleReason::Memory { requested: Bytes(64 << 30), free: Bytes(22 << 30) },
     };
     FakeApi::start(move |request| match request.path() {
         "/v1/status" => Reply::json(json!({"cluster": ClusterId(id(5)), "index": 7, "leader": 1, "term": 1, "servers": 1, "nodes_up": 2,

@@ -43,7 +43,7 @@ pub fn complete(spec: &mut WorkloadSpec, source: &BuildSource, found: Detected) 
         }
         detected.caches.retain(|cache| step.fills.as_ref() != Some(&cache.name));
     }
-    let BuildPlan { language, tools, steps, dockerfile, path, env, caches, leave_out, .. } = detected;
+    let BuildPlan { language, tools, steps, dockerfile, path, env, caches, exclude, .. } = detected;
     plan.language = plan.language.take().or(language);
     // A requested version replaces the detected one. The tool's other details are kept.
     let requested_tools = std::mem::replace(&mut plan.tools, tools);
@@ -67,7 +67,7 @@ pub fn complete(spec: &mut WorkloadSpec, source: &BuildSource, found: Detected) 
         plan.env.entry(key).or_insert(value);
     }
     if !has("exclude") {
-        plan.leave_out = leave_out;
+        plan.exclude = exclude;
     }
     if own_steps {
         plan.steps.splice(..0, fetch_steps.into_iter().map(with_caches));

@@ -172,7 +172,7 @@ pub(super) fn plan(tree: &SourceTree<'_>, draft: &mut Draft) -> Result<(), Detec
     }
     draft.cache("packages", ".nuget/packages");
     let intermediate = if is_in_procfile(project) { "bin/Release" } else { "bin" };
-    draft.build.leave_out.extend([format!("{dir}{intermediate}"), format!("{dir}obj")]);
+    draft.build.exclude.extend([format!("{dir}{intermediate}"), format!("{dir}obj")]);
     // Settings and pages are published too, and are looked up in the working directory.
     let program = format!("{}.dll", project.name());
     let program = shell_words::quote(&program);

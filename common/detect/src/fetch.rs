@@ -29,7 +29,7 @@ pub(super) fn with_npm(tree: &SourceTree<'_>, draft: &mut Draft, tool: &str, spe
     draft.cached_step(Some(spec), &format!("{STEP_PREFIX}{tool}"), because, &argv);
     draft.build.path.push(format!("{NODE_DIR}/node_modules/.bin"));
     if !keep {
-        draft.build.leave_out.push(NODE_DIR.into());
+        draft.build.exclude.push(NODE_DIR.into());
     }
 }
 
@@ -47,5 +47,5 @@ pub(super) fn with_pip(tree: &SourceTree<'_>, draft: &mut Draft, tool: &str, bec
     draft.keyed_cache(&spec, PYTHON_DIR, vec![if tool == "pipenv" { "Pipfile" } else { "pyproject.toml" }.into()]);
     draft.cached_step(Some(&spec), &format!("{STEP_PREFIX}{tool}"), because, &["sh", "-c", &script]);
     draft.build.path.push(format!("{PYTHON_DIR}/bin"));
-    draft.build.leave_out.push(PYTHON_DIR.into());
+    draft.build.exclude.push(PYTHON_DIR.into());
 }

@@ -106,7 +106,7 @@ fn start(tree: &SourceTree<'_>, draft: &mut Draft, manifest: &str, text: &str, j
 fn keep_jar(draft: &mut Draft, jars: &str, output: &str) {
     if !draft.commands().iter().any(|command| command.contains(&format!("{output}/"))) {
         draft.step("choose", "the only jar with a main class", &["optimus", "pick-jar", jars, "app.jar"]);
-        draft.build.leave_out.push(output.into());
+        draft.build.exclude.push(output.into());
     }
 }
 

@@ -55,7 +55,7 @@ pub(super) fn plan(tree: &SourceTree<'_>, draft: &mut Draft) -> Result<(), Detec
         draft.memory = Some(FRAMEWORK_MEMORY);
         draft.build_env(&[("APP_ENV", "prod")]);
         draft.run_env(&[("APP_ENV", "prod")]);
-        draft.build.leave_out.push("var/cache".into());
+        draft.build.exclude.push("var/cache".into());
     }
     if !composer.is_null() {
         install(tree, draft);

@@ -151,7 +151,7 @@ fn rails(tree: &SourceTree<'_>, gems: &Gems, draft: &mut Draft) -> Result<(), De
             let argv = ["env", "SECRET_KEY_BASE=unused", "SECRET_KEY_BASE_DUMMY=1", "bundle", "exec", "rake", "assets:precompile"];
             draft.step("assets", &format!("the {pipeline} gem"), &argv);
             draft.cache("assets", "./tmp/cache");
-            draft.build.leave_out.push("tmp/cache".into());
+            draft.build.exclude.push("tmp/cache".into());
         }
         None => node::plan_asset_build(tree, draft)?,
     }
@@ -194,7 +194,7 @@ fn jekyll(draft: &mut Draft) {
     draft.env.clear();
     draft.build_env(&[("JEKYLL_ENV", "production")]);
     draft.step("build", "_config.yml", &["bundle", "exec", "jekyll", "build", "--destination", "_site"]);
-    draft.build.leave_out.push(GEMS_DIR.into());
+    draft.build.exclude.push(GEMS_DIR.into());
     draft.set_web_start("optimus serve _site", "Jekyll builds a static site into _site/");
 }
 

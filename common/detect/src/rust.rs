@@ -149,7 +149,7 @@ pub(super) fn plan(tree: &SourceTree<'_>, draft: &mut Draft) -> Result<(), Detec
     // `target/` is large, so keep only the binary.
     let out = format!("out/{name}");
     draft.step("keep", "only the binary is deployed, not target/", &["install", "-D", &format!("target/release/{name}"), &out]);
-    draft.build.leave_out.push("target".into());
+    draft.build.exclude.push("target".into());
     draft.cache("crates", ".cargo/registry");
     draft.cache("crates from git", ".cargo/git");
     draft.cache("compiled crates", "./target");

@@ -17,7 +17,8 @@ pub const ENTRIES_MAX: usize = 5000;
 pub enum BackupEvent {
     Progress(Progress),
     /// A chunk of a requested archive. Only the agent sends this, never the worker.
-    Piece(#[serde(with = "serde_bytes")] Vec<u8>),
+    #[serde(rename = "piece")]
+    Chunk(#[serde(with = "serde_bytes")] Vec<u8>),
     Done(BackupTaskOutput),
     Failed(BackupFailure),
 }
@@ -52,7 +53,8 @@ pub enum BackupTaskOutput {
         snapshots: u64,
         freed_bytes: u64,
         /// The size of unreferenced data that is still retained.
-        held_bytes: u64,
+        #[serde(rename = "held_bytes")]
+        retained_bytes: u64,
     },
     Usage(RepositoryUsage),
     Copied {
@@ -65,14 +67,16 @@ pub enum BackupTaskOutput {
         files: u64,
     },
     /// The state of a WAL archive. Only the agent sends this.
-    Logged {
+    #[serde(rename = "logged")]
+    WalStatus {
         /// The changes that are not archived yet, if any.
-        unsaved: Option<UnarchivedChanges>,
+        #[serde(rename = "unsaved")]
+        unarchived: Option<UnarchivedChanges>,
         /// The WAL has no gaps since this time, so only later backups can be replayed to the present. If unset, all
         /// can.
-        #[serde(default)]
-        begins: Option<Timestamp>,
-        /// The details behind `unsaved`. Older agents do not send them.
+        #[serde(rename = "begins", default)]
+        continuous_since: Option<Timestamp>,
+        /// The details behind `unarchived`. Older agents do not send them.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         backlog: Option<WalBacklog>,
     },
@@ -100,7 +104,8 @@ pub struct UnarchivedChanges {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CopiedSnapshot {
     /// The snapshot's ID in the source repository.
-    pub of: String,
+    #[serde(rename = "of")]
+    pub source_snapshot: String,
     /// The snapshot's ID in the target repository.
     pub snapshot: String,
 }
@@ -129,8 +134,8 @@ pub struct CreatedSnapshot {
     #[serde(default)]
     pub frozen: Option<Span>,
     /// The number of unreadable files that were allowed to be skipped.
-    #[serde(default)]
-    pub missed: u64,
+    #[serde(rename = "missed", default)]
+    pub skipped_files: u64,
     /// An additional human-readable note.
     #[serde(default)]
     pub note: String,
@@ -168,11 +173,11 @@ pub struct RestoreSummary {
     pub bytes: u64,
     pub took: Span,
     /// A human-readable location of the restored data, set by the agent.
-    #[serde(default)]
-    pub place: String,
+    #[serde(rename = "place", default)]
+    pub location: String,
     /// The point that WAL replay reached.
-    #[serde(default)]
-    pub reached: Option<WalReplayEnd>,
+    #[serde(rename = "reached", default)]
+    pub replay_end: Option<WalReplayEnd>,
 }
 
 /// The point that a database reaches when its WAL is replayed on top of a backup.

@@ -23,27 +23,35 @@ pub struct WorkerJob {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct RepositoryConfig {
     /// The storage location of the repository.
-    pub site: RepositoryStorage,
+    #[serde(rename = "site")]
+    pub storage: RepositoryStorage,
     #[serde(serialize_with = "crate::secret::sent")]
     pub password: SecretValue,
     /// Previous passwords that the repository may still use.
     #[serde(default)]
-    #[serde(serialize_with = "crate::secret::sent")]
-    pub former: Vec<SecretValue>,
+    #[serde(rename = "former", serialize_with = "crate::secret::sent")]
+    pub previous_passwords: Vec<SecretValue>,
     /// Gives the holder of the recovery key access. It is added to the repository if missing.
     #[serde(default)]
     pub recovery: Option<DerivedRecoveryKey>,
     /// The resource limits of the operation.
-    #[serde(default)]
-    pub share: BackupLimits,
-    /// See [`BackupRequest::lost`](super::BackupRequest::lost).
-    #[serde(default)]
-    pub lost: Vec<RunId>,
+    #[serde(rename = "share", default)]
+    pub limits: BackupLimits,
+    /// See [`BackupRequest::lost`](super::BackupRequest::abandoned_runs).
+    #[serde(rename = "lost", default)]
+    pub abandoned_runs: Vec<RunId>,
 }
 
 impl RepositoryConfig {
-    pub fn new(site: RepositoryStorage, password: SecretValue) -> Self {
-        RepositoryConfig { site, password, former: vec![], recovery: None, share: BackupLimits::default(), lost: vec![] }
+    pub fn new(storage: RepositoryStorage, password: SecretValue) -> Self {
+        RepositoryConfig {
+            storage,
+            password,
+            previous_passwords: vec![],
+            recovery: None,
+            limits: BackupLimits::default(),
+            abandoned_runs: vec![],
+        }
     }
 
     pub fn in_directory(directory: impl Into<PathBuf>, password: SecretValue) -> Self {
@@ -58,7 +66,8 @@ pub enum RepositoryStorage {
     /// A directory on this host.
     Directory(PathBuf),
     /// A directory in which this host stores backups for other nodes. Deleted files are retained for a while.
-    Kept(PathBuf),
+    #[serde(rename = "kept")]
+    Hosted(PathBuf),
     S3(S3Location),
     /// Another node, reached through a socket in the directory `socket`.
     Node {
@@ -131,19 +140,21 @@ pub enum WorkerTask {
         path: String,
     },
     Restore(RestoreParams),
-    /// Checks that all data referenced by the snapshots exists. If `part` is set, also reads and verifies that subset
+    /// Checks that all data referenced by the snapshots exists. If `subset` is set, also reads and verifies that subset
     /// of the data.
     Check {
-        part: Option<DataSubset>,
+        #[serde(rename = "part")]
+        subset: Option<DataSubset>,
     },
     /// Removes snapshots, and eventually the data that only they referenced.
     Forget {
         snapshots: Vec<String>,
         /// How long to retain unreferenced data.
-        hold: Span,
+        #[serde(rename = "hold")]
+        retain_for: Span,
         /// The name of a WAL archive stored with the snapshots, and the time of the oldest backup that needs it.
-        #[serde(default)]
-        log: Option<(String, Timestamp)>,
+        #[serde(rename = "log", default)]
+        wal: Option<(String, Timestamp)>,
         /// Whether no snapshot will remain. If so, the last one's data is removed too.
         #[serde(default)]
         last: bool,
@@ -151,7 +162,8 @@ pub enum WorkerTask {
     Usage,
     Copy(CopyParams),
     /// Collects WAL files that have not been handed to the agent.
-    Take(CollectWalParams),
+    #[serde(rename = "take")]
+    CollectWal(CollectWalParams),
 }
 
 /// Parameters for collecting WAL files that have not been handed to the agent.
@@ -164,7 +176,8 @@ pub struct CollectWalParams {
     #[serde(default)]
     pub volumes: Vec<PathBuf>,
     /// The WAL archive directory.
-    pub log: PathBuf,
+    #[serde(rename = "log")]
+    pub wal_dir: PathBuf,
     /// The database's system identifier, for files that do not contain it.
     pub system: u64,
     /// Files archived before this time are stored elsewhere and are removed from this archive.
@@ -184,14 +197,16 @@ pub enum ContinuousTask {
     /// Archives the WAL that a PostgreSQL server has not yet handed over.
     Postgres(WalWatchParams),
     /// Ships the WAL archive to another destination as it grows. Also writes `null` when it first catches up.
-    Log(WalShippingParams),
+    #[serde(rename = "log")]
+    ShipWal(WalShippingParams),
 }
 
 /// Parameters for continuously archiving the changes of databases.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WalWatchParams {
     /// The WAL archive directory.
-    pub log: PathBuf,
+    #[serde(rename = "log")]
+    pub wal_dir: PathBuf,
     /// The volumes to search for databases.
     pub volumes: Vec<BackupSource>,
     /// See [`CollectWalParams::inbox`].
@@ -203,11 +218,13 @@ pub struct WalWatchParams {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct WalShippingParams {
     /// The local WAL archive directory.
-    pub log: PathBuf,
+    #[serde(rename = "log")]
+    pub wal_dir: PathBuf,
     /// The archive's name at the destination, which is the name of its workload.
     pub name: String,
     /// The storage location of the destination repository.
-    pub site: RepositoryStorage,
+    #[serde(rename = "site")]
+    pub storage: RepositoryStorage,
     /// Time of the oldest backup at the destination that the WAL continues.
     pub from: Timestamp,
     /// Maximum rate in bytes per second.
@@ -227,12 +244,13 @@ pub struct CopyParams {
     pub workload: String,
 }
 
-/// Subset `number` of a repository's data, out of `of` subsets and counting from 0.
+/// Subset `number` of a repository's data, out of `total` subsets and counting from 0.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DataSubset {
     pub number: u32,
     /// The total number of subsets.
-    pub of: u32,
+    #[serde(rename = "of")]
+    pub total: u32,
 }
 
 /// Parameters for creating a snapshot.
@@ -276,12 +294,13 @@ pub struct BackupSource {
 pub struct FreezeParams {
     pub switches: Vec<FreezeSwitch>,
     /// After this time, the cgroups are thawed and the backup fails.
-    pub at_most: Span,
+    #[serde(rename = "at_most")]
+    pub timeout: Span,
     /// A path through which the worker requests the current set of cgroups, since replicas come and go during hours of
     /// reading. The worker creates an empty file, and the agent replaces it with the switches or the reason why there
     /// are none.
-    #[serde(default)]
-    pub now: Option<PathBuf>,
+    #[serde(rename = "now", default)]
+    pub refresh_path: Option<PathBuf>,
 }
 
 /// A cgroup control file that freezes and thaws the group, or that lifts one of the worker's limits during the freeze.
@@ -324,9 +343,9 @@ pub struct ReplayParams {
     pub wal: PathBuf,
     pub until: Timestamp,
     /// The archive's name at the repository's location, if that is remote.
-    #[serde(default)]
-    pub far: Option<String>,
+    #[serde(rename = "far", default)]
+    pub remote_name: Option<String>,
     /// Whether the restored database will continue to archive into this directory.
-    #[serde(default)]
-    pub goes_on: bool,
+    #[serde(rename = "goes_on", default)]
+    pub continues_archiving: bool,
 }

@@ -22,11 +22,11 @@ pub struct BackupRequest {
     #[serde(default)]
     pub to: Option<String>,
     /// The means of access, if the destination is not a local directory.
-    #[serde(default)]
-    pub way: Option<RepositoryAccess>,
+    #[serde(rename = "way", default)]
+    pub access: Option<RepositoryAccess>,
     /// The destination of the workload's WAL under its current policy, in the same format as `to`.
-    #[serde(default)]
-    pub log_to: Option<String>,
+    #[serde(rename = "log_to", default)]
+    pub wal_destination: Option<String>,
     /// Whether this is the first backup to the destination.
     #[serde(default)]
     pub first: bool,
@@ -34,20 +34,20 @@ pub struct BackupRequest {
     pub password: SecretValue,
     /// Previous passwords, newest first. A repository switches to the current password when it is next opened.
     #[serde(default)]
-    #[serde(serialize_with = "crate::secret::sent")]
-    pub former: Vec<SecretValue>,
+    #[serde(rename = "former", serialize_with = "crate::secret::sent")]
+    pub previous_passwords: Vec<SecretValue>,
     #[serde(default)]
     pub recovery: Option<DerivedRecoveryKey>,
     /// The resource limits of the operation.
-    #[serde(default)]
-    pub share: BackupLimits,
+    #[serde(rename = "share", default)]
+    pub limits: BackupLimits,
     /// The workload's runs that were recorded as failed or cancelled. Any snapshot that one of them still created is
     /// removed.
-    #[serde(default)]
-    pub lost: Vec<RunId>,
+    #[serde(rename = "lost", default)]
+    pub abandoned_runs: Vec<RunId>,
     /// Whether the operation was cancelled. An agent that is working on it stops and leaves the existing data in place.
-    #[serde(default)]
-    pub called_off: bool,
+    #[serde(rename = "called_off", default)]
+    pub cancelled: bool,
     pub task: BackupOperation,
 }
 
@@ -83,7 +83,8 @@ pub enum RepositoryAccess {
     /// Relayed through the servers to the node that hosts the repository.
     Servers,
     /// Locally, because this node hosts the repository for other nodes.
-    Here,
+    #[serde(rename = "here")]
+    Local,
 }
 
 /// The operation in a [`BackupRequest`].
@@ -148,12 +149,14 @@ pub enum BackupOperation {
     },
     Check {
         /// The subset of the data to read and verify, if any.
-        part: Option<DataSubset>,
+        #[serde(rename = "part")]
+        subset: Option<DataSubset>,
     },
     Forget {
         snapshots: Vec<String>,
         /// How long to retain unreferenced data.
-        hold: Span,
+        #[serde(rename = "hold")]
+        retain_for: Span,
         /// Time of the oldest backup that remains at the destination. Older WAL there is removed too.
         #[serde(default)]
         oldest: Option<Timestamp>,
@@ -167,19 +170,21 @@ pub enum BackupOperation {
         snapshots: Vec<String>,
         to: String,
         /// The means of access, if the destination is not a local directory.
-        #[serde(default)]
-        way: Option<RepositoryAccess>,
+        #[serde(rename = "way", default)]
+        access: Option<RepositoryAccess>,
         /// Whether this is the first copy to the destination.
         first: bool,
     },
     /// Ships a database's WAL to its backup destinations, and reports whether all changes are archived.
-    Log {
+    #[serde(rename = "log")]
+    ShipWal {
         volumes: Vec<Name>,
         /// The destinations to ship the WAL to.
-        places: Vec<WalDestination>,
+        #[serde(rename = "places")]
+        destinations: Vec<WalDestination>,
     },
     Drill(DrillParams),
-    /// Streams an archive of `path` as [`BackupEvent::Piece`](super::BackupEvent::Piece) events.
+    /// Streams an archive of `path` as [`BackupEvent::Piece`](super::BackupEvent::Chunk) events.
     Fetch {
         snapshot: String,
         path: String,
@@ -192,8 +197,8 @@ pub struct WalDestination {
     /// The destination, as written in the policy.
     pub to: String,
     /// The means of access, if the destination is not a local directory.
-    #[serde(default)]
-    pub way: Option<RepositoryAccess>,
+    #[serde(rename = "way", default)]
+    pub access: Option<RepositoryAccess>,
     /// Time of the oldest backup at the destination that the WAL continues.
     pub from: Timestamp,
 }
@@ -216,5 +221,6 @@ pub struct DrillParams {
     #[serde(default)]
     pub check: Vec<String>,
     /// The timeout.
-    pub within: Span,
+    #[serde(rename = "within")]
+    pub timeout: Span,
 }

@@ -10,7 +10,8 @@ use crate::ids::AllocId;
 pub struct Attach {
     pub alloc: AllocId,
     /// An encoded [`AttachRequest`](crate::attach::AttachRequest).
-    pub ask: Blob,
+    #[serde(rename = "ask")]
+    pub request: Blob,
 }
 
 /// A chunk of data on one channel of an attach stream.

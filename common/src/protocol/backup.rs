@@ -11,14 +11,16 @@ use crate::ids::{Name, RunId, WorkloadKey};
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct BackupRequestFrame {
     /// An encoded [`crate::backup::BackupRequest`].
-    pub order: Blob,
+    #[serde(rename = "order")]
+    pub request: Blob,
 }
 
 /// A progress update for a backup operation. The last one is the result.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct BackupEventFrame {
     /// An encoded [`crate::backup::BackupEvent`].
-    pub line: Blob,
+    #[serde(rename = "line")]
+    pub event: Blob,
 }
 
 /// An agent's request to open a repository hosted by another node. After [`RepositoryReady`], the stream connects the

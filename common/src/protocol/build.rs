@@ -15,14 +15,16 @@ use crate::units::Bytes;
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct BuildRequestFrame {
     /// An encoded [`BuildRequest`].
-    pub ask: Blob,
+    #[serde(rename = "ask")]
+    pub request: Blob,
 }
 
 /// A progress update for a build. The last one is the result.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct BuildUpdateFrame {
     /// An encoded [`BuildUpdate`].
-    pub word: Blob,
+    #[serde(rename = "word")]
+    pub update: Blob,
 }
 
 /// Like [`LogRequest`](super::LogRequest), for the output of a build.
@@ -57,7 +59,8 @@ pub struct ArtifactAck {}
 pub enum BuildRequest {
     /// Starts the build, or resumes reporting its progress. The agent eventually stops a build that no server is
     /// watching.
-    Make(Box<BuildJob>),
+    #[serde(rename = "make")]
+    Start(Box<BuildJob>),
     /// Cancels the build.
     Stop(BuildId),
 }
@@ -103,7 +106,8 @@ pub enum BuildUpdate {
     /// The build failed and would fail on any node.
     Failed(BuildFailure),
     /// The build failed because of this node, and may succeed on another.
-    Broken(String),
+    #[serde(rename = "broken")]
+    NodeFailed(String),
 }
 
 /// The output of a successful build.

@@ -92,7 +92,8 @@ pub struct ProxyFacts {
 pub struct NodeCondition {
     /// One of `disk_full`, `disk_low`, `memory_pressure`, `clock_jump` or `engine_down`.
     pub kind: String,
-    pub what: String,
+    #[serde(rename = "what")]
+    pub message: String,
 }
 
 /// The granularity of the reported load. It is coarse so that the fingerprint does not change on every connection.

@@ -48,11 +48,13 @@ pub enum InfeasibleReason {
     NodeDown,
     Cordoned,
     Cpu {
-        asked: Millicores,
+        #[serde(rename = "asked")]
+        requested: Millicores,
         free: Millicores,
     },
     Memory {
-        asked: Bytes,
+        #[serde(rename = "asked")]
+        requested: Bytes,
         free: Bytes,
     },
     PortReserved {
@@ -76,13 +78,15 @@ pub enum InfeasibleReason {
         found: String,
     },
     Disk {
-        asked: Bytes,
+        #[serde(rename = "asked")]
+        requested: Bytes,
         free: Bytes,
     },
     /// Too few matching devices are free.
     Devices {
         kind: String,
-        asked: u32,
+        #[serde(rename = "asked")]
+        requested: u32,
         free: u32,
     },
     VolumeMissing {
@@ -102,9 +106,12 @@ pub enum InfeasibleReason {
     /// The replica would exceed the quota of its project or environment, which applies across all nodes.
     Quota {
         scope: String,
-        what: String,
-        asked: u64,
-        left: u64,
+        #[serde(rename = "what")]
+        resource: String,
+        #[serde(rename = "asked")]
+        requested: u64,
+        #[serde(rename = "left")]
+        remaining: u64,
     },
     /// The node reports that its disk is full.
     DiskFull,
@@ -126,7 +133,8 @@ pub struct InfeasibleNodeCount {
 #[schema(as = NodeRefusal)]
 pub struct InfeasibleNode {
     pub node: String,
-    pub refusal: InfeasibleReason,
+    #[serde(rename = "refusal")]
+    pub reason: InfeasibleReason,
 }
 
 /// The reason why a replica, deployment or node is not in its desired state. The producer of a reason limits the length
@@ -145,9 +153,12 @@ pub enum Reason {
     /// The quota of the project or environment is exhausted.
     OverQuota {
         scope: String,
-        what: String,
-        asked: u64,
-        left: u64,
+        #[serde(rename = "what")]
+        resource: String,
+        #[serde(rename = "asked")]
+        requested: u64,
+        #[serde(rename = "left")]
+        remaining: u64,
     },
     /// The replica is placed, but its node has not reported yet.
     WaitingForNode {
@@ -232,14 +243,16 @@ pub enum Reason {
         by: String,
     },
     /// The replica has exited, and its `after_stop` command is running.
-    AfterStopRuns {
+    #[serde(rename = "after_stop_runs")]
+    AfterStopRunning {
         #[schema(no_recursion)]
         last: Box<Reason>,
     },
     // Deployments.
     DeadlinePassed {
         deadline: Span,
-        copy: Option<String>,
+        #[serde(rename = "copy")]
+        replica: Option<String>,
         #[schema(no_recursion)]
         last: Option<Box<Reason>>,
     },
@@ -264,13 +277,15 @@ pub enum Reason {
         what: String,
     },
     /// The release failed and cannot be rolled back, because the previous release has the same spec.
-    NothingToGoBackTo {
+    #[serde(rename = "nothing_to_go_back_to")]
+    NoRollbackTarget {
         release: u64,
         #[schema(no_recursion)]
         last: Box<Reason>,
     },
     /// A user aborted the deployment.
-    CalledOff {
+    #[serde(rename = "called_off")]
+    Aborted {
         why: Option<String>,
     },
     /// The environment is protected. The deployment is cancelled at `until` unless it is approved.
@@ -308,12 +323,14 @@ pub enum Reason {
         node: String,
     },
     /// The node does not match the daemon's placement rules.
-    NotForNode {
+    #[serde(rename = "not_for_node")]
+    DaemonNodeMismatch {
         node: String,
         why: InfeasibleReason,
     },
     /// The release command, which runs before the first replica starts, is running.
-    ReleaseCommandRuns {
+    #[serde(rename = "release_command_runs")]
+    ReleaseCommandRunning {
         node: String,
         release: u64,
     },
@@ -329,9 +346,11 @@ pub enum Reason {
         node: Option<String>,
         /// The current step, starting at 1. Step 0 is preparation.
         step: u32,
-        of: u32,
+        #[serde(rename = "of")]
+        total: u32,
         /// The command of the step.
-        what: String,
+        #[serde(rename = "what")]
+        command: String,
     },
     /// The build failed, and retrying would not help.
     BuildFailed {
@@ -349,7 +368,8 @@ pub enum Reason {
         exit: Exit,
     },
     /// The replica's private tmp directory is near or above its disk limit.
-    OverDisk {
+    #[serde(rename = "over_disk")]
+    DiskNearlyFull {
         used: Bytes,
         limit: Bytes,
     },
@@ -376,7 +396,7 @@ pub enum Reason {
 impl Reason {
     /// Returns whether the root cause is a replica that the scheduler cannot place.
     pub fn is_unschedulable(&self) -> bool {
-        matches!(self.root_cause(), Reason::NoNodeFits { .. } | Reason::OverQuota { .. } | Reason::NotForNode { .. })
+        matches!(self.root_cause(), Reason::NoNodeFits { .. } | Reason::OverQuota { .. } | Reason::DaemonNodeMismatch { .. })
     }
 
     /// The registered code of this reason.
@@ -408,7 +428,7 @@ impl Reason {
             StopRequested => &code::STOP_REQUESTED,
             Replaced { .. } => &code::REPLACED,
             Preempted { .. } => &code::PREEMPTED,
-            AfterStopRuns { .. } => &code::AFTER_STOP_RUNNING,
+            AfterStopRunning { .. } => &code::AFTER_STOP_RUNNING,
             DeadlinePassed { .. } => &code::DEADLINE_EXCEEDED,
             Superseded { .. } => &code::SUPERSEDED,
             Cancelled => &code::CANCELLED,
@@ -417,8 +437,8 @@ impl Reason {
             Paused { .. } => &code::PAUSED,
             Baking { .. } => &code::BAKING,
             AnalysisFailed { .. } => &code::ANALYSIS_FAILED,
-            NothingToGoBackTo { .. } => &code::NO_ROLLBACK_TARGET,
-            CalledOff { .. } => &code::ABORTED,
+            NoRollbackTarget { .. } => &code::NO_ROLLBACK_TARGET,
+            Aborted { .. } => &code::ABORTED,
             AwaitingApproval { .. } => &code::AWAITING_APPROVAL,
             Frozen { .. } => &code::FROZEN,
             NotApproved { .. } => &code::NOT_APPROVED,
@@ -427,14 +447,14 @@ impl Reason {
             TimedOut { .. } => &code::RUN_TIMED_OUT,
             RunActive { .. } => &code::RUN_ACTIVE,
             Drained { .. } => &code::DRAINED,
-            NotForNode { .. } => &code::DAEMON_NODE_MISMATCH,
+            DaemonNodeMismatch { .. } => &code::DAEMON_NODE_MISMATCH,
             EngineDown { .. } => &code::ENGINE_DOWN,
-            OverDisk { .. } => &code::DISK_NEARLY_FULL,
+            DiskNearlyFull { .. } => &code::DISK_NEARLY_FULL,
             VolumeFull { .. } => &code::VOLUME_FULL,
             ScrapeFailed { .. } => &code::SCRAPE_FAILED,
             FilesChanged { .. } => &code::FILES_CHANGED,
             Backups { .. } => &code::BACKUPS_NEED_ATTENTION,
-            ReleaseCommandRuns { .. } => &code::RELEASE_COMMAND_RUNNING,
+            ReleaseCommandRunning { .. } => &code::RELEASE_COMMAND_RUNNING,
             LastLine { reason, .. } => reason.code(),
             Building { .. } => &code::BUILDING,
             BuildFailed { .. } => &code::BUILD_FAILED,
@@ -445,7 +465,7 @@ impl Reason {
     pub fn root_cause(&self) -> &Reason {
         match self {
             Reason::CrashLoop { last, .. } | Reason::DeadlinePassed { last: Some(last), .. } => last.root_cause(),
-            Reason::NothingToGoBackTo { last, .. } | Reason::AfterStopRuns { last } => last.root_cause(),
+            Reason::NoRollbackTarget { last, .. } | Reason::AfterStopRunning { last } => last.root_cause(),
             Reason::LastLine { reason, .. } => reason.root_cause(),
             other => other,
         }
@@ -461,21 +481,21 @@ impl Reason {
                 | Reason::StopRequested
                 | Reason::Replaced { .. }
                 | Reason::Preempted { .. }
-                | Reason::AfterStopRuns { .. }
+                | Reason::AfterStopRunning { .. }
                 | Reason::Superseded { .. }
                 | Reason::Cancelled
                 | Reason::WaitsFor { .. }
                 | Reason::AwaitingPromotion
                 | Reason::Paused { .. }
                 | Reason::Baking { .. }
-                | Reason::CalledOff { .. }
+                | Reason::Aborted { .. }
                 | Reason::AwaitingApproval { .. }
                 | Reason::Frozen { .. }
                 | Reason::RunActive { .. }
-                | Reason::ReleaseCommandRuns { .. }
+                | Reason::ReleaseCommandRunning { .. }
                 | Reason::Building { .. }
                 | Reason::Drained { .. }
-                | Reason::NotForNode { .. }
+                | Reason::DaemonNodeMismatch { .. }
         )
     }
 }
@@ -487,9 +507,9 @@ impl fmt::Display for InfeasibleReason {
             InfeasibleReason::Cordoned => write!(f, "node is cordoned"),
             InfeasibleReason::DiskFull => write!(f, "node's disk is full"),
             InfeasibleReason::EngineDown => write!(f, "node's container engine is not responding"),
-            InfeasibleReason::Cpu { asked, free } => write!(f, "insufficient CPU: requested {asked} cores, {free} free"),
-            InfeasibleReason::Memory { asked, free } => {
-                write!(f, "insufficient memory: requested {}, {} free", asked.human(), free.human())
+            InfeasibleReason::Cpu { requested, free } => write!(f, "insufficient CPU: requested {requested} cores, {free} free"),
+            InfeasibleReason::Memory { requested, free } => {
+                write!(f, "insufficient memory: requested {}, {} free", requested.human(), free.human())
             }
             InfeasibleReason::PortReserved { port } => write!(f, "port {port} is reserved by another replica"),
             InfeasibleReason::NoFreePort => write!(f, "no free port in the node's dynamic range"),
@@ -500,20 +520,24 @@ impl fmt::Display for InfeasibleReason {
             InfeasibleReason::Constraint { rule, found: None } => write!(f, "constraint {rule} not met: the node has no such attribute"),
             InfeasibleReason::Architecture { wanted, found } => write!(f, "built for {wanted}; the node is {found}"),
             InfeasibleReason::Pool { wanted, found } => write!(f, "requires pool {wanted}; the node is in {found}"),
-            InfeasibleReason::Disk { asked, free } => write!(f, "insufficient disk: requested {}, {} free", asked.human(), free.human()),
-            InfeasibleReason::Devices { kind, asked, free } => write!(f, "insufficient devices: requested {asked} {kind}, {free} free"),
+            InfeasibleReason::Disk { requested, free } => {
+                write!(f, "insufficient disk: requested {}, {} free", requested.human(), free.human())
+            }
+            InfeasibleReason::Devices { kind, requested, free } => {
+                write!(f, "insufficient devices: requested {requested} {kind}, {free} free")
+            }
             InfeasibleReason::VolumeMissing { volume } => write!(f, "there is no volume {volume}"),
             InfeasibleReason::VolumeElsewhere { volume, node } => write!(f, "volume {volume} is on {node}"),
             InfeasibleReason::VolumeInUse { volume, by } => write!(f, "volume {volume} is in use by {by} and is not shared"),
             InfeasibleReason::DistinctHosts => write!(f, "the workload requires distinct hosts and already has a replica on this node"),
-            InfeasibleReason::Quota { scope, what, asked, left } => {
+            InfeasibleReason::Quota { scope, resource: what, requested, remaining } => {
                 let format_amount = |n: &u64| match what.as_str() {
                     "cpu" => format!("{} cores", Millicores(u32::try_from(*n).unwrap_or(u32::MAX))),
                     "memory" | "disk" => Bytes(*n).human(),
                     _ => n.to_string(),
                 };
                 let resource = if what == "copies" { "replica" } else { what };
-                write!(f, "{resource} quota of {scope} exceeded: requested {}, {} left", format_amount(asked), format_amount(left))
+                write!(f, "{resource} quota of {scope} exceeded: requested {}, {} left", format_amount(requested), format_amount(remaining))
             }
         }
     }
@@ -542,20 +566,21 @@ impl fmt::Display for Reason {
             NoNodes => write!(f, "no node has joined the cluster"),
             NoNodeFits { nodes, counts } => {
                 write!(f, "unschedulable")?;
-                for (i, InfeasibleNodeCount { nodes, nearest: InfeasibleNode { node, refusal } }) in counts.iter().enumerate() {
+                for (i, InfeasibleNodeCount { nodes, nearest: InfeasibleNode { node, reason: refusal } }) in counts.iter().enumerate() {
                     let separator = if i == 0 { ":" } else { ";" };
                     match nodes {
                         1 => write!(f, "{separator} {node}: {refusal}")?,
                         _ => write!(f, "{separator} {nodes} nodes: {refusal} (closest fit: {node})")?,
                     }
                 }
-                for (i, InfeasibleNode { node, refusal }) in nodes.iter().enumerate() {
+                for (i, InfeasibleNode { node, reason: refusal }) in nodes.iter().enumerate() {
                     write!(f, "{} {node}: {refusal}", if i == 0 { ":" } else { ";" })?;
                 }
                 Ok(())
             }
-            OverQuota { scope, what, asked, left } => {
-                let refusal = InfeasibleReason::Quota { scope: scope.clone(), what: what.clone(), asked: *asked, left: *left };
+            OverQuota { scope, resource: what, requested, remaining } => {
+                let refusal =
+                    InfeasibleReason::Quota { scope: scope.clone(), resource: what.clone(), requested: *requested, remaining: *remaining };
                 write!(f, "{refusal}")
             }
             WaitingForNode { node } => write!(f, "waiting for {node} to report"),
@@ -604,12 +629,12 @@ impl fmt::Display for Reason {
             }
             StopRequested => write!(f, "stopped on request"),
             Preempted { by } => write!(f, "preempted by higher-priority workload {by}"),
-            AfterStopRuns { last } => write!(f, "running `after_stop`; {last}"),
+            AfterStopRunning { last } => write!(f, "running `after_stop`; {last}"),
             Replaced { release } => write!(f, "replaced by release {release}"),
-            DeadlinePassed { deadline, copy, last } => {
+            DeadlinePassed { deadline, replica, last } => {
                 write!(f, "no progress for {deadline}")?;
-                if let Some(copy) = copy {
-                    write!(f, "; {copy}")?;
+                if let Some(replica) = replica {
+                    write!(f, "; {replica}")?;
                 }
                 if let Some(last) = last {
                     write!(f, ": {last}")?;
@@ -624,11 +649,11 @@ impl fmt::Display for Reason {
             Paused { since, why: Some(why) } => write!(f, "paused since {since}: {why}"),
             Baking { until } => write!(f, "baking: must stay healthy until {until}"),
             AnalysisFailed { what } => write!(f, "{what}"),
-            NothingToGoBackTo { release, last } => {
+            NoRollbackTarget { release, last } => {
                 write!(f, "{last}; the previous release {release} has the same spec, so there is nothing to roll back to")
             }
-            CalledOff { why: None } => write!(f, "aborted"),
-            CalledOff { why: Some(why) } => write!(f, "aborted: {why}"),
+            Aborted { why: None } => write!(f, "aborted"),
+            Aborted { why: Some(why) } => write!(f, "aborted: {why}"),
             AwaitingApproval { until } => write!(f, "waiting for approval until {until}"),
             Frozen { until, why: None } => write!(f, "the environment is frozen until {until}"),
             Frozen { until, why: Some(why) } => write!(f, "the environment is frozen until {until}: {why}"),
@@ -638,17 +663,19 @@ impl fmt::Display for Reason {
             TimedOut { after } => write!(f, "timed out after {after}"),
             RunActive { run } => write!(f, "run {run} is active"),
             Drained { node } => write!(f, "node {node} is being drained"),
-            NotForNode { node, why } => write!(f, "does not match node {node}: {why}"),
+            DaemonNodeMismatch { node, why } => write!(f, "does not match node {node}: {why}"),
             FilesChanged { files } => write!(f, "restarted because {files} changed"),
             Backups { what } => write!(f, "backups: {what}"),
             ScrapeFailed { why } => write!(f, "cannot scrape metrics: {why}"),
             VolumeFull { volume, used, size } => write!(f, "volume {volume} is using {} of {}", used.human(), size.human()),
-            OverDisk { used, limit } => write!(f, "using {} of its {} disk limit", used.human(), limit.human()),
+            DiskNearlyFull { used, limit } => write!(f, "using {} of its {} disk limit", used.human(), limit.human()),
             EngineDown { error } => write!(f, "the node's container engine is not responding: {error}"),
-            ReleaseCommandRuns { node, release } => write!(f, "the release command for release {release} is running on {node}"),
+            ReleaseCommandRunning { node, release } => write!(f, "the release command for release {release} is running on {node}"),
             Building { node: None, .. } => write!(f, "waiting for a node with free build capacity"),
             Building { node: Some(node), step: 0, .. } => write!(f, "building on {node}: preparing"),
-            Building { node: Some(node), step, of, what } if step <= of => write!(f, "building on {node}: step {step} of {of}: {what}"),
+            Building { node: Some(node), step, total: of, command: what } if step <= of => {
+                write!(f, "building on {node}: step {step} of {of}: {what}")
+            }
             Building { node: Some(node), .. } => write!(f, "building on {node}: packing the output"),
             BuildFailed { why, last_lines: _ } => write!(f, "the build failed: {why}"),
             LastLine { reason, line } => write!(f, "{reason}; last log line: {line}"),

@@ -75,7 +75,7 @@ mod tests {
     #[test]
     fn an_overlay_replaces_the_other_name() {
         for fields in ["copies = 1\n[env.prod]\nreplicas = 5", "replicas = 1\n[env.prod]\ncopies = 5"] {
-            assert_eq!(parse(fields).unwrap().spec.workloads.values().next().unwrap().copies, Some(5), "{fields}");
+            assert_eq!(parse(fields).unwrap().spec.workloads.values().next().unwrap().replicas, Some(5), "{fields}");
         }
     }
 
@@ -111,7 +111,7 @@ mod tests {
     #[test]
     fn errors_in_a_typed_spec_point_at_the_stored_name() {
         let mut project = parse("backup = { restore_test = \"7d\" }").unwrap().spec;
-        project.workloads.values_mut().next().unwrap().backup.as_mut().unwrap().copies_to = vec!["x".into()];
+        project.workloads.values_mut().next().unwrap().backup.as_mut().unwrap().secondary_destinations = vec!["x".into()];
         assert_eq!(check(&project)[0].pointer, "/workloads/web/backup/copies_to");
     }
 
@@ -126,7 +126,7 @@ mod tests {
     #[test]
     fn templates_have_the_replica_under_both_names() {
         let mut context = config_template::TemplateContext::default();
-        context.copy.name = "web-0".into();
+        context.replica.name = "web-0".into();
         let template = "{{ replica.name }} {{ copy.name }}";
         assert!(config_template::find_references(template).is_ok());
         assert_eq!(config_template::render(template, &context).unwrap().as_slice(), b"web-0 web-0");

@@ -167,7 +167,7 @@ pub(super) fn check(rules: &mut Validator, spec: &WorkloadSpec) {
     let Some(policy) = spec.autoscale.as_deref() else { return };
     let Autoscale { min, max, cpu, memory, request_rate, concurrency, down_after, idle_after, schedules } = policy;
     rules.require(spec.kind == Kind::Service, "replicas", || "only a service can have a range of replicas".into());
-    rules.require(spec.copies.is_none(), "replicas", || "an autoscaled service cannot also have a fixed number of replicas".into());
+    rules.require(spec.replicas.is_none(), "replicas", || "an autoscaled service cannot also have a fixed number of replicas".into());
     rules.require(min < max && *max <= REPLICAS_MAX, "replicas", || {
         format!("`replicas` is \"{min}..{max}\"; the minimum must be less than the maximum, which is at most {REPLICAS_MAX}")
     });
@@ -209,7 +209,7 @@ mod tests {
     #[test]
     fn range_scales_on_cpu_unless_another_target_is_set() {
         let spec = read("replicas = '2..10'").unwrap();
-        assert_eq!((spec.copies, spec.autoscale.as_deref()), (None, Some(&Autoscale::new(2, 10))));
+        assert_eq!((spec.replicas, spec.autoscale.as_deref()), (None, Some(&Autoscale::new(2, 10))));
         assert_eq!(read("replicas = '2..10'\nautoscale.down_after = '1m'").unwrap().autoscale.unwrap().cpu, Some(70));
         let by_requests = read("port = 'auto'\nreplicas = '0..3'\nautoscale.request_rate = 2.5").unwrap();
         let policy = by_requests.autoscale.as_deref().unwrap();
@@ -220,7 +220,7 @@ mod tests {
     #[test]
     fn overlay_can_fix_the_count() {
         let spec = read("replicas = '2..10'\nautoscale.cpu = 50\n[env.staging]\nreplicas = 1").unwrap();
-        assert_eq!((spec.copies, spec.autoscale), (Some(1), None));
+        assert_eq!((spec.replicas, spec.autoscale), (Some(1), None));
     }
 
     #[test]

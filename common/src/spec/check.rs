@@ -30,7 +30,7 @@ pub fn check(project: &ProjectSpec) -> Vec<FieldError> {
     let mut errors = Vec::new();
     for (name, spec) in &project.workloads {
         errors.extend(check_workload(spec).into_iter().map(|violation| to_field_error(name, spec, &violation.field, violation.message)));
-        for (file, _) in spec.inside.files.iter().filter(|(_, file)| file.is_unread()) {
+        for (file, _) in spec.runtime.files.iter().filter(|(_, file)| file.is_unread()) {
             errors.push(to_field_error(
                 name,
                 spec,
@@ -74,7 +74,7 @@ fn json_path(spec: &WorkloadSpec, field: &[String]) -> Vec<String> {
         ["after"] => vec!["update".into(), "after".into()],
         ["release_command", ..] => vec!["update".into(), "release".into()],
         ["sidecars", name, rest @ ..] => {
-            let at = spec.inside.sidecars.iter().position(|sidecar| sidecar.name.as_str() == *name).map(|at| at.to_string());
+            let at = spec.runtime.sidecars.iter().position(|sidecar| sidecar.name.as_str() == *name).map(|at| at.to_string());
             ["inside".into(), "sidecars".into()].into_iter().chain(at).chain(rest.iter().map(|k| (*k).to_owned())).collect()
         }
         ["actions" | "before" | "before_stop" | "after_stop" | "sandbox" | "sidecars" | "identity" | "files" | "env_references", ..] => {
@@ -129,7 +129,7 @@ const PLACEMENT_KEYS: [&str; 12] = [
 pub(super) fn warnings(name: &Name, spec: &WorkloadSpec) -> Vec<String> {
     let mut notes = super::env_references::warnings(name, spec);
     notes.extend(super::monitoring::warnings(name, spec));
-    let may_have_several = spec.autoscale.as_ref().map(|policy| policy.max).or(spec.copies).is_some_and(|count| count > 1);
+    let may_have_several = spec.autoscale.as_ref().map(|policy| policy.max).or(spec.replicas).is_some_and(|count| count > 1);
     if let Some(port) = spec.ports.iter().find_map(|p| p.fixed).filter(|_| may_have_several) {
         notes.push(format!("{name}: port {port} is fixed, so each replica needs its own node; `port = \"auto\"` has no such limit"));
     }
@@ -169,7 +169,7 @@ pub(super) fn check_workload(spec: &WorkloadSpec) -> Vec<Violation> {
         dir,
         env,
         user,
-        copies,
+        replicas,
         ports,
         network: _,
         resources,
@@ -180,7 +180,7 @@ pub(super) fn check_workload(spec: &WorkloadSpec) -> Vec<Violation> {
         logs,
         secrets,
         secret_values,
-        inside: _,
+        runtime: _,
         labels,
         placement,
         schedule,
@@ -198,7 +198,7 @@ pub(super) fn check_workload(spec: &WorkloadSpec) -> Vec<Violation> {
     rules.dir(dir.as_deref(), artifact.is_some(), in_container);
     rules.user(user.as_deref(), in_container);
     rules.env(env, in_container);
-    rules.require(copies.unwrap_or(0) <= 10_000, "replicas", || "`replicas` must be from 0 to 10000".into());
+    rules.require(replicas.unwrap_or(0) <= 10_000, "replicas", || "`replicas` must be from 0 to 10000".into());
     rules.ports(ports);
     super::network::check(&mut rules, spec);
     super::monitoring::check(&mut rules, spec);
@@ -234,7 +234,7 @@ pub(super) fn check_workload(spec: &WorkloadSpec) -> Vec<Violation> {
         rules.require(*timeout >= Span(100), "timeout", || "`timeout` must be at least 100ms".into());
     }
     if *kind == Kind::Job {
-        rules.require(copies.unwrap_or(1) >= 1, "replicas", || "a job needs at least one replica".into());
+        rules.require(replicas.unwrap_or(1) >= 1, "replicas", || "a job needs at least one replica".into());
         rules.require(health.liveness.is_none() && health.readiness.is_none(), "health", || {
             "a job runs to completion and cannot have a health check".into()
         });
@@ -414,10 +414,10 @@ impl Validator {
     }
 
     fn fields_of_kind(&mut self, spec: &WorkloadSpec) {
-        let WorkloadSpec { kind, copies, schedule, timeout, .. } = spec;
+        let WorkloadSpec { kind, replicas, schedule, timeout, .. } = spec;
         self.require(schedule.is_none() || *kind == Kind::Job, "schedule", || "`schedule` is only valid for a job: [job.NAME]".into());
         self.require(timeout.is_none() || *kind == Kind::Job, "timeout", || "`timeout` is only valid for a job: [job.NAME]".into());
-        self.require(copies.is_none() || *kind != Kind::Daemon, "replicas", || {
+        self.require(replicas.is_none() || *kind != Kind::Daemon, "replicas", || {
             "`replicas` is not valid for a daemon, which runs once on every matching node".into()
         });
     }
@@ -460,7 +460,7 @@ impl Validator {
             priority,
             disk,
             devices,
-            given,
+            assigned_devices,
             volumes,
             shared,
             mounts,
@@ -504,7 +504,7 @@ impl Validator {
                 format!("the mount paths of two volumes overlap at `{}`", printable(&mount.path))
             });
         }
-        self.require(given.is_empty(), "given", || "`given` is set by Optimus; request devices with `devices`".into());
+        self.require(assigned_devices.is_empty(), "given", || "`given` is set by Optimus; request devices with `devices`".into());
         self.require(*priority <= 100, "priority", || "`priority` must be from 0 to 100".into());
         self.require(disk.0 <= 1 << 60, "disk", || "`disk` is larger than any node can provide".into());
         for (n, one) in spread.iter().enumerate() {

@@ -31,7 +31,8 @@ pub struct TemplateContext {
     pub environment: String,
     pub workload: String,
     /// The replica that the template is rendered for. Templates can also refer to it as `replica`.
-    pub copy: TemplateReplica,
+    #[serde(rename = "copy")]
+    pub replica: TemplateReplica,
     pub node: TemplateNode,
     /// The first of `ports`.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -87,7 +88,8 @@ pub struct ServiceReplica {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Service {
     pub key: WorkloadKey,
-    pub copies: Vec<ServiceReplica>,
+    #[serde(rename = "copies")]
+    pub replicas: Vec<ServiceReplica>,
 }
 
 /// Converts a port or workload name to a template identifier. Identifiers cannot contain `-`, and names never contain
@@ -155,7 +157,7 @@ pub fn render(template: &str, template_context: &TemplateContext) -> Result<Zero
     let compiled = env.template_from_str(template).map_err(failed)?;
     let mut out = BoundedBuffer(Zeroizing::new(Vec::with_capacity(template.len())));
     match compiled
-        .render_captured_to(Value::from(Serde(&Variables { context: template_context, replica: &template_context.copy })), &mut out)
+        .render_captured_to(Value::from(Serde(&Variables { context: template_context, replica: &template_context.replica })), &mut out)
     {
         Ok(_) => Ok(out.0),
         Err(_) if out.0.len() >= FILE_MAX => Err(format!("the rendered file would exceed {FILE_MAX} bytes")),

@@ -95,12 +95,12 @@ fn push_urlencoded(out: &mut String, text: &str) {
 impl WorkloadSpec {
     /// Returns whether any `env` value refers to a secret or a service.
     pub fn has_env_references(&self) -> bool {
-        !self.inside.env_references.is_empty()
+        !self.runtime.env_references.is_empty()
     }
 
     /// Returns the sorted names of the services that `env` values refer to.
     pub fn env_services(&self) -> Vec<Name> {
-        let values = self.inside.env_references.keys().filter_map(|variable| self.env.get(variable));
+        let values = self.runtime.env_references.keys().filter_map(|variable| self.env.get(variable));
         let names = values.flat_map(|value| references(value)).filter_map(|reference| match reference {
             Reference::Service { name, .. } => Some(name),
             Reference::Secret { .. } => None,
@@ -116,7 +116,7 @@ impl WorkloadSpec {
     /// Returns a message without any secret if a secret or a service is unavailable, or if a value gets too long.
     pub fn resolve_env(&self, service: &dyn Fn(&Name) -> Option<(String, u16)>) -> Result<BTreeMap<String, String>, String> {
         let mut env = self.env.clone();
-        for (variable, value) in env.iter_mut().filter(|(variable, _)| self.inside.env_references.contains_key(*variable)) {
+        for (variable, value) in env.iter_mut().filter(|(variable, _)| self.runtime.env_references.contains_key(*variable)) {
             *value = self.resolve_value(value, service).map_err(|why| format!("variable `{variable}` {why}"))?;
         }
         Ok(env)
@@ -155,7 +155,7 @@ impl WorkloadSpec {
 }
 
 pub(super) fn check(rules: &mut Validator, spec: &WorkloadSpec) {
-    for (variable, secrets) in &spec.inside.env_references {
+    for (variable, secrets) in &spec.runtime.env_references {
         let value = spec.env.get(variable).map_or("", String::as_str);
         rules.require_entry(secrets_of(value).as_ref() == Some(secrets), "env_references", variable, || {
             format!(

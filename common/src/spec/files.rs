@@ -109,11 +109,11 @@ impl WorkloadSpec {
     /// Returns all secrets that the workload receives: as variables, in `env` values, in files or as a registry login.
     pub fn all_secrets(&self) -> BTreeSet<&String> {
         let login = self.container().and_then(|container| container.auth_secret.as_ref());
-        self.secrets_in_variables().chain(self.inside.files.values().flat_map(|file| &file.secrets)).chain(login).collect()
+        self.secrets_in_variables().chain(self.runtime.files.values().flat_map(|file| &file.secrets)).chain(login).collect()
     }
 
     fn secrets_in_variables(&self) -> impl Iterator<Item = &String> {
-        self.secrets.iter().chain(self.inside.env_references.values().flatten())
+        self.secrets.iter().chain(self.runtime.env_references.values().flatten())
     }
 
     /// Returns whether a new version of the secret requires a restart. It does not if the secret is used only in files
@@ -121,12 +121,12 @@ impl WorkloadSpec {
     pub fn restarts_for_secret(&self, name: &str) -> bool {
         let uses_secret = |file: &ConfigFile| file.secrets.iter().any(|secret| secret == name);
         self.secrets_in_variables().any(|secret| secret == name)
-            || self.inside.files.values().any(|file| file.on_change == OnChange::Restart && uses_secret(file))
+            || self.runtime.files.values().any(|file| file.on_change == OnChange::Restart && uses_secret(file))
     }
 
     /// Returns the workloads whose endpoints the templates refer to.
     pub fn referenced_services(&self) -> BTreeSet<&Name> {
-        self.inside.files.values().flat_map(|file| &file.services).collect()
+        self.runtime.files.values().flat_map(|file| &file.services).collect()
     }
 }
 
@@ -223,7 +223,7 @@ impl SpecReader<'_> {
 }
 
 pub(super) fn check(rules: &mut Validator, spec: &WorkloadSpec) {
-    let files = &spec.inside.files;
+    let files = &spec.runtime.files;
     rules.require(files.len() <= FILES_MAX, "files", || format!("at most {FILES_MAX} files are allowed"));
     let size: usize = files.values().map(|file| file.template.len()).sum();
     rules.require(size <= TEMPLATES_MAX, "files", || format!("the templates total {size} bytes; at most {TEMPLATES_MAX} are allowed"));
@@ -296,7 +296,7 @@ mod tests {
              files.b = { template = \"conf/b.j2\", at = \"/etc/b\" }\n",
         )
         .unwrap();
-        let files = &spec.inside.files;
+        let files = &spec.runtime.files;
         assert_eq!((files["key"].template.as_str(), files["key"].on_change), ("{{ secret.KEY }}", OnChange::Hup));
         assert!(files["b"].is_unread() && files["b"].at.as_deref() == Some("/etc/b"));
         assert_eq!(spec.all_secrets().into_iter().collect::<Vec<_>>(), ["KEY", "TOKEN"]);

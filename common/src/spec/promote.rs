@@ -123,7 +123,7 @@ fn merge_spec(release: &WorkloadSpec, old: WorkloadSpec, new: WorkloadSpec) -> W
         dir: _,
         env,
         user,
-        copies,
+        replicas,
         ports,
         network,
         resources,
@@ -141,13 +141,13 @@ fn merge_spec(release: &WorkloadSpec, old: WorkloadSpec, new: WorkloadSpec) -> W
         disconnect,
         runs,
         build: _,
-        inside,
+        runtime: inside,
         backup,
         monitoring,
         autoscale,
     } = new;
     // The references describe `env`, so both must come from the same spec.
-    let env_references = if old.env == env { release.inside.env_references.clone() } else { inside.env_references.clone() };
+    let env_references = if old.env == env { release.runtime.env_references.clone() } else { inside.env_references.clone() };
     let with_references = |runtime: &RuntimeSpec| RuntimeSpec { env_references: env_references.clone(), ..runtime.clone() };
     WorkloadSpec {
         kind,
@@ -157,7 +157,7 @@ fn merge_spec(release: &WorkloadSpec, old: WorkloadSpec, new: WorkloadSpec) -> W
         dir,
         env: merge_field(&release.env, &old.env, env),
         user: merge_field(&release.user, &old.user, user),
-        copies,
+        replicas,
         ports: merge_field(&release.ports, &old.ports, ports),
         network: NetworkSpec { expose: merge_field(&release.network.expose, &old.network.expose, network.expose.clone()), ..network },
         resources,
@@ -174,7 +174,7 @@ fn merge_spec(release: &WorkloadSpec, old: WorkloadSpec, new: WorkloadSpec) -> W
         timeout: merge_field(&release.timeout, &old.timeout, timeout),
         disconnect: merge_field(&release.disconnect, &old.disconnect, disconnect),
         runs: merge_field(&release.runs, &old.runs, runs),
-        inside: merge_field(&with_references(&release.inside), &with_references(&old.inside), with_references(&inside)),
+        runtime: merge_field(&with_references(&release.runtime), &with_references(&old.runtime), with_references(&inside)),
         backup: merge_field(&release.backup, &old.backup, backup),
         monitoring: merge_field(&release.monitoring, &old.monitoring, monitoring),
         autoscale,
@@ -187,8 +187,8 @@ fn merge_spec(release: &WorkloadSpec, old: WorkloadSpec, new: WorkloadSpec) -> W
 /// that only the target environment uses.
 fn fill_templates(spec: &mut WorkloadSpec, release: &WorkloadSpec) -> Vec<SpecError> {
     let mut missing = Vec::new();
-    for (name, file) in spec.inside.files.iter_mut().filter(|(_, file)| file.is_unread()) {
-        let loaded = release.inside.files.values().find(|loaded| loaded.source == file.source && !loaded.is_unread());
+    for (name, file) in spec.runtime.files.iter_mut().filter(|(_, file)| file.is_unread()) {
+        let loaded = release.runtime.files.values().find(|loaded| loaded.source == file.source && !loaded.is_unread());
         if loaded.is_none_or(|loaded| file.set_template(loaded.template.clone()).is_err()) {
             let path = file.source.clone().unwrap_or_default();
             missing.push(SpecError::new(
@@ -251,11 +251,11 @@ mod tests {
         let mut release = deployed(SOURCE);
         // Values that were set outside the file or changed at runtime.
         release.labels = BTreeMap::from([("commit".into(), "ab12".into())]);
-        release.copies = Some(2);
+        release.replicas = Some(2);
         release.resources.cpu = Millicores(4000);
         let PromotedSpec { spec, inherited: inherited_fields, warnings, .. } =
             promote_spec(&release, &key(), Some(SOURCE), &name("prod")).unwrap();
-        assert_eq!((spec.copies, spec.resources.memory_limit, spec.env["LEVEL"].as_str()), (Some(5), Bytes::mib(1024), "warn"));
+        assert_eq!((spec.replicas, spec.resources.memory_limit, spec.env["LEVEL"].as_str()), (Some(5), Bytes::mib(1024), "warn"));
         assert_eq!((spec.dir.as_deref(), spec.labels["commit"].as_str()), (Some("/home/ana/shop/api"), "ab12"));
         assert_eq!((spec.resources.cpu, inherited_fields), (Millicores(250), InheritedFields { cpu: true, ..InheritedFields::default() }));
         assert!(warnings.is_empty() && spec.secrets == ["URL"], "{warnings:?}");

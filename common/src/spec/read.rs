@@ -440,8 +440,8 @@ impl SpecReader<'_> {
         let schedule = f.get("schedule").and_then(|n| self.schedule(n));
         let runs = self.runs(kind, f.get("runs"), schedule.as_ref());
         let env = f.get("env").map(|n| self.string_table("env", n)).unwrap_or_default();
-        let inside = self.runtime(&f, &env);
-        let (copies, autoscale) = self.replicas(&f);
+        let runtime = self.runtime(&f, &env);
+        let (replicas, autoscale) = self.replicas(&f);
         let spec = WorkloadSpec {
             kind,
             // An invalid image was already reported above.
@@ -457,7 +457,7 @@ impl SpecReader<'_> {
             },
             env,
             user: f.get("user").and_then(|n| self.text("user", n)),
-            copies,
+            replicas,
             ports,
             network,
             resources: Resources {
@@ -474,7 +474,7 @@ impl SpecReader<'_> {
             logs: self.logs(f.get("logs")),
             secret_values: BTreeMap::new(),
             secrets: f.get("secrets").filter(|n| !is_all_secrets(n)).map(|n| self.list("secrets", n)).unwrap_or_default(),
-            inside,
+            runtime,
             labels: f.get("labels").map(|n| self.string_table("labels", n)).unwrap_or_default(),
             schedule,
             placement: self.placement(&f),

@@ -72,7 +72,7 @@ impl SpecReader<'_> {
             self.error(&node.span, Some("caches"), "`build.caches` can only be false").hint =
                 Some("remove it to keep caching enabled".into());
         }
-        plan.leave_out = f.aliased("build", "exclude").map(|e| self.list(&e.key, &e.node)).unwrap_or_default();
+        plan.exclude = f.aliased("build", "exclude").map(|e| self.list(&e.key, &e.node)).unwrap_or_default();
         plan.network = f.get("network").and_then(|n| self.build_network(n)).unwrap_or_default();
         plan.timeout = f.get("timeout").and_then(|n| self.span("timeout", n)).unwrap_or(plan.timeout);
         plan.cpu = f.get("cpu").and_then(|n| self.cpu(n)).unwrap_or(plan.cpu);

@@ -29,7 +29,7 @@ impl SpecReader<'_> {
             priority: f.get("priority").and_then(|n| self.integer("priority", n, 0, 100)).map_or(DEFAULT_PRIORITY, |n| n as u8),
             disk: f.get("disk").and_then(|n| self.size("disk", n)).unwrap_or_default(),
             devices: self.rules("devices", f),
-            given: vec![],
+            assigned_devices: vec![],
             shared: volume_entries.iter().filter(|entry| entry.shared).map(|entry| entry.name.clone()).collect(),
             sizes: volume_entries.iter().filter_map(|entry| Some((entry.name.clone(), entry.size?))).collect(),
             mounts: volume_entries.iter().filter_map(mount).collect(),

@@ -110,12 +110,12 @@ impl WorkloadSpec {
     /// Returns the spec for running `after_stop`, if set. The command runs as a one-off job with the replica's user,
     /// limits, environment, files and volumes.
     pub fn after_stop_spec(&self) -> Option<WorkloadSpec> {
-        let run = self.inside.after_stop.clone()?;
-        let RuntimeSpec { sandbox, files, identity, identity_tokens, env_references, .. } = self.inside.clone();
-        let inside = RuntimeSpec { sandbox, files, identity, identity_tokens, env_references, ..RuntimeSpec::default() };
+        let run = self.runtime.after_stop.clone()?;
+        let RuntimeSpec { sandbox, files, identity, identity_tokens, env_references, .. } = self.runtime.clone();
+        let runtime = RuntimeSpec { sandbox, files, identity, identity_tokens, env_references, ..RuntimeSpec::default() };
         let health = Health { readiness: None, liveness: None };
         let network = NetworkSpec::default();
-        Some(WorkloadSpec { kind: Kind::Job, run, timeout: Some(AFTER_STOP_MAX), health, inside, network, ..self.clone() })
+        Some(WorkloadSpec { kind: Kind::Job, run, timeout: Some(AFTER_STOP_MAX), health, runtime, network, ..self.clone() })
     }
 }
 
@@ -233,7 +233,7 @@ pub(super) fn check(rules: &mut Validator, spec: &WorkloadSpec) {
         identity_tokens,
         files: _,
         env_references: _,
-    } = &spec.inside;
+    } = &spec.runtime;
     rules.require(identity_tokens.is_empty(), "identity", || {
         "`identity_tokens` is set by Optimus; list audiences in `identity` instead".into()
     });

@@ -30,7 +30,7 @@ fn nine_lines_are_enough_for_a_web_service() {
     assert_eq!(parsed.spec.project.as_str(), "shop");
     assert_eq!(parsed.spec.environment.as_str(), "dev");
     assert_eq!(spec.run, CommandLine::Argv(vec!["python3".into(), "app.py".into()]));
-    assert_eq!((spec.copies, spec.resources.cpu), (Some(3), Millicores(500)));
+    assert_eq!((spec.replicas, spec.resources.cpu), (Some(3), Millicores(500)));
     assert_eq!((spec.resources.memory_request, spec.resources.memory_limit), (Bytes::mib(128), Bytes::mib(256)));
     assert_eq!(spec.health.readiness.as_ref().unwrap().check, Check::Http { path: "/healthz".into() });
     assert_eq!(spec.dir.as_deref(), Some("/srv/shop"));
@@ -49,17 +49,17 @@ fn unknown_key_error_has_location_and_suggestion() {
 fn an_overlay_replaces_fields_and_merges_tables() {
     let text = "[service.web]\nrun = \"x\"\ncopies = 1\nenv = { A = \"1\", B = 2 }\n[env.prod.service.web]\ncopies = 5\nenv = { B = \"3\", C = true }\n";
     let mut context = context();
-    assert_eq!(first_workload(&parse_toml("f", text, &context).unwrap()).copies, Some(1));
+    assert_eq!(first_workload(&parse_toml("f", text, &context).unwrap()).replicas, Some(1));
     context.environment = Name::new("prod").ok();
     let prod = parse_toml("f", text, &context).unwrap();
-    assert_eq!(first_workload(&prod).copies, Some(5));
+    assert_eq!(first_workload(&prod).replicas, Some(5));
     let env: Vec<_> = first_workload(&prod).env.iter().map(|(k, v)| format!("{k}={v}")).collect();
     assert_eq!(env, ["A=1", "B=3", "C=true"]);
     assert_eq!(prod.environments, [Name::new("prod").unwrap()]);
     // In a flat file, variables and overlays are both under `env`.
     let flat = "name = \"web\"\nrun = \"x\"\n[env]\nA = \"1\"\n[env.prod]\ncopies = 4\n[env.prod.env]\nA = \"2\"\n";
     let prod = parse_toml("f", flat, &context).unwrap();
-    assert_eq!((first_workload(&prod).copies, first_workload(&prod).env["A"].as_str()), (Some(4), "2"));
+    assert_eq!((first_workload(&prod).replicas, first_workload(&prod).env["A"].as_str()), (Some(4), "2"));
 }
 
 #[test]
@@ -107,7 +107,7 @@ fn after_stop_runs_as_a_job_and_changes_without_restart() {
     let clean_up = with.after_stop_spec().unwrap();
     assert_eq!(clean_up.run, CommandLine::Argv(vec!["./clean-up".into(), "all".into()]));
     assert_eq!((clean_up.kind, clean_up.timeout, &clean_up.placement), (Kind::Job, Some(Span::secs(600)), &with.placement));
-    assert!(clean_up.health.readiness.is_none() && clean_up.after_stop_spec().is_none() && clean_up.inside.before_stop.is_none());
+    assert!(clean_up.health.readiness.is_none() && clean_up.after_stop_spec().is_none() && clean_up.runtime.before_stop.is_none());
     assert!(!without.must_restart_for(&spec_with("after_stop = \"./clean-up\"")));
 }
 
@@ -438,7 +438,7 @@ fn validation_error_pointers_resolve_in_typed_spec() {
     spec.stop.signal = "KILL".into();
     spec.update.parallel = 0;
     spec.logs.size = Bytes(1);
-    spec.copies = Some(20_000);
+    spec.replicas = Some(20_000);
     spec.restart.delay = crate::Span(0);
     let json = serde_json::to_value(&project).unwrap();
     let errors = check(&project);

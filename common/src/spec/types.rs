@@ -43,8 +43,8 @@ pub struct WorkloadSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub user: Option<String>,
     /// The number of replicas. If unset, the current number is kept, starting at 1 for a new workload.
-    #[serde(default, alias = "replicas", skip_serializing_if = "Option::is_none")]
-    pub copies: Option<u32>,
+    #[serde(rename = "copies", default, alias = "replicas", skip_serializing_if = "Option::is_none")]
+    pub replicas: Option<u32>,
     /// The named ports, in file order. The first one is passed as `PORT`.
     #[serde(default)]
     pub ports: Vec<Port>,
@@ -67,8 +67,8 @@ pub struct WorkloadSpec {
     #[serde(serialize_with = "crate::secret::sent")]
     pub secret_values: BTreeMap<String, SecretValue>,
     /// Runtime settings: actions, sidecars, lifecycle hooks, sandbox, config files and workload identity.
-    #[serde(default, alias = "runtime", skip_serializing_if = "RuntimeSpec::is_default")]
-    pub inside: RuntimeSpec,
+    #[serde(rename = "inside", default, alias = "runtime", skip_serializing_if = "RuntimeSpec::is_default")]
+    pub runtime: RuntimeSpec,
     /// Arbitrary labels, for display and filtering.
     #[serde(default)]
     pub labels: BTreeMap<String, String>,

@@ -187,18 +187,18 @@ impl WorkloadSpec {
         let restart_relevant = |spec: &WorkloadSpec| {
             let update = UpdatePolicy::default();
             let resources = self.resources;
-            let inside = spec.inside.restart_fields();
+            let runtime = spec.runtime.restart_fields();
             let mut secret_values = spec.secret_values.clone();
             secret_values.retain(|name, _| spec.restarts_for_secret(name));
             let placement = Placement { sizes: Default::default(), priority: 0, disk: Bytes(0), ..spec.placement.clone() };
             let backup = spec.backup.as_deref().and_then(BackupPolicy::restart_fields).map(Box::new);
             WorkloadSpec {
-                copies: None,
+                replicas: None,
                 labels: Default::default(),
                 update,
                 disconnect: None,
                 resources,
-                inside,
+                runtime,
                 secret_values,
                 placement,
                 backup,
@@ -217,8 +217,8 @@ impl WorkloadSpec {
         let ReleaseStep { run, timeout } = self.update.release.clone()?;
         let health = super::types::Health { readiness: None, liveness: None };
         let update = UpdatePolicy::default();
-        let super::RuntimeSpec { sandbox, files, env_references, .. } = self.inside.clone();
-        let inside = super::RuntimeSpec { sandbox, files, env_references, ..Default::default() };
+        let super::RuntimeSpec { sandbox, files, env_references, .. } = self.runtime.clone();
+        let runtime = super::RuntimeSpec { sandbox, files, env_references, ..Default::default() };
         // The command runs while the previous release's replicas may occupy every host and device.
         let placement = Placement { distinct_hosts: false, devices: vec![], ..self.placement.clone() };
         Some(WorkloadSpec {
@@ -231,7 +231,7 @@ impl WorkloadSpec {
             autoscale: None,
             health,
             update,
-            inside,
+            runtime,
             placement,
             ..self.clone()
         })
@@ -446,7 +446,7 @@ pub(super) fn check(rules: &mut Validator, spec: &WorkloadSpec) {
         let path = format!("update.{field}");
         rules.require(amount.as_ref().is_none_or(percent_fits), &path, || format!("`{path}` must be at most 100%"));
     }
-    let is_zero = |amount: &Option<CountOrPercent>| amount.is_some_and(|a| a.resolve_floor(spec.copies.unwrap_or(100).max(1)) == 0);
+    let is_zero = |amount: &Option<CountOrPercent>| amount.is_some_and(|a| a.resolve_floor(spec.replicas.unwrap_or(100).max(1)) == 0);
     rules.require(!(is_zero(max_surge) && is_zero(max_unavailable)), "update.max_surge", || {
         "`update.max_surge` and `update.max_unavailable` both resolve to 0, so no replica could be updated".into()
     });
@@ -455,8 +455,8 @@ pub(super) fn check(rules: &mut Validator, spec: &WorkloadSpec) {
     });
     if *strategy == Strategy::Canary {
         rules.require(canary.resolve_ceil(100) > 0, "update.canary", || "`update.canary` must be at least 1".into());
-        rules.require(spec.copies.is_none_or(|copies| copies == 0 || canary.resolve_ceil(copies) <= copies), "update.canary", || {
-            format!("`update.canary` exceeds the workload's replica count of {}", spec.copies.unwrap_or(0))
+        rules.require(spec.replicas.is_none_or(|copies| copies == 0 || canary.resolve_ceil(copies) <= copies), "update.canary", || {
+            format!("`update.canary` exceeds the workload's replica count of {}", spec.replicas.unwrap_or(0))
         });
     }
     rules.require(steps.len() <= STEPS_MAX, "update.steps", || format!("at most {STEPS_MAX} steps are allowed"));

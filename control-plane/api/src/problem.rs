@@ -349,12 +349,12 @@ impl From<CommandError> for ApiError {
                 PipelineError::InvalidRef => ApiError::bad_request(detail),
                 _ => ApiError::conflict(detail),
             },
-            CommandError::NotAsSeen(_) => ApiError::new(StatusCode::PRECONDITION_FAILED, code::PRECONDITION_FAILED, detail),
+            CommandError::PreconditionFailed(_) => ApiError::new(StatusCode::PRECONDITION_FAILED, code::PRECONDITION_FAILED, detail),
             CommandError::Access(refusal) if refusal.is_not_found() => ApiError::not_found(detail),
             CommandError::Access(_) => ApiError::conflict(detail),
             CommandError::RequestReused => ApiError::new(StatusCode::UNPROCESSABLE_ENTITY, code::CONFLICT, detail)
                 .hint("use a new Idempotency-Key for each distinct request"),
-            CommandError::KeysUsedUp => ApiError::new(StatusCode::TOO_MANY_REQUESTS, code::RATE_LIMITED, detail)
+            CommandError::TooManyIdempotencyKeys => ApiError::new(StatusCode::TOO_MANY_REQUESTS, code::RATE_LIMITED, detail)
                 .retry(Duration::from_secs(600))
                 .hint("the response for each key is stored for 24 hours; omit the key for changes that are safe to repeat"),
             CommandError::TokenUnknown | CommandError::TokenExpired | CommandError::TokenUsedUp => {
@@ -362,33 +362,35 @@ impl From<CommandError> for ApiError {
             }
             CommandError::TokenRole { .. } => ApiError::new(StatusCode::FORBIDDEN, code::TOKEN_REFUSED, detail),
             CommandError::NoSuchServer(_) | CommandError::NoSuchRun(..) => ApiError::not_found(detail),
-            CommandError::RunsFull { .. } => ApiError::new(StatusCode::TOO_MANY_REQUESTS, code::OVERLOADED, detail).retry(RETRY_DEFAULT),
+            CommandError::RunQueueFull { .. } => {
+                ApiError::new(StatusCode::TOO_MANY_REQUESTS, code::OVERLOADED, detail).retry(RETRY_DEFAULT)
+            }
             CommandError::RunInput(_) => ApiError::new(StatusCode::UNPROCESSABLE_ENTITY, code::BAD_REQUEST, detail),
             CommandError::BeingRemoved(_)
-            | CommandError::CannotSteer { .. }
+            | CommandError::InvalidDeploymentAction { .. }
             | CommandError::ChangedSince { .. }
             | CommandError::TooMany { .. }
             | CommandError::ClusterExists
-            | CommandError::TooOld { .. }
+            | CommandError::ServerTooOld { .. }
             | CommandError::LastServer(_)
             | CommandError::NoCluster
-            | CommandError::RotationUnderWay
+            | CommandError::RotationInProgress
             | CommandError::NoRotation
             | CommandError::RootKeyNotHeld(_)
             | CommandError::RotationPastAbort
-            | CommandError::NotYet { .. }
+            | CommandError::ClusterVersionTooLow { .. }
             | CommandError::SecretInUse { .. }
-            | CommandError::BackupUnderWay { .. }
+            | CommandError::BackupInProgress { .. }
             | CommandError::EnvironmentInUse { .. }
             | CommandError::EnvironmentChanged { .. }
             | CommandError::AboveMaximum { .. }
-            | CommandError::OtherVault(_)
+            | CommandError::DataKeyChanged(_)
             | CommandError::NotAJob(_)
             | CommandError::Stopped(_)
-            | CommandError::RunOver(..)
-            | CommandError::NoCopies(_)
+            | CommandError::RunFinished(..)
+            | CommandError::NotScalable(_)
             | CommandError::Autoscaled { .. }
-            | CommandError::AfterCircle { .. }
+            | CommandError::DependencyCycle { .. }
             | CommandError::ArtifactNotStored(_)
             | CommandError::VolumeInUse { .. }
             | CommandError::VolumeMoving(_)

@@ -114,7 +114,7 @@ impl Bench {
     /// Deploys workloads, schedules their replicas and commits the placements. Returns the seconds spent scheduling and
     /// committing.
     fn fill(&mut self, workloads: usize, copies: u32, ready: bool) -> (f64, f64) {
-        let spec = Arc::new(WorkloadSpec { copies: Some(copies), ..spec("port = \"auto\"") });
+        let spec = Arc::new(WorkloadSpec { replicas: Some(copies), ..spec("port = \"auto\"") });
         let mut scheduling = 0.0;
         let mut committing = 0.0;
         for n in 0..workloads {

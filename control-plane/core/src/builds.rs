@@ -84,7 +84,7 @@ fn check_running_build(state: &State, build: &Arc<Build>, node: NodeId, now: Tim
         Some(_) => None,
     };
     match why {
-        Some(why) => decision.steps.push((build.id, BuildStep::Lose { node, why })),
+        Some(why) => decision.steps.push((build.id, BuildStep::Requeue { node, why })),
         None => {
             decision.wake(until);
             decision.work.push((node, build.clone()));
@@ -100,7 +100,7 @@ fn schedule_waiting_build(
     decision: &mut BuildDecision,
 ) {
     let mut steps = |step| decision.steps.push((build.id, step));
-    if build.lost.len() >= TRIES_MAX {
+    if build.lost_on.len() >= TRIES_MAX {
         let why = build.reason.as_ref().map(ToString::to_string).unwrap_or_default();
         let why = format!("gave up after {TRIES_MAX} attempts; last error: {why}");
         return steps(BuildStep::Fail { reason: Reason::BuildFailed { why, last_lines: vec![] } });
@@ -177,7 +177,7 @@ fn select_node(state: &State, build: &Build, busy: &BTreeMap<NodeId, u32>) -> Re
     for node in state.nodes.values() {
         match check_eligible(state, node, build).and_then(|()| crate::scheduler::check_disk(state, node)) {
             Ok(()) => eligible.push(node),
-            Err(refusal) => infeasible.push(InfeasibleNode { node: node.facts.name.clone(), refusal }),
+            Err(reason) => infeasible.push(InfeasibleNode { node: node.facts.name.clone(), reason }),
         }
     }
     if eligible.is_empty() {
@@ -189,8 +189,9 @@ fn select_node(state: &State, build: &Build, busy: &BTreeMap<NodeId, u32>) -> Re
     let required = requirements(&build.plan);
     let downloads =
         |node: &Node| required.iter().filter(|tool| tool.availability(&node.facts.attributes) != Availability::Installed).count();
-    let rank =
-        |node: &&&Arc<Node>| (build.lost.contains(&node.id), downloads(node), running_builds(node), std::cmp::Reverse(free(node)), node.id);
+    let rank = |node: &&&Arc<Node>| {
+        (build.lost_on.contains(&node.id), downloads(node), running_builds(node), std::cmp::Reverse(free(node)), node.id)
+    };
     eligible.iter().filter(|node| running_builds(node) < PER_NODE_MAX).min_by_key(rank).map(|node| node.id).ok_or(PlacementFailure::Busy)
 }
 

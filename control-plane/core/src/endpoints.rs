@@ -84,7 +84,7 @@ fn gcd(a: u32, b: u32) -> u32 {
 
 /// Returns the routers that have reported within [`ROUTER_TIMEOUT`].
 fn live_routers(state: &State, now: Timestamp) -> impl Iterator<Item = &RouterRow> {
-    state.routers.values().filter(move |row| now.since(zero_if_future(row.heard_at, now)) < ROUTER_TIMEOUT)
+    state.routers.values().filter(move |row| now.since(zero_if_future(row.acked_at, now)) < ROUTER_TIMEOUT)
 }
 
 /// Returns whether every live router has acknowledged the workload's current endpoints.

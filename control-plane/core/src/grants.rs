@@ -19,10 +19,10 @@ pub fn event_scope(event: &Event) -> Scope {
         // The subject is a workload, `node/NAME` or `cluster`.
         AlertFiring | AlertResolved if event.subject.split('/').count() < 3 => return Scope::Everything,
         AlertFiring | AlertResolved => {}
-        DeploymentStarted | DeploymentEnded | WorkloadScaled | AutoscaleLimited | WorkloadStopped | WorkloadRemoved | CopyPlaced
-        | CopyStarted | CopyReady | CopyNotReady | CopyExited | CopyStopped | CopyFailed | DeploymentShifted | DeploymentPromoted
-        | DeploymentPaused | CopyUpdated | CopyOomKill | RunStarted | RunEnded | RunSkipped | SecretSet | CopyEntered | Backup
-        | EnvironmentChanged | DeploymentHeld | DeploymentApproved | Council | Build => {}
+        DeploymentStarted | DeploymentEnded | WorkloadScaled | AutoscaleLimited | WorkloadStopped | WorkloadRemoved | ReplicaPlaced
+        | ReplicaStarted | ReplicaReady | ReplicaNotReady | ReplicaExited | ReplicaStopped | ReplicaFailed | DeploymentShifted
+        | DeploymentPromoted | DeploymentPaused | ReplicaUpdated | ReplicaOomKill | RunStarted | RunEnded | RunSkipped | SecretSet
+        | ReplicaAttached | Backup | EnvironmentChanged | DeploymentHeld | DeploymentApproved | Council | Build => {}
     }
     // Subjects look like `shop/prod/web-0` or `shop/prod`.
     let mut names = event.subject.split('/').map(|name| Name::new(name).ok());

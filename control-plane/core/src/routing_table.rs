@@ -43,7 +43,7 @@ pub fn service(state: &State, key: &WorkloadKey) -> Option<Service> {
         http_port,
         published: published_ports_of(state, key),
         policy,
-        expected: !workload.stopped && !workload.removing && (workload.copies > 0 || scales_to_zero || spec.kind == Kind::Daemon),
+        expected: !workload.stopped && !workload.removing && (workload.replicas > 0 || scales_to_zero || spec.kind == Kind::Daemon),
         scales_to_zero,
         replicas: endpoints::serving(state, key).into_iter().map(to_replica).collect(),
     })
@@ -167,7 +167,7 @@ mod tests {
         assert_eq!(challenge(&ordered, "shop.test").map(|entry| entry.key_authorization), Some("t.k".to_owned()));
 
         let mut acknowledged = ordered.clone();
-        acknowledged.routers.insert("edge".into(), RouterRow { generation: 7, heard_at: Timestamp(1) });
+        acknowledged.routers.insert("edge".into(), RouterRow { generation: 7, acked_at: Timestamp(1) });
         assert_eq!((affected(&ordered, &acknowledged), awaited_generation(&ordered, &acknowledged)), (Affected::default(), 0));
     }
 

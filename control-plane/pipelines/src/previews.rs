@@ -70,7 +70,7 @@ async fn copy_secrets(deps: &PipelineDeps, to: &SecretScope) -> Result<(), CallE
     let state = deps.store.state();
     let from = template_scope(&to.project);
     let caller = caller_in(to, &[Permission::Secrets]);
-    let key = |vault: &SecretScope, name: &str| SecretKey { vault: vault.clone(), name: name.to_owned() };
+    let key = |vault: &SecretScope, name: &str| SecretKey { scope: vault.clone(), name: name.to_owned() };
     let originals: Vec<_> = state.secrets_in(&from).filter_map(|(name, row)| Some((name.clone(), row.versions.last()?.clone()))).collect();
     for (name, original) in originals {
         let copy = state.secrets.get(&key(to, &name)).and_then(|row| row.versions.last());

@@ -33,7 +33,8 @@ pub struct Traffic {
     /// Requests that carried those proposals.
     pub forwards: u64,
     /// Proposals received from other servers.
-    pub taken: u64,
+    #[serde(rename = "taken")]
+    pub received: u64,
     /// Rounds that confirmed a read index, on the leader or through it.
     pub read_rounds: u64,
     /// Reads that those rounds served.
@@ -64,7 +65,7 @@ impl Counters {
         Traffic {
             forwarded: load(forwarded),
             forwards: load(forwards),
-            taken: load(taken),
+            received: load(taken),
             read_rounds: load(read_rounds),
             reads: load(reads),
             retries: load(retries),

@@ -68,7 +68,7 @@ mod tests {
             ca_key_sealed: vec![],
             version: 1,
             authorities: Default::default(),
-            rest: None,
+            recovery_hold: None,
         };
         let first_ca = tls::sha256(&[1]);
         let second_ca = tls::sha256(&[2]);

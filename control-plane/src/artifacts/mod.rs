@@ -1,7 +1,7 @@
 //! Artifact storage and replication on this server.
 //!
 //! ```text
-//! a client or an agent -> Upload (verified, synced) -> ArtifactChange::Held -> the other servers pull it
+//! a client or an agent -> Upload (verified, synced) -> ArtifactChange::Stored -> the other servers pull it
 //!                                                                           -> stored: a majority holds it
 //! an agent that needs one <- any server, which first pulls it if necessary
 //! ```
@@ -102,9 +102,11 @@ impl Artifacts {
         let clock = &self.store.env.clock;
         let until = clock.monotonic() + VERSION_WAIT;
         loop {
-            let change = ArtifactChange::Held { digest, size, server: self.server_id(), made_of: provenance.clone() };
+            let change = ArtifactChange::Stored { digest, size, server: self.server_id(), provenance: provenance.clone() };
             match self.store.propose(Command::Artifact(change)).await? {
-                ApplyResult::Refused(CommandError::NotYet { .. }) if clock.monotonic() < until => clock.sleep(RETRY_INTERVAL).await,
+                ApplyResult::Refused(CommandError::ClusterVersionTooLow { .. }) if clock.monotonic() < until => {
+                    clock.sleep(RETRY_INTERVAL).await
+                }
                 ApplyResult::Refused(refusal) => return Err(refusal.into()),
                 _ => return Ok(()),
             }

@@ -160,7 +160,7 @@ mod tests {
         let row = |size, holders: &[u64]| {
             let holders = holders.iter().copied().collect();
             let at = Timestamp(0);
-            Arc::new(Artifact { size: Bytes(size), holders, created_at: at, used_at: at, made_of: None })
+            Arc::new(Artifact { size: Bytes(size), holders, created_at: at, used_at: at, provenance: None })
         };
         let mut state = State::default();
         for (n, size, holders) in [(1, 5, &[1, 2][..]), (2, 5, &[1, 2]), (3, 9, &[2]), (4, 2, &[2]), (5, 5, &[2]), (6, 5, &[1])] {

@@ -73,7 +73,8 @@ pub struct MemberReport {
     /// Milliseconds since the member last responded; 0 for the reporting server.
     pub silent_ms: Option<u64>,
     /// Replication lag in log entries.
-    pub behind: Option<u64>,
+    #[serde(rename = "behind")]
+    pub lag: Option<u64>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -234,7 +235,7 @@ impl<M: Machine> RaftAdmin<M> {
             let me = id == status.node_id;
             // Any response shows that the server is alive, even if it is still starting.
             let is_alive = me || self.0.call_peer(id, PeerRpc::Admin, body.clone(), PROBE_TIMEOUT).await.is_ok();
-            MemberReport { id, voter: status.voters.contains(&id), silent_ms: is_alive.then_some(0), behind: None }
+            MemberReport { id, voter: status.voters.contains(&id), silent_ms: is_alive.then_some(0), lag: None }
         };
         let members = futures_util::future::join_all(status.members.keys().map(|id| probe(*id))).await;
         ClusterReport { leader: 0, term: status.term, last_log: status.last_log.unwrap_or(0), members }
@@ -320,7 +321,7 @@ fn report_from_status(status: &optimus_raft::Status) -> ClusterReport {
             id: *id,
             voter: status.voters.contains(id),
             silent_ms: if me { Some(0) } else { status.contact_age_ms.get(id).copied() },
-            behind: if me { Some(0) } else { status.replicated.get(id).copied().flatten().map(|at| end.saturating_sub(at)) },
+            lag: if me { Some(0) } else { status.replicated.get(id).copied().flatten().map(|at| end.saturating_sub(at)) },
         }
     };
     ClusterReport { leader: status.node_id, term: status.term, last_log: end, members: status.members.keys().map(member).collect() }
@@ -351,7 +352,7 @@ pub fn view(state: &State, report: &ClusterReport) -> Option<ClusterView> {
                 },
                 alive: silent_ms.is_some_and(|ms| ms <= ALIVE_WINDOW.as_millis() as u64),
                 silent_ms,
-                behind: member.and_then(|m| m.behind),
+                behind: member.and_then(|m| m.lag),
                 joined_at: row.joined_at,
                 clock_skew_ms: row.clock_skew_ms,
             }
@@ -380,12 +381,12 @@ const MAX_NODES_LISTED: usize = 5;
 
 /// Warns that a restored cluster is on hold, and lists the unknown replicas that resuming will stop.
 fn recovery_hold_warning(state: &State) -> Option<String> {
-    let hold = state.cluster.as_ref()?.rest.as_ref()?;
+    let hold = state.cluster.as_ref()?.recovery_hold.as_ref()?;
     let mut nodes: BTreeMap<NodeId, usize> = BTreeMap::new();
-    hold.strangers.iter().for_each(|(node, _)| *nodes.entry(*node).or_default() += 1);
+    hold.unknown_allocs.iter().for_each(|(node, _)| *nodes.entry(*node).or_default() += 1);
     let name = |id: &NodeId| state.nodes.get(id).map_or_else(|| id.to_string(), |node| node.facts.name.clone());
     let per_node: Vec<String> = nodes.iter().take(MAX_NODES_LISTED).map(|(node, count)| format!("{count} on {}", name(node))).collect();
-    let unknown_replicas = match hold.strangers.len() {
+    let unknown_replicas = match hold.unknown_allocs.len() {
         0 => "no unknown replicas are running".to_owned(),
         count => format!("resuming will stop unknown replicas ({count} in total): {}", per_node.join(", ")),
     };
@@ -524,12 +525,12 @@ mod tests {
             ca_key_sealed: vec![],
             version: 2,
             authorities: Default::default(),
-            rest: None,
+            recovery_hold: None,
         };
         let mut state = State::default();
         state.cluster = Some(cluster);
         state.servers = [row(1, false), row(2, false), row(3, true), row(9, false)].into_iter().collect();
-        let member = |id, voter, silent_ms| MemberReport { id, voter, silent_ms, behind: Some(0) };
+        let member = |id, voter, silent_ms| MemberReport { id, voter, silent_ms, lag: Some(0) };
         let members = vec![member(1, true, Some(0)), member(2, true, Some(60_000)), member(3, true, Some(10))];
         let cluster_view =
             view(&state, &ClusterReport { leader: 1, term: 4, last_log: 10, members }).unwrap_or_else(|| panic!("a cluster"));

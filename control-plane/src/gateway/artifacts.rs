@@ -97,7 +97,7 @@ async fn start_download(
     if offset > row.size.0 {
         return Err((&code::BAD_REQUEST, format!("the offset is beyond the end of artifact {digest} ({} bytes)", row.size.0)));
     }
-    let head = ArtifactHead { size: row.size, built: row.made_of.is_some() };
+    let head = ArtifactHead { size: row.size, built: row.provenance.is_some() };
     writer.send(head).await.map_err(|error| (&code::INTERNAL, error.to_string()))?;
     Ok((file, offset))
 }

@@ -310,15 +310,15 @@ impl AgentCalls for Gateway {
     }
 
     fn backup(&self, node: NodeId, request: BackupRequest) -> BackupCall<'_> {
-        Box::pin(self.stream_updates(node, BackupRequestFrame { order: Blob::encode(&request) }, |message| match message {
-            Message::BackupEventFrame(BackupEventFrame { line }) => line.decode().ok(),
+        Box::pin(self.stream_updates(node, BackupRequestFrame { request: Blob::encode(&request) }, |message| match message {
+            Message::BackupEventFrame(BackupEventFrame { event: line }) => line.decode().ok(),
             _ => None,
         }))
     }
 
     fn build(&self, node: NodeId, request: BuildRequest) -> BuildCall<'_> {
-        Box::pin(self.stream_updates(node, BuildRequestFrame { ask: Blob::encode(&request) }, |message| match message {
-            Message::BuildUpdateFrame(BuildUpdateFrame { word: update }) => update.decode().ok(),
+        Box::pin(self.stream_updates(node, BuildRequestFrame { request: Blob::encode(&request) }, |message| match message {
+            Message::BuildUpdateFrame(BuildUpdateFrame { update }) => update.decode().ok(),
             _ => None,
         }))
     }

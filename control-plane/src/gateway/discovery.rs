@@ -58,5 +58,5 @@ fn service(state: &State, key: &WorkloadKey) -> Service {
         let first = state.allocs.get(&alloc).and_then(|row| row.ports.first()).map(|(_, port)| *port)?;
         Some(ServiceReplica { name, address, port: first, ports })
     };
-    Service { key: key.clone(), copies: serving.filter_map(to_replica).collect() }
+    Service { key: key.clone(), replicas: serving.filter_map(to_replica).collect() }
 }

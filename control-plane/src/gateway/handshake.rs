@@ -182,7 +182,7 @@ async fn reject_duplicate(shared: &Shared, row: &Node, version: u32, reported: N
     let events = shared.store.state().events.clone();
     let is_recorded =
         events.values().any(|e| e.subject == subject && now.since(e.at) < DUPLICATE_EVENT_INTERVAL && e.render_message() == message);
-    let command = Command::NodeTwice { node: *id, name: reported.name, address: reported.address };
+    let command = Command::RecordDuplicateNode { node: *id, name: reported.name, address: reported.address };
     if !is_recorded
         && command.level() <= version
         && let Err(error) = shared.store.propose(command).await
@@ -275,7 +275,7 @@ fn check_facts(facts: &NodeFingerprint) -> Result<(), String> {
         .chain(labels.values())
         .chain(attributes.keys())
         .chain(attributes.values())
-        .chain(conditions.iter().flat_map(|c| [&c.kind, &c.what]))
+        .chain(conditions.iter().flat_map(|c| [&c.kind, &c.message]))
         .chain(devices.iter().flat_map(|d| [&d.vendor, &d.kind, &d.name].into_iter().chain(&d.ids)))
         .chain(devices.iter().flat_map(|d| d.paths.keys().chain(d.paths.values().flatten())))
         .chain(devices.iter().flat_map(|d| d.attributes.keys().chain(d.attributes.values())));

@@ -35,19 +35,20 @@ struct WireNodeUsage {
 struct WireSample {
     cpu: Option<Millicores>,
     /// The metrics, encoded as changes from empty stats.
-    figures: Vec<StatChange>,
+    #[serde(rename = "figures")]
+    metrics: Vec<StatChange>,
 }
 
 impl From<&UsageSample> for WireSample {
     fn from(UsageSample { stats: figures, cpu }: &UsageSample) -> Self {
-        WireSample { cpu: *cpu, figures: figures.since(&ResourceStats::default()) }
+        WireSample { cpu: *cpu, metrics: figures.since(&ResourceStats::default()) }
     }
 }
 
 impl From<WireSample> for UsageSample {
     fn from(wire: WireSample) -> Self {
         let mut figures = ResourceStats::default();
-        figures.take(&wire.figures);
+        figures.take(&wire.metrics);
         UsageSample { stats: figures, cpu: wire.cpu }
     }
 }
@@ -144,7 +145,7 @@ mod tests {
     #[test]
     fn usage_reports_are_applied_as_deltas() {
         let alloc = AllocId(Uuid::from_u128(1));
-        let change = |value| vec![StatChange { figure: 1, value: Some(value) }];
+        let change = |value| vec![StatChange { metric: 1, value: Some(value) }];
         let wire = |value| UsageReport {
             at: Timestamp(value * 1000),
             host: change(value),

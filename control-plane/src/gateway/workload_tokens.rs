@@ -30,7 +30,7 @@ pub struct TokenIssuer {
 
 /// Whether any replica on the node uses workload identity tokens.
 fn needs_tokens(state: &State, node: NodeId) -> bool {
-    let uses_tokens = |spec: &WorkloadSpec| !spec.inside.identity.is_empty();
+    let uses_tokens = |spec: &WorkloadSpec| !spec.runtime.identity.is_empty();
     desired_allocs(state, node).any(|alloc| state.release(&alloc.key, alloc.release).is_some_and(|release| uses_tokens(&release.spec)))
 }
 
@@ -69,7 +69,7 @@ impl TokenIssuer {
     /// Adds a replica's tokens to its entry in the desired set.
     pub fn add_tokens(&self, alloc: &mut DesiredAlloc, node: NodeId) {
         let Ok(mut spec) = alloc.spec() else { return };
-        if spec.inside.identity.is_empty() {
+        if spec.runtime.identity.is_empty() {
             return;
         }
         let key = alloc.key.clone();
@@ -83,8 +83,8 @@ impl TokenIssuer {
             node,
         };
         let token = |audience: &str| SecretValue::new(self.signer.issue(&subject, audience, self.period_start)?).ok();
-        let tokens = spec.inside.identity.iter().filter_map(|(name, audience)| Some((name.clone(), token(audience)?)));
-        spec.inside.identity_tokens = tokens.collect();
+        let tokens = spec.runtime.identity.iter().filter_map(|(name, audience)| Some((name.clone(), token(audience)?)));
+        spec.runtime.identity_tokens = tokens.collect();
         alloc.spec = Blob::encode(&spec);
     }
 }

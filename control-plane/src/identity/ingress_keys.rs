@@ -26,8 +26,8 @@ impl Identity {
     /// Fails if the key was sealed under another label or in another cluster, or has been modified.
     pub fn open_ingress_key(&self, state: &State, label: &str, sealed: &[u8]) -> Result<Zeroizing<Vec<u8>>, RootKeyError> {
         let scope = SecretScope::cluster();
-        let vault = state.vaults.get(&scope).ok_or(RootKeyError::Wrong { what: INGRESS_KEY })?;
-        self.environment_key(state, &scope, vault)?.unseal(sealed, INGRESS_KEY, label.as_bytes())
+        let data_key = state.data_keys.get(&scope).ok_or(RootKeyError::Wrong { what: INGRESS_KEY })?;
+        self.environment_key(state, &scope, data_key)?.unseal(sealed, INGRESS_KEY, label.as_bytes())
     }
 
     /// Returns the token that proxies send with requests to the API. It is derived from the root key, so it is the same
@@ -54,13 +54,13 @@ mod tests {
         let store = memory_store(HostEnv::new());
         let identity = Identity::bootstrap(dir.path(), &store, &ServerNames { server: 1, names: vec![] }).await.unwrap();
         let mut state = State::clone(&store.state());
-        let (sealed, vault) = identity.seal_ingress_key(&state, "shop", b"private key").unwrap();
+        let (sealed, data_key) = identity.seal_ingress_key(&state, "shop", b"private key").unwrap();
         assert!(!sealed.windows(7).any(|bytes| bytes == b"private"));
-        state.vaults.insert(SecretScope::cluster(), Arc::new(vault));
+        state.data_keys.insert(SecretScope::cluster(), Arc::new(data_key));
 
         let (next, rewrap) = identity.next_root_key(&state).unwrap();
-        for (scope, id, key_sealed) in rewrap.vaults {
-            state.vaults.insert(scope, Arc::new(WrappedDataKey { id, key_sealed, root_key: vec![] }));
+        for (scope, id, key_sealed) in rewrap.data_keys {
+            state.data_keys.insert(scope, Arc::new(WrappedDataKey { id, key_sealed, root_key: vec![] }));
         }
         identity.key_cache.clear();
         *identity.root.write() = next;

@@ -119,7 +119,7 @@ mod tests {
             ca_key_sealed: vec![2],
             version: 1,
             authorities: Default::default(),
-            rest: None,
+            recovery_hold: None,
         }
     }
 
@@ -159,14 +159,14 @@ mod tests {
         let mut restored = state(&[1]);
         let recovery_hold = |count: usize| {
             let ids = (0..count as u128).map(uuid::Uuid::from_u128);
-            Some(RecoveryHold { since: Timestamp(1), strangers: ids.map(|id| (NodeId(id), AllocId(id))).collect() })
+            Some(RecoveryHold { since: Timestamp(1), unknown_allocs: ids.map(|id| (NodeId(id), AllocId(id))).collect() })
         };
-        let before = Cluster { rest: recovery_hold(UNKNOWN_ALLOCS_MAX), ..cluster() };
+        let before = Cluster { recovery_hold: recovery_hold(UNKNOWN_ALLOCS_MAX), ..cluster() };
         let record = IdentityRecord::new(1, before, &Key::generate().unwrap(), vec![row(1)], &root, &env);
         record.store(dir.path()).unwrap();
         assert!(IdentityRecord::load(dir.path()).unwrap().is_some());
         let members = Members::new(record, dir.path().to_owned());
-        restored.cluster.as_mut().unwrap().rest = recovery_hold(UNKNOWN_ALLOCS_MAX - 1);
+        restored.cluster.as_mut().unwrap().recovery_hold = recovery_hold(UNKNOWN_ALLOCS_MAX - 1);
         assert!(!members.update(&restored).unwrap(), "a change in the unknown replicas must not rewrite the record");
     }
 }

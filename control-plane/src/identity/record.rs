@@ -67,7 +67,7 @@ pub struct IdentityRecord {
 impl IdentityRecord {
     pub fn new(server: u64, cluster: Cluster, key: &Key, servers: Vec<ServerRow>, root: &RootKey, env: &Env) -> Self {
         let key_sealed = root.seal(&key.to_pkcs8(), SERVER_KEY, cluster.id.0.as_bytes(), env);
-        IdentityRecord { server, cluster: Cluster { rest: None, ..cluster }, key_sealed, servers }
+        IdentityRecord { server, cluster: Cluster { recovery_hold: None, ..cluster }, key_sealed, servers }
     }
 
     /// Loads the record. Returns `None` if this server has neither created nor joined a cluster.
@@ -156,7 +156,7 @@ mod tests {
             ca_key_sealed: vec![2],
             version: 1,
             authorities: Default::default(),
-            rest: None,
+            recovery_hold: None,
         };
         let key = Key::generate().unwrap();
         let record = IdentityRecord::new(7, cluster, &key, vec![], &root, &env);

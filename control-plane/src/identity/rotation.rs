@@ -129,15 +129,15 @@ impl Identity {
         let active_cluster = state.cluster.as_ref().unwrap_or(&current.cluster);
         let secret = self.root_for(active_cluster)?.unseal(&active_cluster.ca_key_sealed, CA_KEY, active_cluster.id.0.as_bytes())?;
         let ca_key_sealed = next.seal(&secret, CA_KEY, active_cluster.id.0.as_bytes(), &self.env);
-        let mut vaults = Vec::new();
-        for (scope, vault) in &state.vaults {
-            let key = self.environment_key(state, scope, vault)?;
-            vaults.push((scope.clone(), vault.id.clone(), secret_keys::wrap(&next, scope, &key, &self.env)));
+        let mut data_keys = Vec::new();
+        for (scope, data_key) in &state.data_keys {
+            let key = self.environment_key(state, scope, data_key)?;
+            data_keys.push((scope.clone(), data_key.id.clone(), secret_keys::wrap(&next, scope, &key, &self.env)));
         }
-        let steps = active_cluster.authorities.steps;
+        let revision = active_cluster.authorities.revision;
         let root_key = next.fingerprint();
         let holders = vec![self.server];
-        let rewrap = Rewrap { steps, root_key, ca_key_sealed, holders, vaults };
+        let rewrap = Rewrap { revision, root_key, ca_key_sealed, holders, data_keys };
         Ok((next, rewrap))
     }
 
@@ -211,7 +211,7 @@ mod tests {
         let (next, rewrap) = before.next_root_key(&State::default()).unwrap();
         let cluster = state.cluster.as_mut().unwrap();
         cluster.ca_key_sealed = rewrap.ca_key_sealed;
-        cluster.authorities.steps += 1;
+        cluster.authorities.revision += 1;
         let cluster = cluster.clone();
         assert!(before.root_key_text(&cluster).is_none(), "the old root key must not be given to joining servers");
 
@@ -241,7 +241,7 @@ mod tests {
         let (third, rewrap) = after.next_root_key(&State::default()).unwrap();
         let mut newer = cluster.clone();
         newer.ca_key_sealed = rewrap.ca_key_sealed;
-        newer.authorities.steps += 1;
+        newer.authorities.revision += 1;
         state.cluster = Some(newer.clone());
         after.members.update(&state).unwrap();
         assert!(after.adopt(&newer).unwrap());
@@ -260,7 +260,7 @@ mod tests {
         let started = open(dir.path(), &env);
         let mut cluster = store.state().cluster.clone().unwrap();
         cluster.ca_key_sealed = rewrap.ca_key_sealed;
-        cluster.authorities.steps += 1;
+        cluster.authorities.revision += 1;
         assert!(started.adopt(&cluster).unwrap());
         assert_eq!(started.root_key_text(&cluster).unwrap(), next.to_text());
     }

@@ -61,12 +61,12 @@ pub(super) fn wrap(root: &RootKey, scope: &SecretScope, key: &RootKey, env: &opt
 
 impl Identity {
     /// Returns an environment's unsealed key.
-    pub(super) fn environment_key(&self, state: &State, scope: &SecretScope, vault: &WrappedDataKey) -> Result<RootKey, RootKeyError> {
+    pub(super) fn environment_key(&self, state: &State, scope: &SecretScope, data_key: &WrappedDataKey) -> Result<RootKey, RootKeyError> {
         let cache = || self.key_cache.0.lock();
-        if let Some(cached) = cache().get(&vault.id) {
+        if let Some(cached) = cache().get(&data_key.id) {
             return Ok(cached.clone());
         }
-        let unseal = |root: &RootKey| root.unseal(&vault.key_sealed, VAULT, &context(scope));
+        let unseal = |root: &RootKey| root.unseal(&data_key.key_sealed, VAULT, &context(scope));
         let bytes = match (unseal(&self.root()), &state.cluster) {
             // The cluster has rotated the root key, and this server has not adopted the new one yet.
             (Err(_), Some(cluster)) => unseal(&self.root_for(cluster)?)?,
@@ -77,35 +77,35 @@ impl Identity {
         if cache.len() >= KEY_CACHE_MAX {
             cache.clear();
         }
-        cache.insert(vault.id.clone(), key.clone());
+        cache.insert(data_key.id.clone(), key.clone());
         Ok(key)
     }
 
     /// Returns an environment's key in unsealed and sealed form, generating a key if there is none.
     pub(super) fn data_key_for_sealing(&self, state: &State, scope: &SecretScope) -> Result<(RootKey, WrappedDataKey), RootKeyError> {
-        if let Some(vault) = state.vaults.get(scope) {
-            return Ok((self.environment_key(state, scope, vault)?, WrappedDataKey::clone(vault)));
+        if let Some(data_key) = state.data_keys.get(scope) {
+            return Ok((self.environment_key(state, scope, data_key)?, WrappedDataKey::clone(data_key)));
         }
         let fresh = RootKey::generate(&self.env);
         let (root, root_key) = match &state.cluster {
             Some(cluster) => (self.root_for(cluster)?, cluster.authorities.root_key.clone()),
             None => (self.root(), vec![]),
         };
-        let vault = WrappedDataKey { id: fresh.fingerprint(), key_sealed: wrap(&root, scope, &fresh, &self.env), root_key };
-        Ok((fresh, vault))
+        let data_key = WrappedDataKey { id: fresh.fingerprint(), key_sealed: wrap(&root, scope, &fresh, &self.env), root_key };
+        Ok((fresh, data_key))
     }
 }
 
 impl SecretBox for Identity {
     fn seal(&self, state: &State, key: &SecretKey, value: &SecretValue) -> Result<(Vec<u8>, WrappedDataKey), RootKeyError> {
-        let (data_key, vault) = self.data_key_for_sealing(state, &key.vault)?;
+        let (data_key, vault) = self.data_key_for_sealing(state, &key.scope)?;
         Ok((data_key.seal(value.reveal().as_bytes(), SECRET, key.to_string().as_bytes(), &self.env), vault))
     }
 
     fn open(&self, state: &State, key: &SecretKey, version: &SecretVersion) -> Result<SecretValue, RootKeyError> {
         let wrong = || RootKeyError::Wrong { what: SECRET };
-        let vault = state.vaults.get(&key.vault).ok_or_else(wrong)?;
-        let data_key = self.environment_key(state, &key.vault, vault)?;
+        let vault = state.data_keys.get(&key.scope).ok_or_else(wrong)?;
+        let data_key = self.environment_key(state, &key.scope, vault)?;
         let plain = data_key.unseal(&version.sealed, SECRET, key.to_string().as_bytes())?;
         let text = std::str::from_utf8(&plain).map_err(|_| wrong())?;
         SecretValue::new(Zeroizing::new(text.to_owned())).map_err(|_| wrong())
@@ -131,12 +131,12 @@ mod tests {
 
     fn key(environment: &str, name: &str) -> SecretKey {
         let name_of = |text: &str| Name::new(text).unwrap();
-        SecretKey { vault: SecretScope { project: name_of("shop"), environment: name_of(environment) }, name: name.to_owned() }
+        SecretKey { scope: SecretScope { project: name_of("shop"), environment: name_of(environment) }, name: name.to_owned() }
     }
 
     fn put(state: &mut State, identity: &Identity, key: &SecretKey, value: &str) -> SecretVersion {
-        let (sealed, vault) = identity.seal(state, key, &SecretValue::new(value.to_owned()).unwrap()).unwrap();
-        state.vaults.insert(key.vault.clone(), Arc::new(vault));
+        let (sealed, data_key) = identity.seal(state, key, &SecretValue::new(value.to_owned()).unwrap()).unwrap();
+        state.data_keys.insert(key.scope.clone(), Arc::new(data_key));
         SecretVersion { number: 1, sealed, created_at: optimus_common::Timestamp(0) }
     }
 
@@ -154,16 +154,16 @@ mod tests {
         assert!(!sealed.sealed.windows(8).any(|w| w == b"postgres"));
         assert_eq!(identity.open(&state, &url, &sealed).unwrap().reveal(), "postgres://x");
         put(&mut state, &identity, &staging, "y");
-        assert_ne!(state.vaults.get(&url.vault).unwrap().id, state.vaults.get(&staging.vault).unwrap().id);
+        assert_ne!(state.data_keys.get(&url.scope).unwrap().id, state.data_keys.get(&staging.scope).unwrap().id);
         for wrong_key in [&other, &staging] {
             let error = identity.open(&state, wrong_key, &sealed).unwrap_err().to_string();
             assert!(!error.contains("postgres"), "{error}");
         }
         // After a root key rotation, the new key opens the same value.
         let (next, rewrap) = identity.next_root_key(&state).unwrap();
-        assert_eq!(rewrap.vaults.len(), 2);
-        for (scope, id, key_sealed) in rewrap.vaults {
-            state.vaults.insert(scope, Arc::new(WrappedDataKey { id, key_sealed, root_key: vec![] }));
+        assert_eq!(rewrap.data_keys.len(), 2);
+        for (scope, id, key_sealed) in rewrap.data_keys {
+            state.data_keys.insert(scope, Arc::new(WrappedDataKey { id, key_sealed, root_key: vec![] }));
         }
         identity.key_cache.clear();
         assert!(identity.open(&state, &url, &sealed).is_err(), "the secret must not open before the cluster records the new root key");
@@ -183,24 +183,24 @@ mod tests {
         let cluster = state.cluster.as_mut().unwrap();
         cluster.ca_key_sealed = rewrap.ca_key_sealed;
         cluster.authorities.root_key = rewrap.root_key;
-        cluster.authorities.steps += 1;
+        cluster.authorities.revision += 1;
         let id = cluster.id;
-        let steps = cluster.authorities.steps;
+        let steps = cluster.authorities.revision;
 
         let url = key("prod", "URL");
         put(&mut state, &identity, &url, "postgres://x");
-        let vault = state.vaults.get(&url.vault).unwrap();
+        let data_key = state.data_keys.get(&url.scope).unwrap();
         assert!(
-            next.unseal(&vault.key_sealed, VAULT, &context(&url.vault)).is_ok(),
+            next.unseal(&data_key.key_sealed, VAULT, &context(&url.scope)).is_ok(),
             "a new environment key must be sealed with the new root key"
         );
-        assert_eq!(vault.root_key, next.fingerprint());
+        assert_eq!(data_key.root_key, next.fingerprint());
 
         let announced = identity.next_ca(&state, Span::secs(3600)).unwrap();
         let Command::RotateCa { key_sealed, .. } = &announced else { panic!("{announced:?}") };
         assert!(next.unseal(key_sealed, CA_KEY, id.0.as_bytes()).is_ok(), "a new CA key must be sealed with the new root key");
 
         let (_, second_rewrap) = identity.next_root_key(&state).unwrap();
-        assert_eq!(second_rewrap.steps, steps, "the next rotation must be based on the replicated state");
+        assert_eq!(second_rewrap.revision, steps, "the next rotation must be based on the replicated state");
     }
 }

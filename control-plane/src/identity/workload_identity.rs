@@ -100,7 +100,7 @@ impl WorkloadTokenSigner {
 
 /// Returns the current signer, or `None` if a new key is due.
 pub fn current_signer(tokens: &dyn TokenBox, state: &State, now: Timestamp) -> Option<WorkloadTokenSigner> {
-    let keys = &state.access.vouching;
+    let keys = &state.access.identity_keys;
     keys.last().filter(|newest| now.since(newest.created_at) < KEY_ROTATION_INTERVAL)?;
     let key = keys.iter().rev().find(|key| now.since(key.created_at) >= PUBLISHED_FOR).or(keys.first())?;
     WorkloadTokenSigner::new(key, &tokens.open_seed(key)?, issuer(&state.access, state.cluster.as_ref()?.id))
@@ -114,8 +114,8 @@ pub async fn ensure_signer(tokens: &dyn TokenBox, store: &Store) -> Result<Workl
             return Ok(signer);
         }
         let key = new_key(tokens, &store.env).ok_or(SignerError::NoKey)?;
-        let after = state.access.vouching.last().map(|newest| newest.id.clone());
-        let add = Command::Access(AccessChange::AddSigningKey { key, after, vouches: true });
+        let after = state.access.identity_keys.last().map(|newest| newest.id.clone());
+        let add = Command::Access(AccessChange::AddSigningKey { key, after, for_workload_identity: true });
         if let ApplyResult::Refused(refusal) = store.propose(add).await? {
             return Err(refusal.into());
         }
@@ -175,9 +175,9 @@ mod tests {
             ca_key_sealed: vec![],
             version: 4,
             authorities: Default::default(),
-            rest: None,
+            recovery_hold: None,
         });
-        Arc::make_mut(&mut state.access).vouching = keys.iter().cloned().map(Arc::new).collect();
+        Arc::make_mut(&mut state.access).identity_keys = keys.iter().cloned().map(Arc::new).collect();
         state
     }
 
@@ -214,7 +214,7 @@ mod tests {
         let signed = format!("{}.{}", parts[0], parts[1]);
         assert!(UnparsedPublicKey::new(&ECDSA_P256_SHA256_FIXED, &key.public).verify(signed.as_bytes(), &signature).is_ok());
         let cluster = state.cluster.as_ref().unwrap().id;
-        assert!(jwt::verify(&token, &state.access.vouching, cluster, now).is_none());
+        assert!(jwt::verify(&token, &state.access.identity_keys, cluster, now).is_none());
     }
 
     #[test]

@@ -121,7 +121,7 @@ async fn request_until_done(store: &Store, agents: &dyn AgentCalls, secrets: &dy
             Ok(BuildUpdate::Failed(BuildFailure { why, last_lines })) => {
                 BuildStep::Fail { reason: Reason::BuildFailed { why, last_lines } }
             }
-            Ok(BuildUpdate::Broken(why)) | Err(AgentCallError::Refused(why)) => BuildStep::Lose { node, why },
+            Ok(BuildUpdate::NodeFailed(why)) | Err(AgentCallError::Refused(why)) => BuildStep::Requeue { node, why },
             Ok(BuildUpdate::Step(_)) | Err(_) => {
                 store.env.clock.sleep(RETRY_INTERVAL).await;
                 continue;
@@ -166,14 +166,14 @@ async fn stream_updates(
     let servers = store.state().servers.values().flat_map(|server| [server.address.clone(), server.api.clone()]).collect();
     let base_images = base_image_pull(&store.state(), secrets, build).map_err(AgentCallError::Refused)?;
     let job = BuildJob { id: *id, key: key.clone(), source: *source, dir: dir.clone(), plan: (**plan).clone(), servers, base_images };
-    let mut updates = agents.build(node, BuildRequest::Make(Box::new(job))).await?;
+    let mut updates = agents.build(node, BuildRequest::Start(Box::new(job))).await?;
     let mut last = BuildUpdate::Step(0);
     while let Some(update) = updates.recv().await {
         if let BuildUpdate::Step(step) = update
             && step > 0
         {
             // Nothing depends on progress updates, so a failed commit is not retried.
-            if let Err(error) = store.propose_as_leader(Command::Build { id: *id, step: BuildStep::Reach { node, step } }).await {
+            if let Err(error) = store.propose_as_leader(Command::Build { id: *id, step: BuildStep::Progress { node, step } }).await {
                 tracing::debug!(build = %id, %error, "failed to record build progress");
             }
         }

@@ -154,10 +154,10 @@ async fn heal(store: &Store, deliberated: BTreeSet<CouncilSubject>) -> Result<()
 }
 
 /// Attributes a change to the Council in the audit log.
-fn audited(verb: &str, id: u64, change: CouncilChange) -> Command {
-    let who = COUNCIL_NAME.to_owned();
-    let verb = verb.to_owned();
+fn audited(operation: &str, id: u64, change: CouncilChange) -> Command {
+    let principal = COUNCIL_NAME.to_owned();
+    let operation = operation.to_owned();
     let object = format!("/v1/recommendations/{id}");
-    let by = Actor { who, by: None, address: "leader".to_owned(), verb, object, request: String::new(), trace: None };
-    Command::Acted { by: Box::new(by), command: Box::new(Command::Council(change)) }
+    let by = Actor { principal, by: None, address: "leader".to_owned(), operation, object, request: String::new(), trace: None };
+    Command::Audited { actor: Box::new(by), command: Box::new(Command::Council(change)) }
 }

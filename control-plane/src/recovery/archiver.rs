@@ -270,13 +270,13 @@ impl Archiver {
     pub(super) async fn write_base(&mut self, cluster: ClusterId) -> Result<(), ArchiverError> {
         let Some((head, state)) = ExportHeader::capture(&self.store) else { return Err(ArchiverError::Lost) };
         if self.chain.is_some() {
-            self.read(head.covers).await?; // unless already purged
+            self.read(head.covered_index).await?; // unless already purged
             self.merge().await?;
         }
-        let archive_file = ArchiveFile::Base { index: head.covers, at: head.taken_at };
+        let archive_file = ArchiveFile::Base { index: head.covered_index, at: head.taken_at };
         let lock = self.encryption_key.clone();
         let base = head.taken_at;
-        let end = head.covers;
+        let end = head.covered_index;
         let hash = self
             .on_disk(move |disk| {
                 let put = file_format::write_atomic(disk, &archive_file.name(), |out| export::write(out, &lock, &head, &state).map(drop));

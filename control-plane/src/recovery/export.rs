@@ -20,7 +20,8 @@ pub struct ExportHeader {
     /// Log index of the last command in the state.
     pub index: u64,
     /// Log index that the state covers. The entries after `index` up to here are Raft's own and change nothing.
-    pub covers: u64,
+    #[serde(rename = "covers")]
+    pub covered_index: u64,
     /// The exporting server's Raft term.
     pub term: u64,
     /// The exporting server's wall clock.
@@ -42,8 +43,8 @@ impl ExportHeader {
     pub fn for_state(state: &State, applied: u64, term: u64, taken_at: Timestamp) -> Option<Self> {
         let cluster = state.cluster.as_ref()?.id;
         let index = state.index;
-        let covers = state.index.max(applied);
-        Some(Self { cluster, index, covers, term, taken_at, version: env!("CARGO_PKG_VERSION").to_owned() })
+        let covered_index = state.index.max(applied);
+        Some(Self { cluster, index, covered_index, term, taken_at, version: env!("CARGO_PKG_VERSION").to_owned() })
     }
 
     /// Captures this server's current state with its header, or returns `None` if there is no cluster yet.
@@ -73,7 +74,7 @@ pub fn read(input: impl BufRead, key: &DecryptionKey) -> Result<Export, ReadErro
     let (head, content): (ExportHeader, _) = file_format::read(input, key, EXPORT)?;
     let state = State::from_bytes(&content).map_err(ReadError::State)?;
     let cluster = state.cluster.as_ref().map(|c| c.id);
-    if cluster != Some(head.cluster) || state.index != head.index || head.covers < head.index {
+    if cluster != Some(head.cluster) || state.index != head.index || head.covered_index < head.index {
         let found = cluster.map_or("no cluster".to_owned(), |c| format!("cluster {c}"));
         return Err(ReadError::Contradiction(format!(
             "the header declares cluster {} at index {}, but the state has {found} at index {}",

@@ -76,7 +76,8 @@ pub enum ReadError {
 struct FileHeader<H> {
     length: u64,
     hash: [u8; 32],
-    about: H,
+    #[serde(rename = "about")]
+    metadata: H,
 }
 
 /// Writes a complete file of `kind` to `out`.
@@ -84,11 +85,11 @@ pub(crate) fn write<W: Write, H: Serialize>(
     out: W,
     encryption_key: &EncryptionKey,
     kind: FileKind,
-    about: H,
+    metadata: H,
     content: &[u8],
 ) -> Result<W, CryptError> {
     let failed = CryptError::write;
-    let head = FileHeader { length: content.len() as u64, hash: *blake3::hash(content).as_bytes(), about };
+    let head = FileHeader { length: content.len() as u64, hash: *blake3::hash(content).as_bytes(), metadata };
     let head = codec::envelope(kind.number, kind.version, &head);
     let mut sealed = encryption_key.wrap(out)?;
     let mut put = |bytes: &[u8]| sealed.write_all(bytes).map_err(failed);
@@ -117,7 +118,7 @@ pub(crate) fn read<R: BufRead, H: DeserializeOwned>(input: R, key: &DecryptionKe
     if (number, version) != (kind.number, kind.version) {
         return Err(if number == kind.number { ReadError::Version { kind: kind.name, version } } else { ReadError::Magic(kind.name) });
     }
-    let FileHeader { length, hash, about } = codec::from_msgpack::<FileHeader<H>>(payload).map_err(ReadError::Head)?;
+    let FileHeader { length, hash, metadata } = codec::from_msgpack::<FileHeader<H>>(payload).map_err(ReadError::Head)?;
     if length > CONTENT_MAX {
         return Err(ReadError::TooLong { said: length });
     }
@@ -138,7 +139,7 @@ pub(crate) fn read<R: BufRead, H: DeserializeOwned>(input: R, key: &DecryptionKe
     if blake3::hash(&content).as_bytes() != &hash {
         return Err(ReadError::Hash);
     }
-    Ok((about, content))
+    Ok((metadata, content))
 }
 
 /// Atomically creates file `name` on `disk` with the output of `fill`, using a temporary file and a rename.

@@ -136,14 +136,16 @@ pub fn read(source: &RestoreSource<'_>) -> Result<RestoredState, RestoreError> {
         RestoreUntil::Time(requested) if requested < head.taken_at => {
             return Err(RestoreError::LaterTime { has: head.taken_at, asked: requested });
         }
-        RestoreUntil::Index(requested) if source.archives.is_empty() && requested > head.covers => {
-            return Err(RestoreError::NoArchive { has: head.covers, at: head.taken_at });
+        RestoreUntil::Index(requested) if source.archives.is_empty() && requested > head.covered_index => {
+            return Err(RestoreError::NoArchive { has: head.covered_index, at: head.taken_at });
         }
-        RestoreUntil::Time(_) if source.archives.is_empty() => return Err(RestoreError::NoArchive { has: head.covers, at: head.taken_at }),
+        RestoreUntil::Time(_) if source.archives.is_empty() => {
+            return Err(RestoreError::NoArchive { has: head.covered_index, at: head.taken_at });
+        }
         _ => {}
     }
-    let known = (head.covers, head.term);
-    let reached = head.covers;
+    let known = (head.covered_index, head.term);
+    let reached = head.covered_index;
     let export = head;
     let mut restored = RestoredState { export, state, reached, reached_at: None, replayed: 0, skipped: 0, known };
     if !source.archives.is_empty() {
@@ -203,7 +205,7 @@ pub fn write(restored: RestoredState, root_key: &RootKey, data_dir: &Path, addr:
     let timeline_start = lineage::new_timeline(index, term, env)?;
     lineage::start_timeline(&mut state, timeline_start);
     if let Some(cluster) = &mut state.cluster {
-        cluster.rest = Some(RecoveryHold { since: env.clock.now(), ..RecoveryHold::default() });
+        cluster.recovery_hold = Some(RecoveryHold { since: env.clock.now(), ..RecoveryHold::default() });
     }
 
     let io = |source| RestoreError::DataDir { dir: data_dir.to_owned(), source };

@@ -115,7 +115,7 @@ impl Schedule {
         let every = self.every;
         let keep = self.keep.max(1);
         let Some((head, state)) = ExportHeader::capture(&self.store) else { return Ok(false) };
-        let index = head.covers;
+        let index = head.covered_index;
         let work = move || -> Result<bool, ScheduleError> {
             let list_exports = || -> std::io::Result<Vec<(u64, Timestamp, String)>> {
                 let mut all: Vec<_> = disk.list()?.into_iter().filter_map(|n| parse(&n).map(|(index, at)| (index, at, n))).collect();

@@ -79,7 +79,7 @@ impl Admission<Proposal> for DiskGuard {
 }
 
 fn is_allowed(proposal: &Proposal, level: SpaceLevel, is_leader: bool) -> bool {
-    let is_from_user = proposal.request.is_some() || matches!(proposal.command, Command::Acted { .. });
+    let is_from_user = proposal.request.is_some() || matches!(proposal.command, Command::Audited { .. });
     match level {
         SpaceLevel::Normal => true,
         SpaceLevel::Critical if is_leader => keeps_members_connected(&proposal.command),
@@ -107,9 +107,9 @@ fn keeps_members_connected(command: &Command) -> bool {
 fn is_needed_for_repair(command: &Command) -> bool {
     use Command::*;
     match command {
-        Acted { command: inner, .. } | If { then: inner, .. } => is_needed_for_repair(inner),
+        Audited { command: inner, .. } | If { then: inner, .. } => is_needed_for_repair(inner),
         Access(_) | Audit(_) | CreateToken { .. } | RevokeToken { .. } => true,
-        StopWorkload { .. } | RemoveWorkload { .. } | RemoveVolume { .. } | CancelRun { .. } | EnterCopy { .. } | Artifact(_) => true,
+        StopWorkload { .. } | RemoveWorkload { .. } | RemoveVolume { .. } | CancelRun { .. } | RecordAttach { .. } | Artifact(_) => true,
         ChangeNode { .. } | RemoveServer { .. } | ForgetServer { .. } => true,
         other => keeps_members_connected(other),
     }

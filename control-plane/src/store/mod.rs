@@ -161,7 +161,7 @@ impl Store {
     /// Wraps the command with its actor for the audit log, once every server supports that.
     fn with_actor(&self, command: Command) -> Command {
         let Ok(context) = AUDIT_CONTEXT.try_with(Arc::clone) else { return command };
-        let acted = |by| Command::Acted { by: Box::new(by), command: Box::new(command.clone()) };
+        let acted = |by| Command::Audited { actor: Box::new(by), command: Box::new(command.clone()) };
         if !command.is_auditable() || !self.state().supports(Feature::Audit) {
             return command;
         }

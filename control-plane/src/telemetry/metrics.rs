@@ -151,13 +151,13 @@ impl BackupMetrics {
             bytes.with_label_values(&[&key]).set(signed(point.map_or(0, |point| point.bytes)));
             count.with_label_values(&[&key]).set(signed(row.originals().count() as u64));
             frozen.set(&key, signed(point.and_then(|point| point.frozen).map_or(0, |frozen| frozen.0)));
-            missed.with_label_values(&[&key]).set(signed(point.map_or(0, |point| point.missed)));
-            for to in policy.iter().flat_map(|policy| &policy.copies_to) {
+            missed.with_label_values(&[&key]).set(signed(point.map_or(0, |point| point.skipped_files)));
+            for to in policy.iter().flat_map(|policy| &policy.secondary_destinations) {
                 uncopied.with_label_values(&[&key, to]).set(signed(backups::replication_status(row, to).missing as u64));
             }
-            late.with_label_values(&[&key]).set(i64::from(row.late || row.unsaved.is_some()));
-            if let Some(drill) = &row.proof {
-                proved.with_label_values(&[&key]).set(signed(drill.of.0 / 1000));
+            late.with_label_values(&[&key]).set(i64::from(row.overdue || row.unarchived.is_some()));
+            if let Some(drill) = &row.last_successful_drill {
+                proved.with_label_values(&[&key]).set(signed(drill.backup_at.0 / 1000));
                 restore.set(&key, signed(drill.took.0));
             }
             let any_failed = has_failed(|task| *task == BackupTask::Backup)
@@ -263,11 +263,11 @@ impl Metrics {
         if let Some(age) = status.leader_age {
             self.raft.with_label_values(&["leader_age_ms"]).set(signed(u64::try_from(age.as_millis()).unwrap_or(u64::MAX)));
         }
-        let Traffic { forwarded, forwards, taken, read_rounds, reads, retries } = status.traffic;
+        let Traffic { forwarded, forwards, received, read_rounds, reads, retries } = status.traffic;
         for (what, total) in [
             ("forwarded", forwarded),
             ("forward_requests", forwards),
-            ("taken", taken),
+            ("taken", received),
             ("read_rounds", read_rounds),
             ("reads", reads),
             ("retries", retries),
@@ -388,15 +388,15 @@ mod tests {
                 stopped: false,
                 trial: None,
                 undo: None,
-                called_off: false,
+                cancelled: false,
                 created_at: Timestamp(0),
                 since: Timestamp(0),
                 ended_at: None,
-                said: String::new(),
+                message: String::new(),
             })
         };
         for (phase, value) in [(BackupPhase::Failed, 1), (BackupPhase::Succeeded, 0)] {
-            let check = BackupTask::Check { part: None, copies_in: None };
+            let check = BackupTask::Check { part: None, secondary_destination: None };
             let runs = vec![run(1, check, phase), run(2, BackupTask::Backup, BackupPhase::Succeeded)];
             state.backups.insert(key.clone(), Arc::new(BackupRow { runs, ..BackupRow::default() }));
             metrics.update(&state);

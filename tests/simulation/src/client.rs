@@ -67,7 +67,7 @@ pub fn spec(workload: &str, value: u64, replicas: Option<u32>) -> WorkloadSpec {
         dir: None,
         env: BTreeMap::from([(VALUE.to_owned(), value.to_string())]),
         user: None,
-        copies: if register { Some(0) } else { replicas },
+        replicas: if register { Some(0) } else { replicas },
         ports,
         resources: Resources {
             cpu: Millicores(300),
@@ -87,7 +87,7 @@ pub fn spec(workload: &str, value: u64, replicas: Option<u32>) -> WorkloadSpec {
         logs: Logs { size: Bytes::mib(1), age: None },
         secrets: if WORKLOADS.contains(&workload) { vec![secret_name(workload)] } else { vec![] },
         secret_values: Default::default(),
-        inside: Default::default(),
+        runtime: Default::default(),
         labels: BTreeMap::new(),
         placement: Default::default(),
         schedule: None,
@@ -140,8 +140,8 @@ impl Client {
     fn set_secret(&mut self, workload: &str) -> Command {
         let name = secret_name(workload);
         let value = format!("{workload} {:x}", self.rng.u64());
-        let vault = WrappedDataKey { id: vec![1], key_sealed: vec![], root_key: vec![] };
-        Command::SetSecret { key: SecretKey::for_workload(&key(workload), &name), sealed: value.into_bytes(), vault }
+        let data_key = WrappedDataKey { id: vec![1], key_sealed: vec![], root_key: vec![] };
+        Command::SetSecret { key: SecretKey::for_workload(&key(workload), &name), sealed: value.into_bytes(), data_key }
     }
 
     /// Builds the command that admits a new server.
@@ -181,10 +181,10 @@ impl Client {
         let server = servers.get(server_index % servers.len().max(1))?.clone();
         let text = str::to_owned;
         let audit_context = Arc::new(AuditContext::new(Actor {
-            who: format!("user client-{}", self.number),
+            principal: format!("user client-{}", self.number),
             by: None,
             address: text("192.0.2.1"),
-            verb: text("simulate"),
+            operation: text("simulate"),
             object: text("/v1"),
             request: request.0.to_string(),
             trace: None,
@@ -221,7 +221,7 @@ impl Client {
             let read_state = process.store.read().await.ok();
             read_state.map(|state| {
                 let mut found: Vec<(String, u64)> = REGISTERS.iter().map(|r| ((*r).to_owned(), register_value(&state, &key(r)))).collect();
-                let replicas = |w: &str| state.workload(&key(w)).map_or(0, |w| u64::from(w.copies));
+                let replicas = |w: &str| state.workload(&key(w)).map_or(0, |w| u64::from(w.replicas));
                 found.extend(WORKLOADS.iter().map(|w| (format!("{w} copies"), replicas(w))));
                 found
             })
@@ -255,7 +255,7 @@ impl Client {
                     // A fixed port needs one host per replica, and there are at least two hosts.
                     let replicas = self.rng.range(1..if workload == "db" { 3 } else { 4 });
                     let deployment = DeploymentId(self.uuid());
-                    let command = Command::Scale { key: key(workload), copies: replicas as u32, deployment };
+                    let command = Command::Scale { key: key(workload), replicas: replicas as u32, deployment };
                     self.write(format!("{workload} copies"), replicas, command).await;
                 }
                 46..49 => {

@@ -116,8 +116,10 @@ impl Client {
                 let spec = random_rollout_spec(service, value, &mut self.rng);
                 Self::deploy_spec(service, spec, deployment)
             }
-            22..55 => Command::Steer { key: key(service), act: random_deployment_action(&mut self.rng), why: None, deployment },
-            55..58 => Command::Scale { key: key(service), copies: self.rng.range(1..REPLICAS_MAX + 1) as u32, deployment },
+            22..55 => {
+                Command::ControlDeployment { key: key(service), action: random_deployment_action(&mut self.rng), reason: None, deployment }
+            }
+            55..58 => Command::Scale { key: key(service), replicas: self.rng.range(1..REPLICAS_MAX + 1) as u32, deployment },
             58..70 => {
                 let hosts = self.world.hosts();
                 let Some(host) = self.rng.pick(&hosts).cloned() else { return };
@@ -127,7 +129,7 @@ impl Client {
                 let memory = Some(Bytes::mib(self.rng.range(100..200)));
                 let limits =
                     NewLimits { cpu: Some(Millicores(self.rng.range(100..500) as u32)), memory_request: memory, memory_limit: None };
-                Command::Resize { key: key(service), limits, copies: None, deployment }
+                Command::Resize { key: key(service), limits, replicas: None, deployment }
             }
             78..88 => {
                 let id = RunId(self.uuid());
@@ -164,8 +166,8 @@ impl Client {
         let leave = state.servers.values().filter(|row| !row.leaving && broken(&row.id)).map(|row| Command::RemoveServer { id: row.id });
         commands.extend(leave);
         for row in state.deployments.values().filter(|d| !d.phase.is_final()) {
-            let act = if row.paused.is_some() { DeploymentAction::Resume } else { DeploymentAction::Promote };
-            commands.push(Command::Steer { key: row.key.clone(), act, why: None, deployment: DeploymentId(self.uuid()) });
+            let action = if row.paused.is_some() { DeploymentAction::Resume } else { DeploymentAction::Promote };
+            commands.push(Command::ControlDeployment { key: row.key.clone(), action, reason: None, deployment: DeploymentId(self.uuid()) });
         }
         commands
     }

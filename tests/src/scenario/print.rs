@@ -38,10 +38,10 @@ pub fn changes(before: &State, after: &State) -> Vec<String> {
     for (key, workload) in &after.workloads {
         let old = before.workloads.get(key);
         let name = &key.workload;
-        let wanted = format!("release {}, {} copies", workload.release, workload.copies);
+        let wanted = format!("release {}, {} copies", workload.release, workload.replicas);
         match old {
             None => lines.push(format!("workload {name}: {wanted}")),
-            Some(old) if (old.release, old.copies) != (workload.release, workload.copies) => {
+            Some(old) if (old.release, old.replicas) != (workload.release, workload.replicas) => {
                 lines.push(format!("workload {name}: {wanted}"))
             }
             Some(_) => {}

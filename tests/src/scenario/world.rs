@@ -239,7 +239,7 @@ impl World {
         let point = RecoveryPoint {
             snapshot: format!("{:064x}", run.number),
             at: self.now,
-            known_at: self.now,
+            reported_at: self.now,
             node,
             to,
             volumes: backups::backup_sources(&self.state, key, &run.task).0,
@@ -248,7 +248,7 @@ impl World {
             bytes: 1,
             stored_bytes: 1,
             frozen: None,
-            missed: 0,
+            skipped_files: 0,
             continuous: false,
             copy_of: None,
         };

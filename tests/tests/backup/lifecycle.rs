@@ -502,7 +502,7 @@ fn killing_a_worker_at_any_moment_leaves_the_repository_intact_and_unlocked() {
                 let (_, old) = ids.split_last().unwrap();
                 run_worker(
                     &sandbox,
-                    &job(WorkerTask::Forget { snapshots: old.to_vec(), hold: Span(0), log: None, last: false }),
+                    &job(WorkerTask::Forget { snapshots: old.to_vec(), retain_for: Span(0), wal: None, last: false }),
                     Some(kill_after),
                 );
             }
@@ -513,7 +513,7 @@ fn killing_a_worker_at_any_moment_leaves_the_repository_intact_and_unlocked() {
     }
     let last = run_worker(&sandbox, &backup(), None);
     assert!(matches!(last, Some(BackupEvent::Done(_))), "{last:?}");
-    let last = run_worker(&sandbox, &job(WorkerTask::Forget { snapshots: vec![], hold: Span(0), log: None, last: false }), None);
+    let last = run_worker(&sandbox, &job(WorkerTask::Forget { snapshots: vec![], retain_for: Span(0), wal: None, last: false }), None);
     assert!(matches!(last, Some(BackupEvent::Done(_))), "{last:?}");
     restic(&["check", "--read-data"]);
     let last = run_worker(&sandbox, &copy(), None);

@@ -108,7 +108,7 @@ fn commands() -> Vec<(&'static str, Command)> {
     let alloc = AllocId(uuid(7));
     let deployment = DeploymentId(uuid(3));
     let nodes =
-        vec![InfeasibleNode { node: "host-1".into(), refusal: InfeasibleReason::Cpu { asked: Millicores(500), free: Millicores(0) } }];
+        vec![InfeasibleNode { node: "host-1".into(), reason: InfeasibleReason::Cpu { requested: Millicores(500), free: Millicores(0) } }];
     let plan = Plan {
         place: vec![Placement { alloc, key: key(), index: 1, release: 2, node, ports: vec![("http".into(), 20_001)] }],
         stop: vec![(alloc, Reason::Replaced { release: 2 })],
@@ -129,10 +129,10 @@ fn commands() -> Vec<(&'static str, Command)> {
     let user = AccessChange::AddUser { name: UserName::new("ana").unwrap(), password: Some(password) };
     let text = |text: &str| text.to_owned();
     let actor = Actor {
-        who: text("user ana"),
+        principal: text("user ana"),
         by: Some(text("key 7")),
         address: text("::1"),
-        verb: text("stop_workload"),
+        operation: text("stop_workload"),
         object: text("/v1"),
         request: text("r"),
         trace: None,
@@ -150,12 +150,12 @@ fn commands() -> Vec<(&'static str, Command)> {
         ),
         ("node_up", Command::NodeUp { node, facts: facts() }),
         ("node_down", Command::NodeDown { node }),
-        ("node_twice", Command::NodeTwice { node, name: "host-1".into(), address: "10.0.0.6".into() }),
+        ("node_twice", Command::RecordDuplicateNode { node, name: "host-1".into(), address: "10.0.0.6".into() }),
         ("node_certificate", Command::NodeCertificate { node, key_fingerprint: vec![1], expires_at: Timestamp(8) }),
         ("deploy", Command::Deploy { items: vec![item.clone()] }),
         ("restart", Command::Restart { key: key(), deployment }),
-        ("take_secrets", Command::TakeSecrets { key: key(), deployment }),
-        ("scale", Command::Scale { key: key(), copies: 5, deployment }),
+        ("take_secrets", Command::RefreshSecrets { key: key(), deployment }),
+        ("scale", Command::Scale { key: key(), replicas: 5, deployment }),
         ("stop_workload", Command::StopWorkload { key: key() }),
         ("remove_workload", Command::RemoveWorkload { key: key() }),
         ("plan", Command::Plan(plan)),
@@ -180,13 +180,19 @@ fn commands() -> Vec<(&'static str, Command)> {
             Command::Resize {
                 key: key(),
                 limits: NewLimits { cpu: Some(Millicores(500)), ..NewLimits::default() },
-                copies: Some(4),
+                replicas: Some(4),
                 deployment,
             },
         ),
         (
             "rewrap",
-            Command::Rewrap(Rewrap { steps: 3, root_key: vec![7; 16], ca_key_sealed: vec![8; 40], holders: vec![1, 2, 3], vaults: vec![] }),
+            Command::Rewrap(Rewrap {
+                revision: 3,
+                root_key: vec![7; 16],
+                ca_key_sealed: vec![8; 40],
+                holders: vec![1, 2, 3],
+                data_keys: vec![],
+            }),
         ),
         (
             "count_traffic",
@@ -222,27 +228,35 @@ fn commands() -> Vec<(&'static str, Command)> {
         ("otlp_remove", Command::Otlp(optimus_core::state::OtlpChange::Remove)),
         (
             "webhook_told",
-            Command::Webhook(WebhookChange::Told {
+            Command::Webhook(WebhookChange::Progress {
                 name: Name::new("chat").unwrap(),
                 revision: 7,
-                told: (9, 1),
+                cursor: (9, 1),
                 failed: Some("it answered 500".into()),
-                tried: true,
+                attempted: true,
             }),
         ),
-        ("acted", Command::Acted { by: Box::new(actor.clone()), command: Box::new(Command::StopWorkload { key: key() }) }),
+        ("acted", Command::Audited { actor: Box::new(actor.clone()), command: Box::new(Command::StopWorkload { key: key() }) }),
         (
             "audit",
             Command::Audit(vec![AuditEntry {
                 at: Timestamp(7),
                 actor,
-                named: None,
+                subject: None,
                 result: AuditResult::Denied("no".into()),
                 change: None,
-                times: 3,
+                count: 3,
             }]),
         ),
-        ("steer", Command::Steer { key: key(), act: DeploymentAction::RollBack { to: Some(1) }, why: Some("slow".into()), deployment }),
+        (
+            "steer",
+            Command::ControlDeployment {
+                key: key(),
+                action: DeploymentAction::RollBack { to: Some(1) },
+                reason: Some("slow".into()),
+                deployment,
+            },
+        ),
         ("plan_migrate", Command::Plan(Plan { migrate: vec![alloc], ..Plan::default() })),
         ("start_run", Command::StartRun(job_run_request())),
         ("cancel_run", Command::CancelRun { key: key(), number: 3 }),
@@ -255,10 +269,10 @@ fn commands() -> Vec<(&'static str, Command)> {
         ("rebalance", Command::Rebalance { moves: vec![alloc] }),
         (
             "set_quota",
-            Command::SetQuota { key: quota_key(), quota: Quota { cpu: Some(Millicores(5)), copies: Some(7), ..Quota::default() } },
+            Command::SetQuota { key: quota_key(), quota: Quota { cpu: Some(Millicores(5)), replicas: Some(7), ..Quota::default() } },
         ),
         ("remove_quota", Command::RemoveQuota { key: quota_key() }),
-        ("set_pool", Command::SetPool { pool: Pool { name: Name::new("gpu").unwrap(), layout: PlacementStrategy::BinPack } }),
+        ("set_pool", Command::SetPool { pool: Pool { name: Name::new("gpu").unwrap(), strategy: PlacementStrategy::BinPack } }),
         ("remove_pool", Command::RemovePool { name: Name::new("gpu").unwrap() }),
         ("set_volume", Command::SetVolume { volume: Volume { key: volume_key(), node } }),
         ("remove_volume", Command::RemoveVolume { key: volume_key() }),
@@ -276,9 +290,9 @@ fn commands() -> Vec<(&'static str, Command)> {
         ("silence_alerts", silence_alerts()),
         ("alerts_evaluated", alerts_evaluated(node)),
         ("drain_with_volumes", Command::ChangeNode { node, change: NodeChange::DrainWithVolumes { deadline: None, keep_daemons: true } }),
-        ("set_secret", Command::SetSecret { key: secret_key(), sealed: vec![3; 60], vault: vault() }),
+        ("set_secret", Command::SetSecret { key: secret_key(), sealed: vec![3; 60], data_key: vault() }),
         ("remove_secret", Command::RemoveSecret { key: secret_key() }),
-        ("if", Command::If { row: ObjectRef::Workload(key()), stamp: Some(41), then: Box::new(Command::StopWorkload { key: key() }) }),
+        ("if", Command::If { object: ObjectRef::Workload(key()), etag: Some(41), then: Box::new(Command::StopWorkload { key: key() }) }),
         ("flush_events", Command::FlushEvents { allocs: vec![AllocId(uuid(7))] }),
         (
             "autoscale",
@@ -298,39 +312,46 @@ fn commands() -> Vec<(&'static str, Command)> {
             }),
         ),
         ("ack_events", Command::AckEvents { subscriber: "admin/ci-42".into(), seq: 300 }),
-        ("enter_copy", Command::EnterCopy { alloc, by: "admin".into(), what: "ran `sh`".into() }),
+        ("enter_copy", Command::RecordAttach { alloc, by: "admin".into(), action: "ran `sh`".into() }),
         (
             "artifact_held",
-            Command::Artifact(ArtifactChange::Held { digest: Digest([7; 32]), size: Bytes(9), server: 1, made_of: Some(provenance()) }),
+            Command::Artifact(ArtifactChange::Stored {
+                digest: Digest([7; 32]),
+                size: Bytes(9),
+                server: 1,
+                provenance: Some(provenance()),
+            }),
         ),
         ("artifact_lost", Command::Artifact(ArtifactChange::Lost { digest: Digest([7; 32]), server: 1 })),
         ("artifact_drop", Command::Artifact(ArtifactChange::Drop { digests: vec![Digest([7; 32])] })),
         ("backup_arm", backup(BackupStep::Arm { release: 2, decided: Timestamp(5), next: Some(Timestamp(60_000)) })),
         ("backup_due", backup(BackupStep::Due { at: Timestamp(60_000), id: RunId(uuid(15)), start: true, next: None })),
-        ("backup_ask", backup(BackupStep::Ask { id: RunId(uuid(16)), task: restore_task(), trigger: Trigger::Request })),
-        ("backup_enter", backup(BackupStep::Enter { number: 1, phase: BackupPhase::Working, node })),
+        ("backup_ask", backup(BackupStep::Request { id: RunId(uuid(16)), task: restore_task(), trigger: Trigger::Request })),
+        ("backup_enter", backup(BackupStep::EnterPhase { number: 1, phase: BackupPhase::Working, node })),
         ("backup_end", backup(BackupStep::End { number: 1, outcome: Ok(backup_outcome(node)), start: Some(deployment) })),
         ("backup_cancel", backup(BackupStep::Cancel { number: 1, start: deployment })),
-        ("backup_late", backup(BackupStep::Late { late: true })),
+        ("backup_late", backup(BackupStep::SetOverdue { overdue: true })),
         ("backup_wal_status", {
             let lag = Some(optimus_core::state::WalLag { complete_until: Timestamp(7), why: "the disk is full".into() });
             backup(BackupStep::WalStatus { statuses: vec![optimus_core::state::WalStatus { to: Some("node:host-1".into()), lag }] })
         }),
         (
             "backup_log",
-            backup(BackupStep::Log { unsaved: Some(UnarchivedChanges { since: Timestamp(7), why: "the disk is full".into() }) }),
+            backup(BackupStep::SetUnarchived {
+                unarchived: Some(UnarchivedChanges { since: Timestamp(7), why: "the disk is full".into() }),
+            }),
         ),
-        ("backup_let_go", backup(BackupStep::LetGo { snapshots: vec!["4f1a".into(), "77c0".into()] })),
-        ("backup_ask_until", backup(BackupStep::Ask { id: RunId(uuid(17)), task: restore_until(), trigger: Trigger::Request })),
-        ("backup_ask_drill", backup(BackupStep::Ask { id: RunId(uuid(18)), task: drill_task(), trigger: Trigger::Schedule })),
+        ("backup_let_go", backup(BackupStep::Delete { snapshots: vec!["4f1a".into(), "77c0".into()] })),
+        ("backup_ask_until", backup(BackupStep::Request { id: RunId(uuid(17)), task: restore_until(), trigger: Trigger::Request })),
+        ("backup_ask_drill", backup(BackupStep::Request { id: RunId(uuid(18)), task: drill_task(), trigger: Trigger::Schedule })),
         ("backup_end_drill", backup(BackupStep::End { number: 2, outcome: Ok(drill_outcome()), start: None })),
         (
             "set_backup_key",
-            Command::SetBackupKey { environment: Some(secret_key().vault), sealed: vec![3; 60], vault: vault(), replace: false },
+            Command::SetBackupKey { environment: Some(secret_key().scope), sealed: vec![3; 60], data_key: vault(), replace: false },
         ),
         ("backup_copied", backup(BackupStep::End { number: 2, outcome: Ok(copied_outcome(node)), start: None })),
-        ("set_environment", Command::SetEnvironment { key: secret_key().vault, rules: environment_rules(), if_revision: Some(4) }),
-        ("remove_environment", Command::RemoveEnvironment { key: secret_key().vault }),
+        ("set_environment", Command::SetEnvironment { key: secret_key().scope, rules: environment_rules(), if_revision: Some(4) }),
+        ("remove_environment", Command::RemoveEnvironment { key: secret_key().scope }),
         (
             "promote",
             Command::Promote {
@@ -344,7 +365,12 @@ fn commands() -> Vec<(&'static str, Command)> {
         ),
         (
             "approve",
-            Command::Steer { key: key(), act: DeploymentAction::Approve { by: "ana".into() }, why: Some("hotfix".into()), deployment },
+            Command::ControlDeployment {
+                key: key(),
+                action: DeploymentAction::Approve { by: "ana".into() },
+                reason: Some("hotfix".into()),
+                deployment,
+            },
         ),
         (
             "plan_held",
@@ -352,7 +378,7 @@ fn commands() -> Vec<(&'static str, Command)> {
                 deployments: vec![
                     DeploymentStep::Hold { id: deployment, reason: Reason::AwaitingApproval { until: Timestamp(9) } },
                     DeploymentStep::Admit { id: deployment },
-                    DeploymentStep::Lapse { id: deployment, reason: Reason::NotApproved { within: Span::secs(60) } },
+                    DeploymentStep::Expire { id: deployment, reason: Reason::NotApproved { within: Span::secs(60) } },
                 ],
                 ..Plan::default()
             }),
@@ -360,20 +386,23 @@ fn commands() -> Vec<(&'static str, Command)> {
         (
             "plan_lacks",
             Command::Plan(Plan {
-                deployments: vec![DeploymentStep::Lack { id: deployment, reason: Reason::Fetching { done: Bytes(0), total: Bytes(0) } }],
+                deployments: vec![DeploymentStep::AwaitPrefetch {
+                    id: deployment,
+                    reason: Reason::Fetching { done: Bytes(0), total: Bytes(0) },
+                }],
                 ..Plan::default()
             }),
         ),
         ("build_wait", build(BuildStep::Wait { reason: Reason::NoNodes })),
         ("build_begin", build(BuildStep::Begin { node })),
-        ("build_reach", build(BuildStep::Reach { node, step: 2 })),
-        ("build_lose", build(BuildStep::Lose { node, why: "the disk is full".into() })),
+        ("build_reach", build(BuildStep::Progress { node, step: 2 })),
+        ("build_lose", build(BuildStep::Requeue { node, why: "the disk is full".into() })),
         (
             "build_succeed",
             build(BuildStep::Succeed { node, artifact: Digest([7; 32]), image: Some("optimus-build:1".into()), tools: Default::default() }),
         ),
         ("build_fail", build(BuildStep::Fail { reason: Reason::BuildFailed { why: "exited".into(), last_lines: vec!["boom".into()] } })),
-        ("build_cancel", build(BuildStep::Cancel { reason: Reason::CalledOff { why: None } })),
+        ("build_cancel", build(BuildStep::Cancel { reason: Reason::Aborted { why: None } })),
     ]
 }
 
@@ -406,14 +435,14 @@ fn ingress_commands() -> Vec<(&'static str, Command)> {
     let account = AcmeAccount { directory: directory(), url: "https://ca.test/account/1".into(), email: email(), key_sealed: vec![7] };
     let changes = [
         ("ingress_settings", IngressChange::SetSettings(settings)),
-        ("ingress_set_certificate", IngressChange::SetCertificate { name: name(), certificate: certificate(None), vault: vault() }),
+        ("ingress_set_certificate", IngressChange::SetCertificate { name: name(), certificate: certificate(None), data_key: vault() }),
         ("ingress_remove_certificate", IngressChange::RemoveCertificate { name: name() }),
         ("ingress_renew", IngressChange::Renew { host: host() }),
-        ("ingress_set_account", IngressChange::SetAccount { account, vault: vault() }),
+        ("ingress_set_account", IngressChange::SetAccount { account, data_key: vault() }),
         ("ingress_clear_account", IngressChange::ClearAccount),
         ("ingress_set_challenge", IngressChange::SetChallenge { host: host(), token: "t".into(), key_authorization: "t.k".into() }),
         ("ingress_clear_challenge", IngressChange::ClearChallenge { host: host() }),
-        ("ingress_issued", IngressChange::Issued { host: host(), certificate: certificate(Some(directory())), vault: vault() }),
+        ("ingress_issued", IngressChange::Issued { host: host(), certificate: certificate(Some(directory())), data_key: vault() }),
         ("ingress_order_failed", IngressChange::OrderFailed { host: host(), error: "refused".into(), next_attempt: Timestamp(3) }),
         ("ingress_forget", IngressChange::Forget { orders: vec![host()], certificates: vec![host()] }),
     ];
@@ -447,15 +476,16 @@ fn drill_task() -> BackupTask {
 }
 
 fn drill_outcome() -> BackupOutcome {
-    let drill = DrillRecord { snapshot: "4f1a".into(), of: Timestamp(60_500), at: Timestamp(80_000), took: Span(900), checked: true };
-    BackupOutcome { said: "7 files".into(), proof: Some(drill), ..BackupOutcome::default() }
+    let drill =
+        DrillRecord { snapshot: "4f1a".into(), backup_at: Timestamp(60_500), at: Timestamp(80_000), took: Span(900), checked: true };
+    BackupOutcome { message: "7 files".into(), drill: Some(drill), ..BackupOutcome::default() }
 }
 
 fn backup_outcome(node: NodeId) -> BackupOutcome {
     let point = RecoveryPoint {
         snapshot: "4f1a".into(),
         at: Timestamp(60_500),
-        known_at: Timestamp(0),
+        reported_at: Timestamp(0),
         node,
         to: Some("/mnt/backup".into()),
         volumes: vec![Name::new("data").unwrap()],
@@ -464,11 +494,11 @@ fn backup_outcome(node: NodeId) -> BackupOutcome {
         bytes: 70_000,
         stored_bytes: 300,
         frozen: Some(Span(400)),
-        missed: 0,
+        skipped_files: 0,
         copy_of: None,
         continuous: false,
     };
-    BackupOutcome { said: "7 files".into(), point: Some(point), ..BackupOutcome::default() }
+    BackupOutcome { message: "7 files".into(), point: Some(point), ..BackupOutcome::default() }
 }
 
 fn copied_outcome(node: NodeId) -> BackupOutcome {
@@ -477,7 +507,7 @@ fn copied_outcome(node: NodeId) -> BackupOutcome {
     let copy = RecoveryPoint { snapshot: "77ab".into(), to: to.clone(), copy_of: Some("4f1a".into()), ..original };
     let usage = RepositoryUsage { stored_bytes: 300, snapshots: 1, restored_bytes: 70_000, unique_bytes: 900 };
     let repository = Some(RepositoryUsageRecord { node, to, usage, at: Timestamp(0) });
-    BackupOutcome { said: "1 copied".into(), copies: vec![copy], repository, ..BackupOutcome::default() }
+    BackupOutcome { message: "1 copied".into(), copies: vec![copy], repository, ..BackupOutcome::default() }
 }
 
 fn job_run_request() -> JobRunRequest {
@@ -496,7 +526,7 @@ fn run_steps(alloc: AllocId) -> Vec<RunStep> {
         RunStep::Deploy { key: key.clone(), release: 2, id: RunId(uuid(14)) },
         RunStep::Begin { key: key.clone(), number: 3 },
         RunStep::Done { key: key.clone(), number: 3, alloc },
-        RunStep::Tried { key: key.clone(), number: 3, alloc, retry_at: Some(Timestamp(8)) },
+        RunStep::AttemptFailed { key: key.clone(), number: 3, alloc, retry_at: Some(Timestamp(8)) },
         RunStep::End { key, number: 3, phase: RunPhase::Failed, reason: Some(Reason::TimedOut { after: Span::secs(1) }) },
     ]
 }
@@ -513,7 +543,7 @@ fn environment_rules() -> EnvironmentRules {
     EnvironmentRules {
         description: "what customers see".into(),
         defaults: ResourceDefaults { cpu: Some(Millicores(100)), memory_request: None, memory_limit: Some(Bytes::mib(64)) },
-        maximum: ResourceMaximum { cpu: None, memory: Some(Bytes::mib(4096)), copies: Some(9) },
+        maximum: ResourceMaximum { cpu: None, memory: Some(Bytes::mib(4096)), replicas: Some(9) },
         protected: true,
         approve_within: Span::secs(3600),
         windows: vec!["0 18 * * 5 for 62h in Europe/Berlin".parse().unwrap()],
@@ -523,7 +553,7 @@ fn environment_rules() -> EnvironmentRules {
 
 fn secret_key() -> SecretKey {
     let VolumeKey { project, environment, .. } = volume_key();
-    SecretKey { vault: SecretScope { project, environment }, name: "DATABASE_URL".into() }
+    SecretKey { scope: SecretScope { project, environment }, name: "DATABASE_URL".into() }
 }
 
 fn vault() -> WrappedDataKey {
@@ -604,7 +634,7 @@ fn receiver() -> ReceiverChange {
         sealed: Arc::new(SecretVersion { number: 1, sealed: vec![1, 2], created_at: Timestamp(5) }),
         host: "mail.example.com".into(),
         settings: Box::new(settings),
-        vault: WrappedDataKey { id: vec![3], key_sealed: vec![4], root_key: vec![] },
+        data_key: WrappedDataKey { id: vec![3], key_sealed: vec![4], root_key: vec![] },
     }
 }
 
@@ -622,7 +652,7 @@ fn otlp() -> optimus_core::state::OtlpChange {
     optimus_core::state::OtlpChange::Set {
         export,
         headers,
-        vault: Some(WrappedDataKey { id: vec![3], key_sealed: vec![4], root_key: vec![] }),
+        data_key: Some(WrappedDataKey { id: vec![3], key_sealed: vec![4], root_key: vec![] }),
     }
 }
 
@@ -630,19 +660,19 @@ fn webhook() -> WebhookChange {
     let hook = Webhook {
         sealed: Arc::new(SecretVersion { number: 1, sealed: vec![1, 2], created_at: Timestamp(5) }),
         host: "hooks.example.com".into(),
-        form: WebhookFormat::Text,
+        format: WebhookFormat::Text,
         filter: "kind = node_down".into(),
         revision: 0,
         changed_at: Timestamp(5),
-        told: (0, 0),
-        last_told_at: None,
+        cursor: (0, 0),
+        last_delivered_at: None,
         failing: None,
         dropped: None,
     };
     WebhookChange::Set {
         name: Name::new("chat").unwrap(),
         hook,
-        vault: Some(WrappedDataKey { id: vec![3], key_sealed: vec![4], root_key: vec![] }),
+        data_key: Some(WrappedDataKey { id: vec![3], key_sealed: vec![4], root_key: vec![] }),
     }
 }
 
@@ -650,7 +680,7 @@ fn webhook() -> WebhookChange {
 fn name_of(command: &Command) -> &'static str {
     match command {
         Command::Access(_) => "access",
-        Command::Acted { .. } => "acted",
+        Command::Audited { .. } => "acted",
         Command::Audit(_) => "audit",
         Command::Ingress(_) => "ingress",
         Command::CreateCluster { .. } => "create_cluster",
@@ -659,16 +689,16 @@ fn name_of(command: &Command) -> &'static str {
         Command::AdmitNode { .. } => "admit_node",
         Command::NodeUp { .. } => "node_up",
         Command::NodeDown { .. } => "node_down",
-        Command::NodeTwice { .. } => "node_twice",
+        Command::RecordDuplicateNode { .. } => "node_twice",
         Command::NodeCertificate { .. } => "node_certificate",
         Command::Deploy { .. } => "deploy",
         Command::Restart { .. } => "restart",
-        Command::TakeSecrets { .. } => "take_secrets",
+        Command::RefreshSecrets { .. } => "take_secrets",
         Command::Scale { .. } => "scale",
         Command::StopWorkload { .. } => "stop_workload",
         Command::RemoveWorkload { .. } => "remove_workload",
         Command::Plan(plan) if !plan.migrate.is_empty() => "plan_migrate",
-        Command::Plan(plan) if plan.deployments.iter().any(|step| matches!(step, DeploymentStep::Lack { .. })) => "plan_lacks",
+        Command::Plan(plan) if plan.deployments.iter().any(|step| matches!(step, DeploymentStep::AwaitPrefetch { .. })) => "plan_lacks",
         Command::Plan(plan) if plan.level() == 4 => "plan_held",
         Command::Plan(_) => "plan",
         Command::Report { .. } => "report",
@@ -686,8 +716,8 @@ fn name_of(command: &Command) -> &'static str {
         Command::StepRotation { .. } => "step_rotation",
         Command::MemberCa { .. } => "member_ca",
         Command::MemberClock { .. } => "member_clock",
-        Command::Steer { act: DeploymentAction::Approve { .. }, .. } => "approve",
-        Command::Steer { .. } => "steer",
+        Command::ControlDeployment { action: DeploymentAction::Approve { .. }, .. } => "approve",
+        Command::ControlDeployment { .. } => "steer",
         Command::SetEnvironment { .. } => "set_environment",
         Command::RemoveEnvironment { .. } => "remove_environment",
         Command::Promote { .. } => "promote",
@@ -722,35 +752,35 @@ fn name_of(command: &Command) -> &'static str {
         Command::Alerts(optimus_core::state::AlertChange::SetRule { .. }) => "set_alert_rule",
         Command::Alerts(optimus_core::state::AlertChange::Silence(_)) => "silence_alerts",
         Command::Alerts(_) => "alerts_evaluated",
-        Command::EnterCopy { .. } => "enter_copy",
-        Command::Artifact(ArtifactChange::Held { .. }) => "artifact_held",
+        Command::RecordAttach { .. } => "enter_copy",
+        Command::Artifact(ArtifactChange::Stored { .. }) => "artifact_held",
         Command::Artifact(ArtifactChange::Lost { .. }) => "artifact_lost",
         Command::Artifact(ArtifactChange::Drop { .. }) => "artifact_drop",
         Command::If { .. } => "if",
         Command::Backup { step, .. } => match step {
             BackupStep::Arm { .. } => "backup_arm",
             BackupStep::Due { .. } => "backup_due",
-            BackupStep::Ask { .. } => "backup_ask",
-            BackupStep::Enter { .. } => "backup_enter",
+            BackupStep::Request { .. } => "backup_ask",
+            BackupStep::EnterPhase { .. } => "backup_enter",
             BackupStep::End { outcome: Ok(outcome), .. } if !outcome.copies.is_empty() => "backup_copied",
             BackupStep::End { .. } => "backup_end",
             BackupStep::Cancel { .. } => "backup_cancel",
-            BackupStep::Late { .. } => "backup_late",
-            BackupStep::Log { .. } => "backup_log",
+            BackupStep::SetOverdue { .. } => "backup_late",
+            BackupStep::SetUnarchived { .. } => "backup_log",
             BackupStep::WalStatus { .. } => "backup_wal_status",
-            BackupStep::LetGo { .. } => "backup_let_go",
+            BackupStep::Delete { .. } => "backup_let_go",
         },
         Command::SetBackupKey { .. } => "set_backup_key",
         Command::Build { step, .. } => match step {
             BuildStep::Wait { .. } => "build_wait",
             BuildStep::Begin { .. } => "build_begin",
-            BuildStep::Reach { .. } => "build_reach",
-            BuildStep::Lose { .. } => "build_lose",
+            BuildStep::Progress { .. } => "build_reach",
+            BuildStep::Requeue { .. } => "build_lose",
             BuildStep::Succeed { .. } => "build_succeed",
             BuildStep::Fail { .. } => "build_fail",
             BuildStep::Cancel { .. } => "build_cancel",
         },
-        Command::Webhook(WebhookChange::Told { .. }) => "webhook_told",
+        Command::Webhook(WebhookChange::Progress { .. }) => "webhook_told",
         Command::Webhook(WebhookChange::Dropped { .. }) => "webhook_dropped",
         Command::Receiver(ReceiverChange::Progress { .. }) => "receiver_progress",
         Command::Receiver(_) => "receiver",
@@ -786,7 +816,7 @@ fn messages() -> Vec<(&'static str, Message)> {
         ("join_answer", JoinResponse { cluster: ClusterId(uuid(2)), node: NodeId(uuid(1)), certificate: vec![1], ca: vec![2] }.into()),
         ("log_request", LogRequest { alloc: AllocId(uuid(7)), since: Some(Timestamp(5)), tail: Some(10), follow: true, grep: None }.into()),
         ("log_chunk", LogChunk { lines: vec![LogLine { at: Timestamp(5), stderr: true, text: "boom".into() }] }.into()),
-        ("attach", Attach { alloc: AllocId(uuid(7)), ask: Blob::encode(&AttachRequest::Forward { port: 80 }) }.into()),
+        ("attach", Attach { alloc: AllocId(uuid(7)), request: Blob::encode(&AttachRequest::Forward { port: 80 }) }.into()),
         ("piece", StreamChunk { channel: 1, bytes: vec![1, 2, 255] }.into()),
         ("fetch", PrefetchRequestFrame { spec: Blob::encode(&full_spec()) }.into()),
         ("fetched", PrefetchResponseFrame { error: Some("no such image".into()) }.into()),
@@ -798,8 +828,8 @@ fn messages() -> Vec<(&'static str, Message)> {
         ("artifact_request", ArtifactRequest { digest: Digest([7; 32]), offset: 70_000 }.into()),
         ("artifact_head", ArtifactHead { size: Bytes(70_000), built: true }.into()),
         ("clock_pong", ClockPong { n: 300, at: Timestamp(70_000) }.into()),
-        ("backup_order", BackupRequestFrame { order: Blob::encode(&7) }.into()),
-        ("backup_word", BackupEventFrame { line: Blob::encode(&7) }.into()),
+        ("backup_order", BackupRequestFrame { request: Blob::encode(&7) }.into()),
+        ("backup_word", BackupEventFrame { event: Blob::encode(&7) }.into()),
         ("repository_open", RepositoryOpen { workload: key(), run: RunId(uuid(16)), to: "node:backup-1".into() }.into()),
         ("repository_serve", RepositoryServe { project: key().project, environment: key().environment }.into()),
         ("repository_ready", RepositoryReady {}.into()),
@@ -818,8 +848,8 @@ fn messages() -> Vec<(&'static str, Message)> {
             let request = LogRequest { alloc: AllocId(uuid(7)), since: None, tail: Some(10), follow: false, grep: None };
             LogSearch { request, grep: "time(d )?out".into() }.into()
         }),
-        ("build_order", BuildRequestFrame { ask: Blob::encode(&7) }.into()),
-        ("build_word", BuildUpdateFrame { word: Blob::encode(&7) }.into()),
+        ("build_order", BuildRequestFrame { request: Blob::encode(&7) }.into()),
+        ("build_word", BuildUpdateFrame { update: Blob::encode(&7) }.into()),
         ("build_log_request", BuildLogRequest { build: BuildId(uuid(7)), tail: Some(10), follow: true }.into()),
         ("artifact_offer", ArtifactOffer { build: BuildId(uuid(7)), digest: Digest([7; 32]), size: Bytes(70_000) }.into()),
         ("artifact_wanted", ArtifactAccept { offset: 70_000 }.into()),

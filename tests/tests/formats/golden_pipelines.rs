@@ -47,7 +47,7 @@ fn connect() -> PipelineChange {
             webhook_secret: sealed,
             known_hosts: Some("git.example.com ssh-ed25519 BBBB".into()),
         },
-        vault: Some(WrappedDataKey { id: vec![3], key_sealed: vec![4], root_key: vec![] }),
+        data_key: Some(WrappedDataKey { id: vec![3], key_sealed: vec![4], root_key: vec![] }),
         hook_id: Some(9),
         by: "user ana".into(),
     }

@@ -67,7 +67,7 @@ impl Restic {
     pub fn open_at(repo_config: &At, create: bool, counters: Arc<Counters>) -> Result<Self, BackupFailure> {
         Restic::open(
             repo_config,
-            storage::open_throttled(&repo_config.site, repo_config.share.rate).map_err(storage_failed)?,
+            storage::open_throttled(&repo_config.storage, repo_config.limits.rate).map_err(storage_failed)?,
             create,
             counters,
         )
@@ -86,9 +86,15 @@ impl Restic {
         };
         let cipher =
             Cipher::from_master_key(&master).ok_or_else(|| BackupFailure::new(FailureKind::Damaged, "the repository key is corrupt"))?;
-        let lost = repo_config.lost.iter().map(ToString::to_string).collect();
-        let opened =
-            Restic { storage, master, cipher: Arc::new(cipher), counters, former_passwords: repo_config.former.clone(), lost_labels: lost };
+        let lost = repo_config.abandoned_runs.iter().map(ToString::to_string).collect();
+        let opened = Restic {
+            storage,
+            master,
+            cipher: Arc::new(cipher),
+            counters,
+            former_passwords: repo_config.previous_passwords.clone(),
+            lost_labels: lost,
+        };
         if let Some(access) = &repo_config.recovery {
             opened.add_recovery_key(access)?;
         }
@@ -200,7 +206,7 @@ impl Restic {
         read: Option<DataSubset>,
     ) -> Result<(), BackupFailure> {
         let mut options = CheckOptions::default();
-        if let Some(DataSubset { number, of }) = read {
+        if let Some(DataSubset { number, total: of }) = read {
             options.read_data = true;
             options.read_data_subset = ReadSubsetOption::IdSubSet((number, of.max(1)));
         }
@@ -236,7 +242,7 @@ fn open_by_password(repo_config: &At, storage: &dyn Storage) -> Result<MasterKey
     if let Some((_, master)) = keys::find(storage, &repo_config.password, Some(&config))? {
         return Ok(master);
     }
-    for password in &repo_config.former {
+    for password in &repo_config.previous_passwords {
         if let Some((_, master)) = keys::find(storage, password, Some(&config))? {
             keys::add(storage, &repo_config.password, &master).map_err(storage_failed)?;
             return Ok(master);
@@ -368,7 +374,7 @@ impl Engine for Restic {
             stored_bytes,
             took: started_at.elapsed().into(),
             frozen,
-            missed: missed.count,
+            skipped_files: missed.count,
             note: missed.details.first().map(|first| format!("; {} could not be read: {}", first.path, first.error)).unwrap_or_default(),
             usage: usage.ok(), // the backup succeeded even if usage is unknown
         })
@@ -407,7 +413,7 @@ impl Engine for Restic {
         let repository = self.open_repository(&guard)?.to_indexed().map_err(self.classify_error(&guard, FailureKind::Damaged))?;
         let mut restored = restore::run(&repository, (&*self.storage, &self.cipher), snapshot.tree, request, &self.counters)?;
         if let Some(replay) = &request.replay {
-            restored.reached = Some(self.replay(&repository, &snapshot, request, replay)?);
+            restored.replay_end = Some(self.replay(&repository, &snapshot, request, replay)?);
         }
         Ok(restored)
     }
@@ -443,7 +449,7 @@ impl Engine for Restic {
         let forgotten = removed_ids.len() as u64;
         if !last && existing_snapshots.iter().all(|s| removed_ids.contains(&s.id) || wal_key::is_key_snapshot(s)) {
             // Pruning with no snapshot left would remove all data, so it must be requested explicitly.
-            return Ok(BackupTaskOutput::Forgotten { snapshots: forgotten, freed_bytes: 0, held_bytes: 0 });
+            return Ok(BackupTaskOutput::Forgotten { snapshots: forgotten, freed_bytes: 0, retained_bytes: 0 });
         }
         self.storage.sweep().map_err(storage_failed)?;
         let mut options = PruneOptions::default();
@@ -456,7 +462,7 @@ impl Engine for Restic {
         let retained = plan.stats.size_to_delete.keep + size.remove + size.repackrm;
         lock.check()?;
         repository.prune(&options, plan).map_err(self.classify_error(&guard, FailureKind::Storage))?;
-        Ok(BackupTaskOutput::Forgotten { snapshots: forgotten, freed_bytes: freed, held_bytes: retained })
+        Ok(BackupTaskOutput::Forgotten { snapshots: forgotten, freed_bytes: freed, retained_bytes: retained })
     }
 
     fn trim_log(&self, name: &str, oldest: Timestamp) -> Result<(), BackupFailure> {
@@ -488,7 +494,7 @@ impl Engine for Restic {
             match copy_of(snapshot.id) {
                 // The WAL key is always copied, so that the copy can be restored on its own.
                 _ if !request.snapshots.contains(&source_id) && !wal_key::is_key_snapshot(&snapshot) => {}
-                Some(snapshot) => copied.push(CopiedSnapshot { of: source_id, snapshot }),
+                Some(snapshot) => copied.push(CopiedSnapshot { source_snapshot: source_id, snapshot }),
                 None => missing.push(snapshot),
             }
         }
@@ -520,7 +526,7 @@ impl Engine for Restic {
                 repository.save_snapshots(vec![snapshot]).map_err(target.classify_error(&target_guard, FailureKind::Storage))?;
                 let id =
                     target_guard.last_snapshot().ok_or_else(|| BackupFailure::new(FailureKind::Storage, "the snapshot was not written"))?;
-                copied.push(CopiedSnapshot { of: source_id.to_hex().to_string(), snapshot: id.to_hex().to_string() });
+                copied.push(CopiedSnapshot { source_snapshot: source_id.to_hex().to_string(), snapshot: id.to_hex().to_string() });
             }
         }
         if let Some(newest) = newest {

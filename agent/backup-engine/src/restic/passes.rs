@@ -176,7 +176,7 @@ mod tests {
             }
         });
         let switch = FreezeSwitch { file, frozen: "stop".into(), thawed: "go".into(), state, reached: "stands".into() };
-        let freeze = FreezeParams { switches: vec![switch], at_most: Span::secs(60), now: None };
+        let freeze = FreezeParams { switches: vec![switch], timeout: Span::secs(60), refresh_path: None };
         let snapshot = back_up(data, &repository, storage, Some(freeze)).unwrap();
         assert!(snapshot.frozen.is_some() && snapshot.bytes == 5, "{snapshot:?}");
     }
@@ -204,7 +204,7 @@ mod tests {
             fs::write(query_file.with_extension("new"), reply).unwrap();
             fs::rename(query_file.with_extension("new"), query_file).unwrap();
         });
-        let freeze = FreezeParams { switches, at_most: Span::secs(60), now };
+        let freeze = FreezeParams { switches, timeout: Span::secs(60), refresh_path: now };
         let snapshot = back_up(data, &repository, hooked_storage(&repository, |_| ()), Some(freeze)).unwrap();
         agent.join().unwrap();
         assert!(snapshot.frozen.is_some() && !before.exists(), "{snapshot:?}");

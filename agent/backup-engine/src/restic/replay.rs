@@ -38,7 +38,7 @@ impl Restic {
             return Err(BackupFailure::new(FailureKind::Incomplete, "the backup contains no PostgreSQL data directory or SQLite database"));
         };
         let key = self.wal_key(&self.snapshot_files(&self.new_guard())?, false)?;
-        let remote = replay.far.clone().map(|name| (self.storage.clone(), name));
+        let remote = replay.remote_name.clone().map(|name| (self.storage.clone(), name));
         let archive = WalArchive::read(&replay.wal, remote).map_err(failed)?;
         let reached = match (found, request.dry_run) {
             (DatabaseKind::Postgres(system), true) => preview(&archive, system, &key, backup_time, until),
@@ -47,7 +47,7 @@ impl Restic {
             (DatabaseKind::Sqlite, false) => sqlite::recovery::prepare(&request.target, &archive, &key, backup_time, until),
         };
         let reached = reached.map_err(failed)?;
-        if replay.goes_on && !request.dry_run {
+        if replay.continues_archiving && !request.dry_run {
             set_recipient(&replay.wal, &key.recipient()).map_err(failed)?;
         }
         Ok(reached)

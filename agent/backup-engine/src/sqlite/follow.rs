@@ -59,11 +59,13 @@ fn nanoseconds(seconds: i64, subsec_nanos: i64) -> MtimeNanos {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct Cursor {
     /// Read position in the WAL.
-    place: WalPosition,
+    #[serde(rename = "place")]
+    position: WalPosition,
     /// Number of transactions up to this position, as SQLite counts them.
     transactions: u32,
     /// Whether the WAL has restarted since this count was last compared with SQLite's.
-    began: bool,
+    #[serde(rename = "began")]
+    restarted: bool,
 }
 
 /// Persisted progress of one database, from which the next follower resumes.
@@ -108,14 +110,14 @@ impl OpenDatabase {
         Ok(position.map(|position| OpenDatabase {
             index,
             wal: wal_file,
-            cursor: Cursor { place: position, transactions: wal_index.transactions, began: false },
+            cursor: Cursor { position, transactions: wal_index.transactions, restarted: false },
             inconsistent_since: None,
         }))
     }
 
     fn poll(&mut self, pages: &mut ChangedPages) -> io::Result<PollOutcome> {
         let Some(index) = WalIndex::read(&self.index)? else { return Ok(self.note_inconsistency()) };
-        let Cursor { place: position, transactions, began } = &mut self.cursor;
+        let Cursor { position, transactions, restarted } = &mut self.cursor;
         if position.salts != index.salts {
             *transactions = transactions.wrapping_add(position.read_transactions(&self.wal, u32::MAX, pages)?);
             if pages.is_full() {
@@ -125,7 +127,7 @@ impl OpenDatabase {
                 return Ok(PollOutcome::Lost);
             }
             *position = WalPosition::beginning(index.salts);
-            *began = true;
+            *restarted = true;
         }
         if position.frames > index.frames {
             return Ok(PollOutcome::Lost);
@@ -134,12 +136,12 @@ impl OpenDatabase {
         if position.frames < index.frames {
             return Ok(if pages.is_full() { PollOutcome::Partial } else { self.note_inconsistency() });
         }
-        if *began && *transactions != index.transactions {
+        if *restarted && *transactions != index.transactions {
             return Ok(PollOutcome::Lost);
         }
         // An index that was rebuilt after a crash counts from zero.
         *transactions = index.transactions;
-        *began = false;
+        *restarted = false;
         self.inconsistent_since = None;
         Ok(PollOutcome::CaughtUp)
     }
@@ -194,7 +196,7 @@ impl Database {
         let (archived_up_to, state) = match saved_progress.clone() {
             Some((archived_up_to, SavedProgress::Closed(written))) => (archived_up_to, State::Closed(written)),
             // The very first WAL has no salts, so it cannot be distinguished from the first WAL of another session.
-            Some((archived_up_to, SavedProgress::Open(saved_cursor))) if saved_cursor.place.salts != Salts::default() => {
+            Some((archived_up_to, SavedProgress::Open(saved_cursor))) if saved_cursor.position.salts != Salts::default() => {
                 match (file(SHM_SUFFIX)?, file(WAL_SUFFIX)?) {
                     (Some(index), Some(log)) => {
                         (archived_up_to, State::Open(OpenDatabase { index, wal: log, cursor: saved_cursor, inconsistent_since: None }))
@@ -236,7 +238,7 @@ impl Database {
             match (self.file(SHM_SUFFIX)?, self.file(WAL_SUFFIX)?) {
                 (Some(index), Some(log)) if is_unmodified => {
                     // Both files were created when the database was opened, so all their contents are new.
-                    let initial_cursor = Cursor { place: WalPosition::beginning(Salts::default()), transactions: 0, began: true };
+                    let initial_cursor = Cursor { position: WalPosition::beginning(Salts::default()), transactions: 0, restarted: true };
                     self.state = State::Open(OpenDatabase { index, wal: log, cursor: initial_cursor, inconsistent_since: None });
                 }
                 (None, Some(log)) if log.metadata()?.len() > 0 => {
@@ -390,7 +392,7 @@ impl Follower<'_> {
                     }
                     Some(true) => {
                         let saved_progress = self.saved.remove(&name);
-                        let newest = archive_end(&self.request.log, &name);
+                        let newest = archive_end(&self.request.wal_dir, &name);
                         self.databases.insert(name.clone(), Database::new(name, root.clone(), path, saved_progress, newest)?);
                     }
                 }
@@ -426,13 +428,13 @@ impl Follower<'_> {
     fn archive(&mut self) -> bool {
         // Everything read so far is older than this time.
         let at = now();
-        let recipient = recipient(&self.request.log);
+        let recipient = recipient(&self.request.wal_dir);
         for database in self.databases.values_mut() {
             let archived = match &recipient {
-                Ok(recipient) => database.archive(&self.request.log, recipient.as_deref(), at).map_err(|error| error.to_string()),
+                Ok(recipient) => database.archive(&self.request.wal_dir, recipient.as_deref(), at).map_err(|error| error.to_string()),
                 Err(error) => Err(error.to_string()),
             };
-            database.problem = archived.err().map(|why| format!("cannot write to {}: {why}", self.request.log.display()));
+            database.problem = archived.err().map(|why| format!("cannot write to {}: {why}", self.request.wal_dir.display()));
         }
         let progress: BTreeMap<&String, _> =
             self.databases.iter().filter_map(|(name, database_state)| Some((name, database_state.saved.as_ref()?))).collect();
@@ -442,8 +444,8 @@ impl Follower<'_> {
             && !progress.is_empty()
             && text != self.progress_json
         {
-            let path = self.request.log.join(POSITION_FILE);
-            let temp_path = self.request.log.join(format!("{POSITION_FILE}.new"));
+            let path = self.request.wal_dir.join(POSITION_FILE);
+            let temp_path = self.request.wal_dir.join(format!("{POSITION_FILE}.new"));
             if fs::write(&temp_path, &text).and_then(|()| fs::rename(temp_path, path)).is_ok() {
                 self.progress_json = text;
             }
@@ -471,7 +473,7 @@ impl Follower<'_> {
 /// ends.
 pub fn follow(request: &WalWatchParams, stop: &AtomicBool, clock: &dyn Clock, report: &mut dyn FnMut(Option<&UnarchivedChanges>)) {
     let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
-    let progress = fs::read(request.log.join(POSITION_FILE)).ok().and_then(|text| serde_json::from_slice(&text).ok());
+    let progress = fs::read(request.wal_dir.join(POSITION_FILE)).ok().and_then(|text| serde_json::from_slice(&text).ok());
     let (previous_boot, mut progress): (String, BTreeMap<String, (Timestamp, SavedProgress)>) = progress.unwrap_or_default();
     // A power failure can remove already archived changes from a database. After a reboot, the chain of an open
     // database must therefore not continue.
@@ -699,7 +701,7 @@ mod tests {
         let mut connection = connect(dir.path());
         connection.run("pragma journal_mode = wal; create table t (n integer primary key, b)");
         let request = WalWatchParams {
-            log: log.clone(),
+            wal_dir: log.clone(),
             volumes: vec![BackupSource { name: "data".into(), path: dir.path().join("data") }],
             inbox: None,
         };
@@ -811,7 +813,7 @@ mod tests {
         // A WAL without an index is the trace of a connection with an exclusive lock.
         let wal = dir.path().join(format!("{NAME}{WAL_SUFFIX}"));
         fs::write(&wal, "frames").unwrap();
-        let request = WalWatchParams { log, volumes: vec![], inbox: None };
+        let request = WalWatchParams { wal_dir: log, volumes: vec![], inbox: None };
         let mut follower = Follower {
             request: &request,
             databases: BTreeMap::from([(NAME.to_owned(), followed)]),

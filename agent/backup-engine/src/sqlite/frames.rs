@@ -155,14 +155,15 @@ impl WalIndex {
 pub struct WalPosition {
     pub salts: Salts,
     pub frames: u32,
-    sum: WalChecksum,
+    #[serde(rename = "sum")]
+    checksum: WalChecksum,
     page: u32,
     big_endian: bool,
 }
 
 impl WalPosition {
     pub fn beginning(salts: Salts) -> Self {
-        WalPosition { salts, frames: 0, sum: WalChecksum::default(), page: 0, big_endian: false }
+        WalPosition { salts, frames: 0, checksum: WalChecksum::default(), page: 0, big_endian: false }
     }
 
     /// Returns the end of the WAL according to its index, or `None` if the two are currently inconsistent.
@@ -172,7 +173,7 @@ impl WalPosition {
             return Ok(Some(WalPosition::beginning(salts)));
         }
         let head = WalHeader::read(wal)?.filter(|head| head.salts == salts);
-        Ok(head.map(|WalHeader { page_size: page, big_endian, .. }| WalPosition { salts, frames, sum, page, big_endian }))
+        Ok(head.map(|WalHeader { page_size: page, big_endian, .. }| WalPosition { salts, frames, checksum: sum, page, big_endian }))
     }
 
     /// Whether a WAL with `salts` can be a successor of this one. The very first WAL's salts are arbitrary.
@@ -192,12 +193,12 @@ impl WalPosition {
             let Some(head) = WalHeader::read(wal)?.filter(|head| head.salts == self.salts) else { return Ok(0) };
             self.page = head.page_size;
             self.big_endian = head.big_endian;
-            self.sum = head.sum;
+            self.checksum = head.sum;
         }
         let size = FRAME_HEADER_LEN + self.page as usize;
         let mut block = vec![0; size * (READ_SIZE / size).max(1)];
         let mut frames = self.frames;
-        let mut sum = self.sum;
+        let mut sum = self.checksum;
         let mut transaction = BTreeMap::new();
         let mut count = 0;
         while frames < until && !pages.is_full() {
@@ -222,7 +223,7 @@ impl WalPosition {
                 if database > 0 {
                     pages.add(self.page, database, std::mem::take(&mut transaction));
                     self.frames = frames;
-                    self.sum = sum;
+                    self.checksum = sum;
                     count += 1;
                     if pages.is_full() {
                         return Ok(count);

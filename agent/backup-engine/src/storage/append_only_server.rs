@@ -28,13 +28,13 @@ pub fn serve(directory: &Path, mut from: impl Read, mut to: impl Write) -> io::R
     while let Some(request) = wire::read_header::<StorageRequest>(&mut from)? {
         let content = match &request {
             StorageRequest::Write { length, .. } => wire::read_content(&mut from, *length)?,
-            StorageRequest::WriteLog { file, .. } => wire::read_content(&mut from, file.size)?,
+            StorageRequest::WriteWal { file, .. } => wire::read_content(&mut from, file.size)?,
             _ => Bytes::new(),
         };
         match handle_request(&storage, directory, request, content) {
             Ok(content) => wire::send(&mut to, &StorageResponse::Done { length: content.len() as u64 }, &[content])?,
             Err(error) => {
-                wire::send(&mut to, &StorageResponse::Failed { why: ErrorCode::from_error(&error), message: error.to_string() }, &[])?
+                wire::send(&mut to, &StorageResponse::Failed { code: ErrorCode::from_error(&error), message: error.to_string() }, &[])?
             }
         }
     }
@@ -52,8 +52,8 @@ fn handle_request(storage: &LocalStorage, directory: &Path, request: StorageRequ
             let found = storage.list(kind)?;
             return Ok(found.iter().flat_map(|(id, size)| wire::entry(id, *size)).collect());
         }
-        StorageRequest::Read { kind, id, part: None } => return storage.read(kind, &id),
-        StorageRequest::Read { kind, id, part: Some((offset, length)) } => {
+        StorageRequest::Read { kind, id, range: None } => return storage.read(kind, &id),
+        StorageRequest::Read { kind, id, range: Some((offset, length)) } => {
             if length > wire::CONTENT_MAX {
                 return refuse("the read request is too large");
             }
@@ -76,17 +76,17 @@ fn handle_request(storage: &LocalStorage, directory: &Path, request: StorageRequ
         }
         StorageRequest::Remove { kind: Kind::Lock, id } => storage.remove(Kind::Lock, &id)?,
         StorageRequest::Remove { .. } => return refuse("the repository is append-only: only the node that hosts it can delete data"),
-        StorageRequest::Log { name } | StorageRequest::ReadLog { name, .. } | StorageRequest::WriteLog { name, .. }
+        StorageRequest::ListWal { name } | StorageRequest::ReadWal { name, .. } | StorageRequest::WriteWal { name, .. }
             if !wal::is_valid_name(&name) =>
         {
             return refuse("invalid WAL archive name");
         }
-        StorageRequest::ReadLog { file, .. } | StorageRequest::WriteLog { file, .. } if !wal::is_valid_path(&file.path) => {
+        StorageRequest::ReadWal { file, .. } | StorageRequest::WriteWal { file, .. } if !wal::is_valid_path(&file.path) => {
             return refuse("invalid WAL file path");
         }
-        StorageRequest::Log { name } => return Ok(codec::to_msgpack(&storage.list_wal(&name)?).into()),
-        StorageRequest::ReadLog { name, file } => return storage.read_wal(&name, &file),
-        StorageRequest::WriteLog { name, file } => {
+        StorageRequest::ListWal { name } => return Ok(codec::to_msgpack(&storage.list_wal(&name)?).into()),
+        StorageRequest::ReadWal { name, file } => return storage.read_wal(&name, &file),
+        StorageRequest::WriteWal { name, file } => {
             check_free_space(directory, content.len() as u64)?;
             storage.write_wal(&name, &file, content)?;
         }

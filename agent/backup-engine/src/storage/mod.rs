@@ -120,7 +120,7 @@ pub fn open_throttled(destination: &RepositoryStorage, rate: Option<u64>) -> io:
     let throttle = Throttle::new(rate);
     Ok(match destination {
         RepositoryStorage::Directory(path) => Arc::new(local::LocalStorage::new(path)),
-        RepositoryStorage::Kept(path) => Arc::new(local::LocalStorage::with_trash(path)),
+        RepositoryStorage::Hosted(path) => Arc::new(local::LocalStorage::with_trash(path)),
         RepositoryStorage::S3(destination) => Arc::new(s3::S3Storage::new(destination, throttle)?),
         RepositoryStorage::Node { name, socket } => Arc::new(node::NodeStorage::new(name, socket, throttle)),
     })

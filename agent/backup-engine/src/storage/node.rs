@@ -91,7 +91,7 @@ impl NodeStorage {
         }
         match wire::read_header::<StorageResponse>(stream)?.ok_or(io::ErrorKind::UnexpectedEof)? {
             StorageResponse::Done { length } => wire::read_content(stream, length).map(Ok),
-            StorageResponse::Failed { why, message } => Ok(Err(io::Error::new(why.kind(), message))),
+            StorageResponse::Failed { code, message } => Ok(Err(io::Error::new(code.kind(), message))),
         }
     }
 
@@ -152,11 +152,11 @@ impl Storage for NodeStorage {
     }
 
     fn read(&self, kind: Kind, id: &Id) -> io::Result<Bytes> {
-        self.request(&StorageRequest::Read { kind, id: *id, part: None }, &[])
+        self.request(&StorageRequest::Read { kind, id: *id, range: None }, &[])
     }
 
     fn read_part(&self, kind: Kind, id: &Id, offset: u64, length: usize) -> io::Result<Bytes> {
-        let part = self.request(&StorageRequest::Read { kind, id: *id, part: Some((offset, length as u64)) }, &[])?;
+        let part = self.request(&StorageRequest::Read { kind, id: *id, range: Some((offset, length as u64)) }, &[])?;
         if part.len() == length { Ok(part) } else { Err(self.with_location(&io::ErrorKind::UnexpectedEof.into())) }
     }
 
@@ -174,18 +174,18 @@ impl Storage for NodeStorage {
     }
 
     fn list_wal(&self, name: &str) -> io::Result<Vec<WalFile>> {
-        let listing = self.request(&StorageRequest::Log { name: name.to_owned() }, &[])?;
+        let listing = self.request(&StorageRequest::ListWal { name: name.to_owned() }, &[])?;
         codec::from_msgpack(&listing)
             .map_err(|_| self.with_location(&io::Error::new(io::ErrorKind::InvalidData, "invalid response to a list request")))
     }
 
     fn read_wal(&self, name: &str, file: &WalFile) -> io::Result<Bytes> {
-        self.request(&StorageRequest::ReadLog { name: name.to_owned(), file: file.clone() }, &[])
+        self.request(&StorageRequest::ReadWal { name: name.to_owned(), file: file.clone() }, &[])
     }
 
     fn write_wal(&self, name: &str, file: &WalFile, content: Bytes) -> io::Result<()> {
         let file = WalFile { size: content.len() as u64, ..file.clone() };
-        self.request(&StorageRequest::WriteLog { name: name.to_owned(), file }, &[content]).map(drop)
+        self.request(&StorageRequest::WriteWal { name: name.to_owned(), file }, &[content]).map(drop)
     }
 
     fn remove_wal(&self, _name: &str, _file: &WalFile) -> io::Result<()> {

@@ -87,13 +87,13 @@ impl<'a> Shipper<'a> {
 
     /// Ships new files, oldest first, so that an interruption leaves no gap at the destination.
     fn ship_new_files(&mut self, now: Duration) -> io::Result<()> {
-        let WalShippingParams { log: archive_dir, name, site: destination, from: oldest_backup, rate } = self.request;
+        let WalShippingParams { wal_dir: archive_dir, name, storage: destination, from: oldest_backup, rate } = self.request;
         let storage = match &self.storage {
             Some(storage) => Arc::clone(storage),
             None => Arc::clone(self.storage.insert(open_throttled(destination, *rate)?)),
         };
         // Writing to the mount point of an unmounted disk would fill the wrong disk.
-        if matches!(destination, RepositoryStorage::Directory(_) | RepositoryStorage::Kept(_)) && storage.list(Kind::Config)?.is_empty() {
+        if matches!(destination, RepositoryStorage::Directory(_) | RepositoryStorage::Hosted(_)) && storage.list(Kind::Config)?.is_empty() {
             return Err(io::Error::other(format!("no repository found in {}; check that its disk is mounted", storage.location())));
         }
         if let Some(remote_files) = self.poll_listing(&storage, now) {
@@ -161,7 +161,7 @@ pub fn ship(request: &WalShippingParams, stop: &AtomicBool, clock: &dyn Clock, r
     loop {
         let is_stopping = stop.load(Ordering::Relaxed);
         let poll_start = wall_time();
-        let archive_mtime = last_modified(&request.log).ok();
+        let archive_mtime = last_modified(&request.wal_dir).ok();
         let now = clock.now();
         // An idle database needs the listings too, because the destination may have lost files.
         let has_work = now >= shipper.next_listing
@@ -223,9 +223,9 @@ mod tests {
     fn shipping_request(archive_dir: &Path, remote: &Path, from: u64) -> WalShippingParams {
         fs::write(remote.join("config"), "").unwrap();
         WalShippingParams {
-            log: archive_dir.to_owned(),
+            wal_dir: archive_dir.to_owned(),
             name: "db".into(),
-            site: RepositoryStorage::Directory(remote.to_owned()),
+            storage: RepositoryStorage::Directory(remote.to_owned()),
             from: Timestamp(from),
             rate: None,
         }

@@ -26,11 +26,12 @@ pub enum StorageRequest {
     List {
         kind: Kind,
     },
-    /// Reads a whole file, or the `(offset, length)` range in `part`.
+    /// Reads a whole file, or the `(offset, length)` in `range`.
     Read {
         kind: Kind,
         id: Id,
-        part: Option<(u64, u64)>,
+        #[serde(rename = "part")]
+        range: Option<(u64, u64)>,
     },
     /// Content follows.
     Write {
@@ -44,15 +45,18 @@ pub enum StorageRequest {
         id: Id,
     },
     /// Lists a WAL archive, as [`WalFile`]s in MessagePack.
-    Log {
+    #[serde(rename = "log")]
+    ListWal {
         name: String,
     },
-    ReadLog {
+    #[serde(rename = "read_log")]
+    ReadWal {
         name: String,
         file: WalFile,
     },
     /// The file's `size` bytes follow.
-    WriteLog {
+    #[serde(rename = "write_log")]
+    WriteWal {
         name: String,
         file: WalFile,
     },
@@ -62,11 +66,10 @@ pub enum StorageRequest {
 #[serde(rename_all = "snake_case")]
 pub enum StorageResponse {
     /// Content follows.
-    Done {
-        length: u64,
-    },
+    Done { length: u64 },
     Failed {
-        why: ErrorCode,
+        #[serde(rename = "why")]
+        code: ErrorCode,
         message: String,
     },
 }

@@ -29,7 +29,7 @@ use crate::storage::{WalFile, wal_files};
 /// # Errors
 /// Fails if a file cannot be archived. That file and all later ones stay in place.
 pub fn collect_pending(request: &CollectWalParams) -> io::Result<u64> {
-    let recipient = recipient(&request.log)?;
+    let recipient = recipient(&request.wal_dir)?;
     let mut archived = request.inbox.as_ref().map_or(Ok(0), |inbox| drain_inbox(request, inbox, recipient.as_deref()))?;
     for volume in request.volumes.iter().filter(|volume| volume.is_dir()) {
         for data in find_data_dirs(volume, 0)? {
@@ -40,7 +40,7 @@ pub fn collect_pending(request: &CollectWalParams) -> io::Result<u64> {
         }
     }
     if let Some(before) = request.clear_before {
-        wal_files::trim_dir(&request.log, before + RETENTION_MARGIN)?;
+        wal_files::trim_dir(&request.wal_dir, before + RETENTION_MARGIN)?;
     }
     Ok(archived)
 }
@@ -70,10 +70,10 @@ fn collect_from_data_dir(request: &CollectWalParams, recipient: &str, root: &Sou
     }
     let now = time(SystemTime::now());
     if let Some(newest) =
-        current_segment(root, data)?.filter(|name| !request.log.join(format!("{system}/{name}{ENCRYPTED_SUFFIX}")).exists())
+        current_segment(root, data)?.filter(|name| !request.wal_dir.join(format!("{system}/{name}{ENCRYPTED_SUFFIX}")).exists())
     {
         let file = root.open(&dir.join(&newest), OFlags::RDONLY | OFlags::NONBLOCK)?;
-        let at = now.max(last_part_time(&request.log, &format!("{system}/{newest}"))? + Span(1));
+        let at = now.max(last_part_time(&request.wal_dir, &format!("{system}/{newest}"))? + Span(1));
         archive_file(request, recipient, &format!("{newest}{UNFINISHED_INFIX}{:013}", at.0), file, system, at)?;
         archived += 1;
     }
@@ -168,13 +168,13 @@ fn archive_file(request: &CollectWalParams, recipient: &str, name: &str, file: F
     let checksum: String = Sha256::digest(&content).iter().map(|byte| format!("{byte:02x}")).collect();
     let file = |path: String| WalFile { at, path, size: 0 };
     // Write the checksum first, so that every archived file can be compared.
-    wal_files::put(&request.log, &file(format!("{system}/{name}.sha256")), format!("{checksum}  {name}\n").as_bytes())?;
-    if request.log.join(format!("{system}/{name}{ENCRYPTED_SUFFIX}")).exists() {
+    wal_files::put(&request.wal_dir, &file(format!("{system}/{name}.sha256")), format!("{checksum}  {name}\n").as_bytes())?;
+    if request.wal_dir.join(format!("{system}/{name}{ENCRYPTED_SUFFIX}")).exists() {
         return Ok(()); // archived earlier, but not removed from the source
     }
     let mut sealed = Vec::new();
     seal(recipient, &mut &content[..], &mut sealed)?;
-    match wal_files::put(&request.log, &file(format!("{system}/{name}{ENCRYPTED_SUFFIX}")), &sealed) {
+    match wal_files::put(&request.wal_dir, &file(format!("{system}/{name}{ENCRYPTED_SUFFIX}")), &sealed) {
         // The database pushed it first, with the same checksum.
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
         put => put,
@@ -194,7 +194,7 @@ mod tests {
         let request = CollectWalParams {
             inbox: Some(inbox.path().to_owned()),
             volumes: vec![],
-            log: log.path().to_owned(),
+            wal_dir: log.path().to_owned(),
             system: 7,
             clear_before: None,
         };
@@ -249,7 +249,7 @@ mod tests {
         let request = CollectWalParams {
             inbox: None,
             volumes: vec![volume.path().to_owned()],
-            log: log.path().to_owned(),
+            wal_dir: log.path().to_owned(),
             system: 0,
             clear_before: None,
         };

@@ -156,8 +156,14 @@ fn drain_inbox(request: &WalWatchParams, root: &SourceRoot, data_dir: &Path) -> 
         return Ok(()); // the common case
     }
     let system = system_identifier(&read_file(root, &data_dir.join(CONTROL))?).unwrap_or(0);
-    collect_pending(&CollectWalParams { inbox: Some(inbox.clone()), volumes: vec![], log: request.log.clone(), system, clear_before: None })
-        .map(drop)
+    collect_pending(&CollectWalParams {
+        inbox: Some(inbox.clone()),
+        volumes: vec![],
+        wal_dir: request.wal_dir.clone(),
+        system,
+        clear_before: None,
+    })
+    .map(drop)
 }
 
 /// Follows a workload's server until `stop` is set. Calls `report` when changes become at risk, and again when that
@@ -183,7 +189,7 @@ pub fn follow(request: &WalWatchParams, stop: &AtomicBool, clock: &dyn Clock, re
             }
             let Some((root, data_dir)) = &server else { return Ok(()) };
             drain_inbox(request, root, data_dir)?;
-            if is_capture_due { segment_capture.capture(&request.log, root, data_dir) } else { Ok(()) }
+            if is_capture_due { segment_capture.capture(&request.wal_dir, root, data_dir) } else { Ok(()) }
         };
         let unarchived = match poll() {
             Ok(()) => {
@@ -261,7 +267,9 @@ mod tests {
         let clock = FakeClock::new(|now| stop.store(now > ARCHIVE_INTERVAL * 3, Ordering::Relaxed));
         let volumes = vec![optimus_common::backup::BackupSource { name: "data".into(), path: data_dir }];
         let mut at_risk = Vec::new();
-        follow(&WalWatchParams { log: archive_dir, volumes, inbox: None }, &stop, &clock, &mut |changes| at_risk.push(changes.is_some()));
+        follow(&WalWatchParams { wal_dir: archive_dir, volumes, inbox: None }, &stop, &clock, &mut |changes| {
+            at_risk.push(changes.is_some())
+        });
         assert_eq!(at_risk, [true]);
     }
 
@@ -312,7 +320,7 @@ mod tests {
             }
         });
         let volumes = vec![optimus_common::backup::BackupSource { name: "data".into(), path: data_dir.clone() }];
-        let request = WalWatchParams { log: archive_dir.clone(), volumes, inbox: None };
+        let request = WalWatchParams { wal_dir: archive_dir.clone(), volumes, inbox: None };
         follow(&request, &stop, &clock, &mut |unarchived| panic!("{unarchived:?}"));
         let names: Vec<String> = archived_parts().into_iter().map(|file| file.name).collect();
         assert!(names.len() == 5 && names[0].contains(UNFINISHED_INFIX), "no part may be archived while the server is idle: {names:?}");

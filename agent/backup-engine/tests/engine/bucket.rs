@@ -65,7 +65,7 @@ impl Server {
     /// Returns a repository whose keys are revoked partway through. Each `name` has its own keys.
     pub fn config_with_expiring_keys(&self, name: &str) -> RepositoryConfig {
         let mut config = self.config(self.endpoint());
-        if let RepositoryStorage::S3(location) = &mut config.site {
+        if let RepositoryStorage::S3(location) = &mut config.storage {
             location.credentials = access_key(&format!("{KEY_ID}-LEAVING-{name}"), KEY);
         }
         config

@@ -68,12 +68,12 @@ fn wrong_key_or_bucket_fails_fast_and_config_is_not_overwritten() {
     let fixture = Fixture::new();
     let server = Server::new();
     // The server takes some seconds for its first response.
-    let storage = storage::open(&server.config(server.endpoint()).site).unwrap();
+    let storage = storage::open(&server.config(server.endpoint()).storage).unwrap();
     assert_eq!(storage.list(Kind::Config).unwrap(), []);
     let began = Instant::now();
     let failed = |change: &dyn Fn(&mut optimus_common::backup::S3Location)| {
         let mut repo_config = server.config(server.endpoint());
-        if let RepositoryStorage::S3(site) = &mut repo_config.site {
+        if let RepositoryStorage::S3(site) = &mut repo_config.storage {
             change(site);
         }
         Restic::open_at(&repo_config, true, Arc::default()).err().unwrap()
@@ -98,7 +98,7 @@ fn wrong_key_or_bucket_fails_fast_and_config_is_not_overwritten() {
 #[test]
 fn wal_files_in_a_bucket_keep_their_timestamps() {
     let server = Server::new();
-    let storage = storage::open(&server.config(server.endpoint()).site).unwrap();
+    let storage = storage::open(&server.config(server.endpoint()).storage).unwrap();
     let files = [("7/1.zst.age", &b"a change"[..]), ("restored-2", &b""[..])].map(|(path, content)| {
         let file = WalFile { at: Timestamp(1_777_897_800_250), path: path.into(), size: content.len() as u64 };
         storage.write_wal("db", &file, content.into()).unwrap();
@@ -146,7 +146,7 @@ fn revoked_keys_are_reported_and_valid_ones_resume() {
     let refused = failure_of(server.config_with_expiring_keys("backup"), WorkerTask::Backup(fixture.backup_params()));
     assert_eq!(refused.kind, FailureKind::Storage, "{refused}");
     assert!(refused.message.contains("403") && refused.message.contains("check that the access keys are correct"), "{refused}");
-    let storage = storage::open(&repo_config.site).unwrap();
+    let storage = storage::open(&repo_config.storage).unwrap();
     let file_count = |kind| storage.list(kind).unwrap().len();
     assert_eq!(
         (file_count(Kind::Pack), file_count(Kind::Snapshot), file_count(Kind::Lock)),
@@ -181,14 +181,14 @@ fn snapshots_are_copied_once_and_only_whole_ones() {
         fixture.open().copy(&params)
     };
     let log = WalFile { at: Timestamp(1_777_897_800_250), path: "7/00000002.history.zst.age".into(), size: 1 };
-    storage::open(&fixture.config().site).unwrap().write_wal("db", &log, b"x"[..].into()).unwrap();
+    storage::open(&fixture.config().storage).unwrap().write_wal("db", &log, b"x"[..].into()).unwrap();
     let BackupTaskOutput::Copied { snapshots: first, usage } = copy(&snapshots).unwrap() else { panic!("expected a copy result") };
     assert_eq!(
-        storage::open(&server.config(server.endpoint()).site).unwrap().list_wal("db").unwrap(),
+        storage::open(&server.config(server.endpoint()).storage).unwrap().list_wal("db").unwrap(),
         [log],
         "the WAL archive must be copied with the snapshots"
     );
-    assert_eq!((first.len(), first[0].of.as_str(), usage.snapshots), (1, snapshots[0].as_str(), 1));
+    assert_eq!((first.len(), first[0].source_snapshot.as_str(), usage.snapshots), (1, snapshots[0].as_str(), 1));
     fs::write(fixture.data.join("log"), "another line\n").unwrap();
     snapshots.push(fixture.open().backup(&fixture.backup_params()).unwrap().snapshot);
     let BackupTaskOutput::Copied { snapshots: both, usage: after } = copy(&snapshots).unwrap() else { panic!("expected a copy result") };
@@ -296,10 +296,10 @@ fn assert_fails_then_recovers(
     fs::write(fixture.data.join("large"), random_bytes(2, 60 << 20)).unwrap(); // several packs
     let packs = || files_below(&directory.join("data")).len();
     let before = packs();
-    let share = BackupLimits { rate: Some(20 << 20), ..BackupLimits::default() };
+    let limits = BackupLimits { rate: Some(20 << 20), ..BackupLimits::default() };
     let refused = std::thread::scope(|threads| {
         let backup =
-            threads.spawn(|| failure_of(RepositoryConfig { share, ..repo_config.clone() }, WorkerTask::Backup(fixture.backup_params())));
+            threads.spawn(|| failure_of(RepositoryConfig { limits, ..repo_config.clone() }, WorkerTask::Backup(fixture.backup_params())));
         if let Some(byte) = shut {
             while packs() == before && !backup.is_finished() {
                 std::thread::sleep(Duration::from_millis(5));
@@ -366,7 +366,7 @@ fn compromised_node_cannot_remove_or_change_hosted_data() {
     let (repo_config, directory, _) = hosted_repository(&fixture, usize::MAX);
     let created = open(&repo_config).backup(&fixture.backup_params()).unwrap();
     let before: Vec<_> = files_below(&directory).into_iter().map(|file| (fs::read(&file).unwrap(), file)).collect();
-    let client = storage::open(&repo_config.site).unwrap();
+    let client = storage::open(&repo_config.storage).unwrap();
     for kind in Kind::PERSISTENT {
         for (id, _) in client.list(kind).unwrap() {
             assert!(client.remove(kind, &id).is_err(), "{kind:?} was removed");
@@ -382,7 +382,7 @@ fn compromised_node_cannot_remove_or_change_hosted_data() {
     // The hosting node can prune, but keeps the removed data for a week whatever hold is requested.
     fs::remove_file(fixture.data.join("random")).unwrap();
     open(&repo_config).backup(&fixture.backup_params()).unwrap();
-    let host_config = RepositoryConfig { site: RepositoryStorage::Kept(directory.clone()), ..repo_config };
+    let host_config = RepositoryConfig { storage: RepositoryStorage::Hosted(directory.clone()), ..repo_config };
     for _ in 0..2 {
         open(&host_config).forget(std::slice::from_ref(&created.snapshot), Span(0)).unwrap();
     }
@@ -402,7 +402,7 @@ fn new_password_is_added_by_a_backup_and_the_old_one_removed_by_a_prune() {
     fs::write(fixture.data.join("file"), "content").unwrap();
     let created = fixture.open().backup(&fixture.backup_params()).unwrap();
     let mut repo_config =
-        RepositoryConfig { password: secret("new"), former: vec![secret("never used"), secret(PASSWORD)], ..fixture.config() };
+        RepositoryConfig { password: secret("new"), previous_passwords: vec![secret("never used"), secret(PASSWORD)], ..fixture.config() };
     open(&repo_config).backup(&fixture.backup_params()).unwrap();
     for password in [PASSWORD, "new"] {
         fixture.restic_with(password, &["snapshots"]).unwrap();
@@ -411,6 +411,6 @@ fn new_password_is_added_by_a_backup_and_the_old_one_removed_by_a_prune() {
     fixture.restic_with(PASSWORD, &["snapshots"]).unwrap_err();
     fixture.restic_with("new", &["check", "--read-data"]).unwrap();
     repo_config.password = secret("unknown");
-    repo_config.former = vec![];
+    repo_config.previous_passwords = vec![];
     assert_eq!(Restic::open_at(&repo_config, true, Arc::default()).err().unwrap().kind, FailureKind::WrongKey);
 }

@@ -120,12 +120,12 @@ fn unreferenced_data_is_held_and_then_removed() {
     fs::remove_file(fixture.data.join("random")).unwrap();
     let second = fixture.open().backup(&fixture.backup_params()).unwrap();
     let size = fixture.open().usage().unwrap().stored_bytes;
-    let BackupTaskOutput::Forgotten { snapshots: 1, freed_bytes: 0, held_bytes } =
+    let BackupTaskOutput::Forgotten { snapshots: 1, freed_bytes: 0, retained_bytes } =
         fixture.open().forget(&[first.snapshot], Span::secs(3600)).unwrap()
     else {
         panic!("expected one forgotten snapshot and no freed bytes");
     };
-    assert!(held_bytes > 1_000_000, "{held_bytes}");
+    assert!(retained_bytes > 1_000_000, "{retained_bytes}");
     assert!(fixture.open().usage().unwrap().stored_bytes + 100_000 > size);
     fixture.restic(&["check", "--read-data"]);
     fixture.open().forget(&[], Span(0)).unwrap();
@@ -188,7 +188,7 @@ fn an_unreadable_file_leaves_no_snapshot_and_is_named() {
     assert!(fixture.open().backup(&request).is_err(), "a tolerated path must match whole path components");
     request.tolerate = vec!["/data/deep".into()];
     let made = fixture.open().backup(&request).unwrap();
-    assert!(made.missed == 1 && made.note.contains("/deep/"), "{made:?}");
+    assert!(made.skipped_files == 1 && made.note.contains("/deep/"), "{made:?}");
     fixture.open().forget(&[made.snapshot], Span(0)).unwrap();
     let missing = optimus_common::backup::BackupSource { name: "none".into(), path: "/no/such/volume".into() };
     request.sources = vec![missing];
@@ -225,7 +225,7 @@ fn a_flipped_bit_costs_one_file_and_is_found() {
     }
     assert_eq!(lost, 1);
     assert!(fixture.open().check(None).is_ok(), "a check that reads no data must pass");
-    let found = (0..4).filter(|&number| fixture.open().check(Some(DataSubset { number, of: 4 })).is_err()).count();
+    let found = (0..4).filter(|&number| fixture.open().check(Some(DataSubset { number, total: 4 })).is_err()).count();
     assert_eq!(found, 1, "exactly one data subset must be damaged");
 }
 
@@ -275,7 +275,7 @@ fn full_disk_is_reported_and_causes_no_damage() {
     let Some(small) = SmallDisk::new(fixture.dir.path(), 3) else { panic!("these tests need root: they mount file systems") };
     let at = |dir: &std::path::Path| {
         let mut at = fixture.config();
-        at.site = RepositoryStorage::Directory(dir.to_owned());
+        at.storage = RepositoryStorage::Directory(dir.to_owned());
         Restic::open(&at, Arc::new(LocalStorage::new(dir)), true, Arc::default())
     };
     let repo = small.path().join("repo");
@@ -317,7 +317,7 @@ fn snapshot_of_a_failed_run_is_removed_by_the_next_backup_or_prune() {
     fixture.create_files();
     let runs = [1, 2, 3].map(|n| format!("00000000-0000-7000-8000-00000000000{n}").parse::<RunId>().unwrap());
     let open_with_lost = |lost: &[RunId]| {
-        let at = RepositoryConfig { lost: lost.to_vec(), ..fixture.config() };
+        let at = RepositoryConfig { abandoned_runs: lost.to_vec(), ..fixture.config() };
         Restic::open(&at, Arc::new(LocalStorage::new(&fixture.repo)), true, Arc::default()).unwrap()
     };
     let back_up = |run: usize, lost: &[RunId]| {
@@ -401,7 +401,7 @@ fn changes_up_to_the_freeze_are_in_the_backup() {
         }
     });
     let switch = FreezeSwitch { file: file.clone(), frozen: "stop".into(), thawed: "go".into(), state, reached: "stands".into() };
-    let freeze = Some(FreezeParams { switches: vec![switch], at_most: Span::secs(60), now: None });
+    let freeze = Some(FreezeParams { switches: vec![switch], timeout: Span::secs(60), refresh_path: None });
     let made = fixture.open().backup(&BackupParams { freeze, ..fixture.backup_params() }).unwrap();
     workload.join().unwrap();
     assert!(made.frozen.is_some() && fs::read_to_string(file).unwrap() == "go", "{made:?}");

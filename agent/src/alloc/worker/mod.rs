@@ -127,7 +127,7 @@ impl Worker {
     ) -> Self {
         let record = checkpoint.lock().clone();
         let end = |phase, status: &AllocStatus| status::final_state(phase, status.reason.clone());
-        let ended_state = record.as_ref().and_then(|record| Some((end(record.over?, &record.status), spec.after_stop_spec()?)));
+        let ended_state = record.as_ref().and_then(|record| Some((end(record.final_phase?, &record.status), spec.after_stop_spec()?)));
         let (ended_state, spec) = match ended_state {
             Some((ended_state, after_stop)) => (Some(ended_state), after_stop),
             None => (None, spec),
@@ -135,10 +135,10 @@ impl Worker {
         let policy = Policy::from_spec(&spec);
         let (machine, status, attempt, skipped) = match record {
             // A terminal allocation stays terminal and is reported unchanged.
-            Some(AllocRecord { attempt, row: streak, skipped, over: _, status }) if status.phase.is_terminal() => {
+            Some(AllocRecord { attempt, consecutive_restarts: streak, skipped, final_phase: _, status }) if status.phase.is_terminal() => {
                 (Machine::ended(policy, end(status.phase, &status), streak), status, attempt, skipped)
             }
-            Some(AllocRecord { attempt, row: streak, skipped, over: _, status }) => {
+            Some(AllocRecord { attempt, consecutive_restarts: streak, skipped, final_phase: _, status }) => {
                 // A pending restart is counted again when its cause is re-read, so undo the first count.
                 let streak = if status.phase == Phase::Backoff { streak.saturating_sub(1) } else { streak };
                 (Machine::new(policy, streak), status, attempt, skipped)
@@ -356,9 +356,9 @@ impl Worker {
         let was_stopped = self.is_leaving() && self.final_state.is_none() && matches!(self.machine.state(), State::Stopped { .. });
         (was_stopped && self.spec.kind != Kind::Job).then(|| AllocRecord {
             attempt: self.attempt,
-            row: 0,
+            consecutive_restarts: 0,
             skipped: self.skipped,
-            over: None,
+            final_phase: None,
             status: AllocStatus {
                 reason: Some(Reason::StopRequested),
                 restarts: self.status.restarts,
@@ -378,7 +378,7 @@ impl Worker {
         let is_stopping = matches!(state, State::Ending { goal: Goal::Stop, .. } | State::Stopped { .. });
         let (phase, reason) = match status::describe(state, self.health.running_reason.clone().or_else(degraded_reason)) {
             (_, Some(last)) if self.final_state.is_some() && !self.machine.is_final() => {
-                (Phase::Stopping, Some(Reason::AfterStopRuns { last: Box::new(last) }))
+                (Phase::Stopping, Some(Reason::AfterStopRunning { last: Box::new(last) }))
             }
             // While starting, keep the previous failure reason, which is more informative than "starting".
             (Phase::Starting, reason) if matches!(self.status.phase, Phase::Backoff | Phase::Starting) => {
@@ -406,12 +406,12 @@ impl Worker {
     }
 
     fn record(&self) -> AllocRecord {
-        let over = self.final_state.as_ref().filter(|_| !self.machine.is_final()).map(|end| status::describe(end, None).0);
+        let final_phase = self.final_state.as_ref().filter(|_| !self.machine.is_final()).map(|end| status::describe(end, None).0);
         let record = AllocRecord {
             attempt: self.attempt,
-            row: self.machine.restart_streak(),
+            consecutive_restarts: self.machine.restart_streak(),
             skipped: self.skipped,
-            over,
+            final_phase,
             status: self.status.clone(),
         };
         *self.checkpoint.lock() = Some(record.clone());

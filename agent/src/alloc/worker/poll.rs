@@ -167,8 +167,8 @@ impl Worker {
         let limit = self.spec.placement.disk;
         let attempt = run.attempt();
         let Some(used) = run_blocking(move || run.disk_used()).await.flatten() else { return };
-        let reason = Reason::OverDisk { used, limit };
-        let reported = matches!(self.health.running_reason, Some(Reason::OverDisk { .. }));
+        let reason = Reason::DiskNearlyFull { used, limit };
+        let reported = matches!(self.health.running_reason, Some(Reason::DiskNearlyFull { .. }));
         if used > limit {
             tracing::warn!(alloc = %self.alloc.id, workload = %self.alloc.key, %reason, "restarting the replica");
             self.dispatch(Event::LivenessFailed { attempt, reason }).await;

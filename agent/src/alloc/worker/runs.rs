@@ -69,7 +69,7 @@ impl Worker {
         let is_final_stop = matches!(self.machine.state(), State::Ending { goal: Goal::Stop, .. }) && !self.is_leaving();
         let drain_limit = Span(grace.0 / 2);
         let drain = self.ctx.networks.drain(alloc, drain_limit).filter(|_| is_final_stop);
-        let hook = self.spec.inside.before_stop.as_ref().map(|command| command.argv());
+        let hook = self.spec.runtime.before_stop.as_ref().map(|command| command.argv());
         if drain.is_some() {
             self.machine.extend_stop_deadline(drain_limit.as_duration());
         } else if hook.is_none() {

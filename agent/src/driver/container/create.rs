@@ -120,7 +120,7 @@ fn host_config(alloc: &DesiredAlloc, spec: &WorkloadSpec, container: &Container,
     let resources = &spec.resources;
     let memory = bytes(resources.memory_limit);
     // Like the engine's own network files, these are writable unless the root file system is read-only.
-    let is_strict = spec.inside.sandbox == Some(SandboxProfile::Strict);
+    let is_strict = spec.runtime.sandbox == Some(SandboxProfile::Strict);
     let network_files = context.network.mounts.iter().map(|(source, target)| read_only(source, (*target).to_owned()));
     let network_files = network_files.map(|mount| EngineMount { read_only: Some(is_strict), ..mount });
     let log = HashMap::from([
@@ -161,7 +161,7 @@ fn host_config(alloc: &DesiredAlloc, spec: &WorkloadSpec, container: &Container,
         devices: (!context.devices.paths.is_empty()).then(|| context.devices.paths.iter().map(|path| device(path)).collect()),
         cap_add: (!container.capabilities.is_empty()).then(|| container.capabilities.clone()),
         ulimits: Some(privileges::ulimits(container, context.engine_version)).filter(|limits| !limits.is_empty()),
-        ..sandbox_config(spec.inside.sandbox.unwrap_or_default(), spec.labels.contains_key(PREVIEW_LABEL))
+        ..sandbox_config(spec.runtime.sandbox.unwrap_or_default(), spec.labels.contains_key(PREVIEW_LABEL))
     }
 }
 
@@ -347,7 +347,7 @@ mod tests {
         let mut alloc = desired(7, &spec);
         alloc.ports = vec![("http".into(), 20_001), ("admin-ui".into(), 20_002)];
         let device_access = DeviceAccess {
-            paths: spec.placement.given.iter().map(|given| format!("/dev/{}", given.id)).collect(),
+            paths: spec.placement.assigned_devices.iter().map(|given| format!("/dev/{}", given.id)).collect(),
             env: BTreeMap::from([("OPTIMUS_DEVICE_GPU".to_owned(), "/dev/g0".to_owned())]),
             ..DeviceAccess::default()
         };
@@ -410,7 +410,7 @@ mod tests {
     fn a_container_gets_its_devices_and_no_others() {
         assert_eq!(create_body(|_, _| {}).host_config.unwrap().devices, None);
         let given = optimus_common::spec::AssignedDevice { kind: "acme/gpu/x".into(), id: "g0".into() };
-        let body = create_body(|spec, _| spec.placement.given = vec![given]);
+        let body = create_body(|spec, _| spec.placement.assigned_devices = vec![given]);
         let device = body.host_config.unwrap().devices.unwrap().remove(0);
         assert_eq!((device.path_on_host.as_deref(), device.path_in_container.as_deref()), (Some("/dev/g0"), Some("/dev/g0")));
         assert!(body.env.unwrap().contains(&"OPTIMUS_DEVICE_GPU=/dev/g0".to_owned()));
@@ -455,7 +455,7 @@ mod tests {
         assert_eq!(host.restart_policy.unwrap().name, Some(RestartPolicyNameEnum::NO));
         assert_eq!(host.security_opt, Some(vec!["no-new-privileges".to_owned()]));
         assert_eq!((host.privileged, host.readonly_rootfs), (None, None));
-        let strict = create_body(|spec, _| spec.inside.sandbox = Some(SandboxProfile::Strict)).host_config.unwrap();
+        let strict = create_body(|spec, _| spec.runtime.sandbox = Some(SandboxProfile::Strict)).host_config.unwrap();
         assert_eq!((strict.cap_drop, strict.readonly_rootfs), (Some(vec!["ALL".to_owned()]), Some(true)));
         let preview = create_body(|spec, _| spec.labels.extend([(PREVIEW_LABEL.to_owned(), "pr-7".to_owned())])).host_config.unwrap();
         assert_eq!((preview.cap_drop, preview.security_opt), (Some(vec!["MKNOD".to_owned(), "NET_RAW".to_owned()]), host.security_opt));

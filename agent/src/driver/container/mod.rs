@@ -328,10 +328,10 @@ impl Shared {
                 let memory_limit = Bytes(0);
                 let logs = Bytes::mib(32);
                 let unenforced = vec![];
-                let alone = vec![];
+                let locked_paths = vec![];
                 let stop_signal = None;
                 let bind = None;
-                ContainerRecord { name, started: true, pid, started_at, memory_limit, logs, unenforced, alone, stop_signal, bind }
+                ContainerRecord { name, started: true, pid, started_at, memory_limit, logs, unenforced, locked_paths, stop_signal, bind }
             }
         };
         self.leftovers().known.insert(record.name.clone());
@@ -378,7 +378,7 @@ impl Shared {
     async fn assume_alive(self: &Arc<Self>, alloc: AllocId, attempt: u32, record: ContainerRecord) -> AttemptRecovery {
         let run_dir = self.run_dir(alloc, attempt);
         let logs = record.logs;
-        let lock_paths = record.alone.clone();
+        let lock_paths = record.locked_paths.clone();
         let opened = run_blocking(move || {
             // A killed agent may hold the volume locks a moment longer.
             let mut locks = optimus_runner::acquire_locks(&lock_paths);

@@ -36,8 +36,8 @@ pub struct ContainerRecord {
     /// Limits that are not enforced.
     pub unenforced: Vec<String>,
     /// Paths that are locked while the container runs, for exclusive use of its volumes.
-    #[serde(default)]
-    pub alone: Vec<PathBuf>,
+    #[serde(rename = "alone", default)]
+    pub locked_paths: Vec<PathBuf>,
     /// The image's stop signal, if the spec names none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stop_signal: Option<i32>,

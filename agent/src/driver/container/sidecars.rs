@@ -13,7 +13,7 @@ pub const SHELL: &str = "/bin/sh";
 
 /// Whether the spec has `before` commands or sidecars.
 pub fn is_needed(spec: &WorkloadSpec) -> bool {
-    !spec.inside.before.is_empty() || !spec.inside.sidecars.is_empty()
+    !spec.runtime.before.is_empty() || !spec.runtime.sidecars.is_empty()
 }
 
 /// Returns the entrypoint and arguments that run the sidecars, the `before` commands and the program. `image` is the
@@ -24,10 +24,10 @@ pub fn command(spec: &WorkloadSpec, container: &Container, image: Option<&ImageC
         words.extend([kind.to_owned(), argv.len().to_string()]);
         words.extend(argv);
     };
-    let sidecars = &spec.inside.sidecars;
+    let sidecars = &spec.runtime.sidecars;
     sidecars.iter().for_each(|sidecar| add("beside", sidecar.run.argv()));
     sidecars.iter().filter_map(|sidecar| sidecar.ready.as_ref()).for_each(|ready| add("ready", ready.argv()));
-    spec.inside.before.iter().for_each(|command| add("before", command.argv()));
+    spec.runtime.before.iter().for_each(|command| add("before", command.argv()));
     add("run", program_argv(spec, container, image));
     (vec![SHELL.to_owned(), "-c".to_owned(), SCRIPT.to_owned(), "optimus".to_owned()], words)
 }
@@ -66,14 +66,14 @@ mod tests {
         let flag = dir.path().join("up").display().to_string();
         let words = |words: &[&str]| CommandLine::Argv(words.iter().map(|w| (*w).into()).collect());
         let (code, output) = run(|spec| {
-            spec.inside.before = vec![words(&["echo", "a \"quoted\" `word`", "$(id)"]), CommandLine::Shell("echo $((1 + 1))".into())];
+            spec.runtime.before = vec![words(&["echo", "a \"quoted\" `word`", "$(id)"]), CommandLine::Shell("echo $((1 + 1))".into())];
             let ready = Some(words(&["test", "-e", &flag]));
             // The sidecar exits by itself here; in a container it would die with the program.
-            spec.inside.sidecars =
+            spec.runtime.sidecars =
                 vec![Sidecar { name: "s".parse().unwrap(), run: CommandLine::Shell(format!("touch {flag}; kill $PPID")), ready }];
         });
         assert_eq!((code, output.as_str()), (Some(0), "a \"quoted\" `word` $(id)\n2\nmain: $HOME two  words\n"));
-        let (code, output) = run(|spec| spec.inside.before = vec![CommandLine::Shell("exit 9".into()), words(&["echo", "never"])]);
+        let (code, output) = run(|spec| spec.runtime.before = vec![CommandLine::Shell("exit 9".into()), words(&["echo", "never"])]);
         assert_eq!((code, output.as_str()), (Some(9), "optimus: `before` command `/bin/sh -c exit 9` failed\n"));
     }
 

@@ -112,7 +112,7 @@ impl Shared {
         let attempt = request.attempt;
         let spec = &request.spec;
         let facts = self.engine.connection().map_err(engine_start_error)?.facts;
-        let device_access = self.config.devices.access_for(&spec.placement.given);
+        let device_access = self.config.devices.access_for(&spec.placement.assigned_devices);
         let device_access = device_access.map_err(|why| StartError::step("assign devices", why))?;
         if let (Some(first), false) = (facts.unenforced.first(), self.config.allow_unenforced) {
             let (what, why) = first.split_once(": ").unwrap_or(("limits", first));
@@ -146,7 +146,7 @@ impl Shared {
             let inbox = continuous.then(|| create_wal_inbox(&this.config.data_dir, &start_request.alloc.key)).transpose();
             let inbox = inbox.map_err(|e| StartError::step("create the WAL directory", e))?;
             let (record, enforced, store) = this.prepare(&start_request, in_our_group)?;
-            match optimus_runner::acquire_locks(&record.alone) {
+            match optimus_runner::acquire_locks(&record.locked_paths) {
                 Ok(volume_lock_files) => Ok((record, enforced, store, volume_lock_files, inbox)),
                 Err(error) => Err(StartError::step("mount volumes", error)),
             }
@@ -269,7 +269,7 @@ impl Shared {
             memory_limit,
             logs: spec.logs.size,
             unenforced: vec![],
-            alone: volumes::locks(&self.config.volumes_dir, alloc, spec),
+            locked_paths: volumes::locks(&self.config.volumes_dir, alloc, spec),
             stop_signal: None,
             bind: None,
         };

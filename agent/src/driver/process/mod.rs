@@ -290,7 +290,7 @@ fn start_file(request: &StartRequest, prepared: &PreparedStart, group: Option<&C
     let PreparedStart { run_dir: _, argv, dir, env, denied_devices: _, binds, unenforced: _, sandbox_policy: policy, user } = prepared;
     let SandboxPolicy { seccomp, writable, capabilities } = policy.clone();
     let budget = retention::attempt_budget(spec.logs.size);
-    let sidecars = &spec.inside.sidecars;
+    let sidecars = &spec.runtime.sidecars;
     let ready = sidecars.iter().filter_map(|sidecar| sidecar.ready.as_ref());
     let waits = ready.clone().count();
     StartFile {
@@ -298,7 +298,7 @@ fn start_file(request: &StartRequest, prepared: &PreparedStart, group: Option<&C
         attempt: *attempt,
         argv: argv.clone(),
         container: None,
-        before: ready.chain(&spec.inside.before).map(|run| run.argv()).collect(),
+        before: ready.chain(&spec.runtime.before).map(|run| run.argv()).collect(),
         waits,
         sidecars: sidecars.iter().map(|sidecar| sidecar.run.argv()).collect(),
         env: env.iter().map(|(k, v)| (k.clone(), v.clone())).collect(),

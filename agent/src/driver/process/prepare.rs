@@ -67,7 +67,8 @@ pub fn prepare(
     let StartRequest { alloc, spec, attempt, files, lease: _, cancel: _, network } = request;
     check_ports_free(alloc, spec)?;
     let ChosenUser { user, switch_user: switches_user, is_dynamic: uses_dynamic_user } = choose_user(request, config)?;
-    let device_access = config.devices.access_for(&spec.placement.given).map_err(|why| StartError::step("assign devices", why))?;
+    let device_access =
+        config.devices.access_for(&spec.placement.assigned_devices).map_err(|why| StartError::step("assign devices", why))?;
     check_device_permissions(&device_access.paths, &user)?;
     let dir = match tree {
         None => PathBuf::from(spec.dir.as_deref().unwrap_or("/")),
@@ -106,7 +107,7 @@ pub fn prepare(
     }
     let host = ["LANG", "TZ"].into_iter().filter_map(|key| Some((key.to_owned(), std::env::var(key).ok()?))).collect();
     let PreparedVolumes { mut binds, mut unmounted, env: volumes } = prepare_volumes(request, config, &user, switches_user)?;
-    let sandbox = spec.inside.sandbox.unwrap_or_default();
+    let sandbox = spec.runtime.sandbox.unwrap_or_default();
     // Mount a private /tmp, unless it would hide a path that the workload needs.
     let in_tmp = |path: &Path| path.starts_with("/tmp");
     if sandbox != SandboxProfile::None

@@ -37,7 +37,7 @@ pub type Services = BTreeMap<WorkloadKey, Vec<ServiceReplica>>;
 
 /// Whether a spec has config files or identity tokens.
 pub fn has_any(spec: &WorkloadSpec) -> bool {
-    !spec.inside.files.is_empty() || !spec.inside.identity.is_empty()
+    !spec.runtime.files.is_empty() || !spec.runtime.identity.is_empty()
 }
 
 /// The audience of tokens for AWS, and the variable in which AWS SDKs expect the token's path.
@@ -45,7 +45,7 @@ const AWS_IDENTITY: (&str, &str) = ("sts.amazonaws.com", "AWS_WEB_IDENTITY_TOKEN
 
 /// Returns one file per workload identity token. The path stays the same when the token is renewed.
 fn token_files(spec: &WorkloadSpec) -> impl Iterator<Item = RenderedFile> + '_ {
-    spec.inside.identity_tokens.iter().map(|(name, token)| RenderedFile {
+    spec.runtime.identity_tokens.iter().map(|(name, token)| RenderedFile {
         name: format!("identity/{name}"),
         at: None,
         on_change: OnChange::Nothing,
@@ -53,7 +53,7 @@ fn token_files(spec: &WorkloadSpec) -> impl Iterator<Item = RenderedFile> + '_ {
         variables: vec![],
         path_variables: {
             let ours = format!("OPTIMUS_IDENTITY_{}", to_identifier(name.as_str()).to_ascii_uppercase());
-            let amazon = spec.inside.identity.get(name).filter(|audience| *audience == AWS_IDENTITY.0).map(|_| AWS_IDENTITY.1.to_owned());
+            let amazon = spec.runtime.identity.get(name).filter(|audience| *audience == AWS_IDENTITY.0).map(|_| AWS_IDENTITY.1.to_owned());
             [ours].into_iter().chain(amazon).collect()
         },
     })
@@ -114,7 +114,7 @@ impl ConfigFileRenderer {
         let Some((path, sealer)) = &self.cache else { return };
         let _one_at_a_time = self.writing.lock();
         let services: Vec<Service> =
-            self.services.borrow().iter().map(|(key, replicas)| Service { key: key.clone(), copies: replicas.clone() }).collect();
+            self.services.borrow().iter().map(|(key, replicas)| Service { key: key.clone(), replicas: replicas.clone() }).collect();
         let sealed = sealer.seal(KIND_SERVICES, AllocId(Uuid::nil()), &services);
         if let Err(error) = files::write_private(path, &sealed) {
             tracing::warn!(path = %path.display(), %error, "failed to cache service endpoints");
@@ -130,7 +130,7 @@ impl ConfigFileRenderer {
             project: alloc.key.project.to_string(),
             environment: alloc.key.environment.to_string(),
             workload: alloc.key.workload.to_string(),
-            copy: TemplateReplica { id: alloc.id.to_string(), name, index: alloc.index },
+            replica: TemplateReplica { id: alloc.id.to_string(), name, index: alloc.index },
             node: self.node.lock().clone(),
             port: ports.first().map(|(_, port)| *port),
             ports: ports.into_iter().collect(),
@@ -187,11 +187,11 @@ impl ConfigFileRenderer {
         };
         let context = self.template_context(alloc, spec);
         // A missing token may arrive with the next desired set.
-        let missing_token = spec.inside.identity.keys().find(|name| !spec.inside.identity_tokens.contains_key(*name));
+        let missing_token = spec.runtime.identity.keys().find(|name| !spec.runtime.identity_tokens.contains_key(*name));
         let mut failed =
             missing_token.map(|name| Reason::Missing { what: format!("the control plane has not issued a token for identity {name} yet") });
         let mut rendered = RenderedFiles { dir, files: token_files(spec).collect() };
-        for (name, file) in &spec.inside.files {
+        for (name, file) in &spec.runtime.files {
             match render_file(name, file, &context) {
                 Ok(file) => rendered.files.push(file),
                 Err(error) => failed = failed.or(Some(Reason::StartFailed { step: format!("render config file {name}"), error })),
@@ -212,7 +212,10 @@ fn render_file(name: &str, file: &ConfigFile, context: &TemplateContext) -> Resu
 /// readers of the file, and the replicas may return at the same addresses.
 fn merge_services(current: &Services, update: Vec<Service>) -> Services {
     let last = |key: &WorkloadKey| current.get(key).cloned().unwrap_or_default();
-    update.into_iter().map(|Service { key, copies }| if copies.is_empty() { (key.clone(), last(&key)) } else { (key, copies) }).collect()
+    update
+        .into_iter()
+        .map(|Service { key, replicas }| if replicas.is_empty() { (key.clone(), last(&key)) } else { (key, replicas) })
+        .collect()
 }
 
 fn read_cache(path: &std::path::Path, sealer: &Sealer) -> Option<Services> {
@@ -246,12 +249,12 @@ mod tests {
     fn services_update(ports: &[u16]) -> Blob {
         let key = desired(1, &spec(&["true"])).key;
         let key = WorkloadKey { workload: "db".parse().unwrap(), ..key };
-        Blob::encode(&vec![Service { key, copies: endpoints(ports) }])
+        Blob::encode(&vec![Service { key, replicas: endpoints(ports) }])
     }
 
     fn render_template(files: &ConfigFileRenderer, template: &str) -> Result<String, Reason> {
         let mut spec = spec(&["true"]);
-        spec.inside.files = BTreeMap::from([("a".to_owned(), ConfigFile::from_template(template.to_owned()).unwrap())]);
+        spec.runtime.files = BTreeMap::from([("a".to_owned(), ConfigFile::from_template(template.to_owned()).unwrap())]);
         spec.secret_values = BTreeMap::from([("KEY".to_owned(), SecretValue::new("hunter2".to_owned()).unwrap())]);
         let (rendered, failed) = files.render(&desired(1, &spec), &spec, 1);
         if let Some(reason) = failed {
@@ -296,14 +299,14 @@ mod tests {
         let files = ConfigFileRenderer::new("optimus-test", None);
         let mut spec = spec(&["true"]);
         let vault: optimus_common::Name = "my-vault".parse().unwrap();
-        spec.inside.identity.insert(vault.clone(), "https://vault".into());
+        spec.runtime.identity.insert(vault.clone(), "https://vault".into());
         let (rendered, failed) = files.render(&desired(1, &spec), &spec, 1);
         assert!(failed.unwrap().to_string().contains("identity my-vault"));
         assert!(rendered.unwrap().files.is_empty(), "no file must be rendered for a missing token");
-        spec.inside.identity_tokens.insert(vault, SecretValue::new("t0ken".to_owned()).unwrap());
+        spec.runtime.identity_tokens.insert(vault, SecretValue::new("t0ken".to_owned()).unwrap());
         let aws: optimus_common::Name = "aws".parse().unwrap();
-        spec.inside.identity.insert(aws.clone(), AWS_IDENTITY.0.into());
-        spec.inside.identity_tokens.insert(aws, SecretValue::new("t0ken".to_owned()).unwrap());
+        spec.runtime.identity.insert(aws.clone(), AWS_IDENTITY.0.into());
+        spec.runtime.identity_tokens.insert(aws, SecretValue::new("t0ken".to_owned()).unwrap());
         let (rendered, failed) = files.render(&desired(1, &spec), &spec, 1);
         let env = rendered.unwrap().variables(std::path::Path::new("/run/optimus"));
         assert_eq!(env[AWS_IDENTITY.1], "/run/optimus/identity/aws");

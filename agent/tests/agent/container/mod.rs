@@ -321,16 +321,16 @@ fn before_commands_and_sidecars_run_in_the_container() {
     let mut node = node(&engine);
     let run = |line: &str| shell(line).run;
     let mut spec = container_spec("echo main; [ -e /tmp/made ] && echo it is there; exec sleep 1000");
-    spec.inside.before = vec![run("echo first; touch /tmp/made")];
+    spec.runtime.before = vec![run("echo first; touch /tmp/made")];
     let ready = Some(run("[ -e /tmp/up ]"));
-    spec.inside.sidecars = vec![Sidecar { name: "side".parse().unwrap(), run: run("echo side; touch /tmp/up; exec sleep 1000"), ready }];
+    spec.runtime.sidecars = vec![Sidecar { name: "side".parse().unwrap(), run: run("echo side; touch /tmp/up; exec sleep 1000"), ready }];
     spec.health.readiness = Some(probe(Check::Command { argv: vec!["true".into()] }));
-    spec.inside.after_stop = Some(run("echo cleans up; [ -e /tmp/made ] || echo in a container of its own"));
+    spec.runtime.after_stop = Some(run("echo cleans up; [ -e /tmp/made ] || echo in a container of its own"));
     let good = replica(1, &spec, None);
-    spec.inside.after_stop = None;
-    spec.inside.before = vec![run("echo no luck; exit 9")];
+    spec.runtime.after_stop = None;
+    spec.runtime.before = vec![run("echo no luck; exit 9")];
     let failing = replica(2, &spec, None);
-    spec.inside.before = vec![run("echo waits; exec sleep 1000")];
+    spec.runtime.before = vec![run("echo waits; exec sleep 1000")];
     spec.stop.grace = Span::secs(90);
     let waiting = replica(3, &spec, None);
     node.add_desired([good.clone(), failing.clone(), waiting.clone()]);
@@ -362,7 +362,7 @@ fn strict_sandbox_allows_only_tmp_writes_and_drops_capabilities() {
     let line = "touch /tmp/mine && echo wrote its own; touch /new 2>&1; grep CapBnd /proc/self/status; exec sleep 1000";
     let allocs = [None, Some(SandboxProfile::Strict), Some(SandboxProfile::None)].into_iter().zip(1..).map(|(sandbox, n)| {
         let mut spec = container_spec(line);
-        spec.inside.sandbox = sandbox;
+        spec.runtime.sandbox = sandbox;
         replica(n, &spec, None)
     });
     let allocs: Vec<_> = allocs.collect();

@@ -168,7 +168,7 @@ async fn list(session: Session) -> Result<(), Failure> {
         terminal.note(&format!("{warning} the clock of {} is {}", node.name, clock_skew::format_skew(skew)));
     }
     for (node, condition) in nodes.items.iter().flat_map(|node| node.conditions.iter().map(move |condition| (node, condition))) {
-        terminal.note(&format!("{} {}: {}", terminal.stderr_paint().busy("warning:"), node.name, condition.what));
+        terminal.note(&format!("{} {}: {}", terminal.stderr_paint().busy("warning:"), node.name, condition.message));
     }
     for node in nodes.items.iter().filter(|node| !node.unenforced.is_empty()) {
         terminal.note(&format!(

@@ -33,7 +33,7 @@ impl<'u> UploadParts<'u> {
 
     /// Fills in the templates and artifacts of a workload. `built` is its build directory, if it has a build.
     pub fn attach(&mut self, workload: &mut WorkloadSpec, built: Option<&Path>) -> Result<(), String> {
-        for file in workload.inside.files.values_mut().filter(|file| file.is_unread()) {
+        for file in workload.runtime.files.values_mut().filter(|file| file.is_unread()) {
             let path = file.source.clone().unwrap_or_default();
             let loaded = self.template(&path).and_then(|text| file.set_template(text));
             loaded.map_err(|cause| format!("cannot use template {path}: {cause}"))?;

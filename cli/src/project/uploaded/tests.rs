@@ -73,7 +73,7 @@ fn errors_name_their_line() {
 fn templates_are_read_from_the_upload() {
     let source = "name = \"web\"\nrun = \"./app\"\nfiles.\"app.conf\" = { template = \"./conf/app.conf\" }\n";
     let response = read(&[("conf/app.conf", "key = {{ secret.KEY }}\n")], source).unwrap();
-    let file = &response.request.spec.workloads[&Name::new("web").unwrap()].inside.files["app.conf"];
+    let file = &response.request.spec.workloads[&Name::new("web").unwrap()].runtime.files["app.conf"];
     assert_eq!((file.template.as_str(), file.secrets.len()), ("key = {{ secret.KEY }}\n", 1));
 }
 

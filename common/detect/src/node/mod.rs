@@ -64,7 +64,7 @@ pub(super) fn plan_asset_build(tree: &SourceTree<'_>, draft: &mut Draft) -> Resu
     if is_mix {
         draft.step("build", "the `production` script in package.json", &[installed.manager, "run", "production"]);
     }
-    draft.build.leave_out.push("node_modules".into());
+    draft.build.exclude.push("node_modules".into());
     draft.notes.push("package.json is only used for the build; to run it as the application, set build = { language = \"node\" }".into());
     Ok(())
 }
@@ -73,7 +73,7 @@ pub(super) fn plan_asset_build(tree: &SourceTree<'_>, draft: &mut Draft) -> Resu
 pub(super) fn plan_asset_dependencies(tree: &SourceTree<'_>, draft: &mut Draft) -> Result<(), DetectError> {
     if let Some(package) = Package::read(tree)? {
         install(tree, &package, draft, AtRun::No)?;
-        draft.build.leave_out.push("node_modules".into());
+        draft.build.exclude.push("node_modules".into());
     }
     Ok(())
 }
@@ -91,7 +91,7 @@ pub(super) fn plan(tree: &SourceTree<'_>, draft: &mut Draft) -> Result<(), Detec
         let installed = install(tree, &package, draft, AtRun::No)?;
         install::build(&package, "", installed, draft);
         draft.title = format!("a site built with {name}");
-        draft.build.leave_out.push("node_modules".into());
+        draft.build.exclude.push("node_modules".into());
         site::serve_app(draft, &dir, &format!("{name} builds a static site into {dir}/, and there is no server to start"));
         return Ok(());
     }

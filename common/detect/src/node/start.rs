@@ -130,7 +130,7 @@ fn plan_package(tree: &SourceTree<'_>, package: &Package, dir: &str, installed: 
     }
     if package.depends("next") {
         draft.cache("Next.js", &format!("./{prefix}.next/cache"));
-        draft.build.leave_out.push(format!("{prefix}.next/cache"));
+        draft.build.exclude.push(format!("{prefix}.next/cache"));
     }
     if package.depends("@astrojs/node") {
         draft.run_env(&[("HOST", "0.0.0.0")]); // Astro listens on localhost by default.

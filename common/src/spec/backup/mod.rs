@@ -63,8 +63,8 @@ pub struct BackupPolicy {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub to: Option<String>,
     /// Additional destinations, in the same format as `to`. Each backup is copied to them after it completes.
-    #[serde(default, alias = "secondary_destinations", skip_serializing_if = "Vec::is_empty")]
-    pub copies_to: Vec<String>,
+    #[serde(rename = "copies_to", default, alias = "secondary_destinations", skip_serializing_if = "Vec::is_empty")]
+    pub secondary_destinations: Vec<String>,
     /// Also archive the WAL of this kind of database, for point-in-time recovery.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub continuous: Option<ContinuousDatabase>,
@@ -75,8 +75,8 @@ pub struct BackupPolicy {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub load: Option<CommandLine>,
     /// Periodic restore drills, which verify that backups can be restored.
-    #[serde(default, alias = "restore_test", skip_serializing_if = "Option::is_none")]
-    pub drill: Option<DrillPolicy>,
+    #[serde(rename = "drill", default, alias = "restore_test", skip_serializing_if = "Option::is_none")]
+    pub restore_test: Option<DrillPolicy>,
     /// The recovery point objective: the maximum age of the newest backup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rpo: Option<Span>,
@@ -228,10 +228,11 @@ impl SpecReader<'_> {
             policy.pre = f.get("pre").and_then(|n| r.command_line("pre", n));
             policy.post = f.get("post").and_then(|n| r.command_line("post", n));
             policy.to = f.get("to").and_then(|n| r.text("to", n));
-            policy.copies_to = f.aliased("backup", "secondary_destinations").map(|e| r.list(&e.key, &e.node)).unwrap_or_default();
+            policy.secondary_destinations =
+                f.aliased("backup", "secondary_destinations").map(|e| r.list(&e.key, &e.node)).unwrap_or_default();
             policy.dump = f.get("dump").and_then(|n| r.command_line("dump", n));
             policy.load = f.get("load").and_then(|n| r.command_line("load", n));
-            policy.drill = f.aliased("backup", "restore_test").map(|e| r.drill(&e.key, &e.node));
+            policy.restore_test = f.aliased("backup", "restore_test").map(|e| r.drill(&e.key, &e.node));
             policy.rpo = f.get("rpo").and_then(|n| r.span("rpo", n));
             policy.rto = f.get("rto").and_then(|n| r.span("rto", n));
             policy.rate = f.get("rate").and_then(|n| r.size("rate", n));
@@ -317,18 +318,18 @@ impl Validator {
             pre,
             post,
             to,
-            copies_to,
+            secondary_destinations,
             continuous,
             dump,
             load,
-            drill,
+            restore_test,
             rpo,
             rto,
             rate,
             cpu,
             io,
         } = policy;
-        let check = drill.as_ref().map_or(&None, |drill| &drill.check);
+        let check = restore_test.as_ref().map_or(&None, |restore_test| &restore_test.check);
         let commands =
             [("backup.pre", pre), ("backup.post", post), ("backup.dump", dump), ("backup.load", load), ("backup.restore_test", check)];
         for (field, run) in commands {
@@ -353,7 +354,7 @@ impl Validator {
                 self.require(false, "backup.directories", || format!("`backup.directories`: {why}"));
             }
             let inside = |to: &&String| Path::new(to).starts_with(path);
-            if let Some(to) = to.iter().chain(copies_to).find(inside) {
+            if let Some(to) = to.iter().chain(secondary_destinations).find(inside) {
                 self.require(false, "backup.directories", || format!("`backup.directories`: {path} contains the backup destination {to}"));
             }
         }
@@ -383,14 +384,15 @@ impl Validator {
         self.require(*consistency != Consistency::Stopped || !commands, "backup.consistency", || {
             "`backup.consistency` is \"stopped\", but commands need a running replica; remove `pre`, `post` and `dump`".into()
         });
-        let intervals = [("backup.restore_test", drill.as_ref().map(|d| d.every)), ("backup.rpo", *rpo)];
+        let intervals = [("backup.restore_test", restore_test.as_ref().map(|d| d.every)), ("backup.rpo", *rpo)];
         for (field, span) in intervals {
             self.require(span.is_none_or(|span| (EVERY_MIN..=SPAN_MAX).contains(&span)), field, || {
                 format!("`{field}` must be a duration from {EVERY_MIN} to {SPAN_MAX}")
             });
         }
         let jitter = schedule.as_ref().map(|schedule| schedule.jitter).filter(|jitter| *jitter > Span(0));
-        let max_durations = [("backup.restore_test", drill.as_ref().map(|d| d.within)), ("backup.rto", *rto), ("backup.jitter", jitter)];
+        let max_durations =
+            [("backup.restore_test", restore_test.as_ref().map(|d| d.within)), ("backup.rto", *rto), ("backup.jitter", jitter)];
         for (field, span) in max_durations {
             self.require(span.is_none_or(|span| span > Span(0) && span <= SPAN_MAX), field, || {
                 format!("`{field}` must be greater than 0 and at most {SPAN_MAX}")
@@ -423,17 +425,21 @@ impl Validator {
         self.require(within.is_none_or(|within| within <= KEEP_WITHIN_MAX), "backup.keep", || {
             format!("`backup.keep.within` must be at most {KEEP_WITHIN_MAX}")
         });
-        for (field, to) in to.iter().map(|to| ("backup.to", to)).chain(copies_to.iter().map(|to| ("backup.secondary_destinations", to))) {
+        for (field, to) in
+            to.iter().map(|to| ("backup.to", to)).chain(secondary_destinations.iter().map(|to| ("backup.secondary_destinations", to)))
+        {
             if let Err(why) = BackupDestination::parse(to) {
                 self.require(false, field, || format!("`{field}`: {why}"));
             }
         }
-        let has_duplicate =
-            copies_to.iter().enumerate().any(|(n, secondary)| copies_to[..n].contains(secondary) || to.as_ref() == Some(secondary));
+        let has_duplicate = secondary_destinations
+            .iter()
+            .enumerate()
+            .any(|(n, secondary)| secondary_destinations[..n].contains(secondary) || to.as_ref() == Some(secondary));
         self.require(!has_duplicate, "backup.secondary_destinations", || {
             "`backup.secondary_destinations`: destinations must be unique and differ from `backup.to`".into()
         });
-        self.require(copies_to.len() <= SECONDARY_DESTINATIONS_MAX, "backup.secondary_destinations", || {
+        self.require(secondary_destinations.len() <= SECONDARY_DESTINATIONS_MAX, "backup.secondary_destinations", || {
             format!("`backup.secondary_destinations` can list at most {SECONDARY_DESTINATIONS_MAX} destinations")
         });
     }

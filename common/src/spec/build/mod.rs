@@ -64,8 +64,8 @@ pub struct BuildPlan {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub caches: Vec<Cache>,
     /// Files and directories to exclude from the artifact, relative to the source.
-    #[serde(default, alias = "exclude", skip_serializing_if = "Vec::is_empty")]
-    pub leave_out: Vec<String>,
+    #[serde(rename = "leave_out", default, alias = "exclude", skip_serializing_if = "Vec::is_empty")]
+    pub exclude: Vec<String>,
     /// The network access of the steps.
     #[serde(default)]
     pub network: BuildNetwork,
@@ -75,8 +75,8 @@ pub struct BuildPlan {
     pub cpu: Millicores,
     pub memory: Bytes,
     /// The result of the build. Unset until the plan has been built. A value in a project file is ignored.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub made: Option<Box<BuildProvenance>>,
+    #[serde(rename = "made", default, skip_serializing_if = "Option::is_none")]
+    pub provenance: Option<Box<BuildProvenance>>,
 }
 
 /// The provenance of a completed build. The spec's artifact or image then refers to the build output.
@@ -89,9 +89,9 @@ pub struct BuildProvenance {
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub tools: BTreeMap<String, String>,
     /// The constraints that a node must meet to run the artifact.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[serde(rename = "needs", default, skip_serializing_if = "Vec::is_empty")]
     #[schema(value_type = Vec<String>)]
-    pub needs: Vec<Constraint>,
+    pub constraints: Vec<Constraint>,
 }
 
 /// An empty plan with the default limits.
@@ -106,12 +106,12 @@ impl Default for BuildPlan {
             path: vec![],
             env: BTreeMap::new(),
             caches: vec![],
-            leave_out: vec![],
+            exclude: vec![],
             network: BuildNetwork::default(),
             timeout: Span::secs(15 * 60),
             cpu: Millicores(2000),
             memory: Bytes::mib(2048),
-            made: None,
+            provenance: None,
         }
     }
 }
@@ -267,12 +267,12 @@ impl BuildPlan {
             path: dirs,
             env,
             caches,
-            leave_out,
+            exclude,
             network: _,
             timeout,
             cpu,
             memory,
-            made: _,
+            provenance: _,
         } = self;
         let mut errors = Vec::new();
         let mut require = |valid: bool, field: &'static str, message: &dyn Fn() -> String| {
@@ -284,7 +284,7 @@ impl BuildPlan {
             ("tools", tools.len()),
             ("steps", steps.len()),
             ("caches", caches.len()),
-            ("exclude", leave_out.len()),
+            ("exclude", exclude.len()),
             ("env", env.len()),
             ("path", dirs.len()),
         ];
@@ -329,7 +329,7 @@ impl BuildPlan {
             let (CacheLocation::Home(at) | CacheLocation::Source(at)) = &cache.at;
             std::iter::once(at).chain(&cache.key).map(|path| ("caches", path))
         });
-        let paths = leave_out.iter().map(|path| ("exclude", path)).chain(dockerfile.iter().map(|path| ("dockerfile", path)));
+        let paths = exclude.iter().map(|path| ("exclude", path)).chain(dockerfile.iter().map(|path| ("dockerfile", path)));
         for (field, path) in paths.chain(cached).chain(dirs.iter().map(|path| ("path", path))) {
             require(is_safe_relative_path(path), field, &|| {
                 format!("`{}` must be a relative path that stays inside its directory", path.escape_debug())
@@ -374,7 +374,7 @@ mod tests {
         let plan = BuildPlan {
             tools: vec![python(Some("three"), AtRun::No)],
             steps: vec![step],
-            leave_out: vec!["../etc".into(), "/etc".into(), "a//b".into(), "fine/too".into()],
+            exclude: vec!["../etc".into(), "/etc".into(), "a//b".into(), "fine/too".into()],
             caches: vec![Cache { name: "c".into(), at: CacheLocation::Home("..".into()), key: vec!["./a".into()] }],
             ..BuildPlan::default()
         };

@@ -71,8 +71,8 @@ impl Requirement {
         if spec.artifact.is_none() || spec.driver != Driver::Process {
             return vec![];
         }
-        match spec.build.as_ref().and_then(|plan| plan.made.as_ref()) {
-            Some(made) => Self::from_rules(made.needs.iter().chain(&spec.placement.constraints), &made.tools),
+        match spec.build.as_ref().and_then(|plan| plan.provenance.as_ref()) {
+            Some(made) => Self::from_rules(made.constraints.iter().chain(&spec.placement.constraints), &made.tools),
             None => Self::from_rules(&spec.placement.constraints, &BTreeMap::new()),
         }
     }

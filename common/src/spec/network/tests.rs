@@ -112,7 +112,7 @@ fn server_check_reports_pointers_into_the_spec() {
     spec.network.allow_from[0].workload = Some(name("exporter"));
     spec.network.publish.insert(name("main"), 80);
     spec.network.ingress.timeout = Span(0);
-    spec.inside.env_references.insert("A".into(), vec![]);
+    spec.runtime.env_references.insert("A".into(), vec![]);
     let json = serde_json::to_value(&project).unwrap();
     let errors = spec::check(&project);
     assert_eq!(errors.len(), 6, "{errors:?}");
@@ -172,7 +172,7 @@ fn referenced_secret_restarts_replicas_without_being_exported() {
 fn release_stored_without_references_keeps_its_literal_text() {
     let lines = "env.A = '{{ secret.KEY }}'\n[env.prod]\nsandbox = 'strict'";
     let mut release = workload(lines);
-    release.inside.env_references.clear();
+    release.runtime.env_references.clear();
     for spec in [promoted(&release, Some(lines), "prod").spec, release] {
         assert_eq!(spec.resolve_env(&|_| None).unwrap(), spec.env);
         assert!(spec.all_secrets().is_empty() && !spec.uses_network_features());

@@ -71,9 +71,9 @@ pub struct Placement {
     pub devices: Vec<DeviceRequest>,
     /// The devices assigned to a replica. They are set only in the spec sent to its agent, and cannot be set in a
     /// project file.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[serde(rename = "given", default, skip_serializing_if = "Vec::is_empty")]
     #[schema(ignore)]
-    pub given: Vec<AssignedDevice>,
+    pub assigned_devices: Vec<AssignedDevice>,
     /// The volumes that the replicas use. Replicas run on the node that stores them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub volumes: Vec<Name>,
@@ -116,7 +116,7 @@ impl Default for Placement {
             priority: DEFAULT_PRIORITY,
             disk: Bytes(0),
             devices: vec![],
-            given: vec![],
+            assigned_devices: vec![],
             volumes: vec![],
             shared: vec![],
             sizes: BTreeMap::new(),

@@ -149,7 +149,9 @@ impl Auth {
         let identity = Some((issuer.clone(), subject.clone()));
         let existing = state.access.users.iter().find(|(_, row)| row.identity == identity).map(|(existing, _)| existing.clone());
         let name = existing.unwrap_or(name);
-        check_applied(store.propose(Command::Access(AccessChange::Vouched { name: name.clone(), issuer, subject, groups })).await?)?;
+        check_applied(
+            store.propose(Command::Access(AccessChange::SetFederatedUser { name: name.clone(), issuer, subject, groups })).await?,
+        )?;
         // Without groups or a role of their own, the user would get a session that can do nothing.
         let user = optimus_core::state::access::Subject::User(name.clone());
         if has_group_overage && !state.access.bindings.keys().any(|binding| binding.subject == user) {
@@ -164,7 +166,7 @@ impl Auth {
     /// load on the leader. The authoritative check happens when the session is opened.
     pub fn device_approver(&self, store: &Store, secret: &str) -> Result<UserName, LoginError> {
         let state = store.state();
-        let admission = state.access.admissions.get(&device_code_hash(secret));
+        let admission = state.access.approved_logins.get(&device_code_hash(secret));
         admission.map(|admission| admission.user.clone()).ok_or(LoginError::NotAdmitted)
     }
 
@@ -189,16 +191,16 @@ impl Auth {
             browser,
             family_hash: credential.family_hash(),
             secret_hash: credential.hash(),
-            before: None,
+            previous_secret: None,
             created_at: now,
             used_at: now,
             expires_at,
-            ends: ttl.map(|ttl| now + ttl),
+            max_expires_at: ttl.map(|ttl| now + ttl),
             address,
             client,
         };
         let change = match device_secret {
-            Some(secret) => AccessChange::OpenAdmitted { hash: device_code_hash(secret), id: SessionId(id), session },
+            Some(secret) => AccessChange::OpenApprovedSession { hash: device_code_hash(secret), id: SessionId(id), session },
             None => AccessChange::OpenSession { id: SessionId(id), session },
         };
         check_applied(store.propose(Command::Access(change)).await?)?;
@@ -251,7 +253,7 @@ impl Auth {
     pub fn replace_signing_keys(&self, store: &Store) -> Result<AccessChange, LoginError> {
         let key = signing::new_key(&*self.tokens, &store.env).ok_or(LoginError::NoSigner)?;
         let identity_key = workload_identity::new_key(&*self.tokens, &store.env).ok_or(LoginError::NoSigner)?;
-        Ok(AccessChange::ReplaceSigningKeys { key, vouching: identity_key })
+        Ok(AccessChange::ReplaceSigningKeys { key, identity_key })
     }
 }
 

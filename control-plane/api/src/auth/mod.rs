@@ -181,7 +181,7 @@ impl Principal {
                 permissions.contains(permission) && scopes.iter().any(|scope| scope.covers(at))
             }
             (PrincipalKind::User(..), Permission::Own) => {
-                self.key.as_ref().is_none_or(|key| key.permissions.is_none() && key.places.is_empty())
+                self.key.as_ref().is_none_or(|key| key.permissions.is_none() && key.scopes.is_empty())
             }
             (PrincipalKind::User(..), _) => {
                 self.grants.find(permission, at).is_some() && self.key.as_ref().is_none_or(|key| key_allows(key, permission, at))
@@ -196,7 +196,7 @@ impl Principal {
             (PrincipalKind::User(..), Some(key)) => {
                 let scopes = self.grants.0.iter().filter(|grant| grant.permissions.contains(permission)).map(|grant| &grant.binding.scope);
                 // If two scopes overlap, one contains the other, so testing each scope is enough.
-                scopes.chain(&key.places).any(|key_scope| self.may(permission, key_scope))
+                scopes.chain(&key.scopes).any(|key_scope| self.may(permission, key_scope))
             }
             (PrincipalKind::Pipeline { scopes, .. }, _) => scopes.iter().any(|scope| self.may(permission, scope)),
             _ => self.may(permission, &Scope::Everything),
@@ -218,7 +218,7 @@ impl Principal {
             PrincipalKind::Anonymous => false,
             PrincipalKind::User(..) => {
                 let within =
-                    |key: &ApiKey| key.places.is_empty() || key.places.iter().any(|key_scope| key_scope.covers(at) || at.covers(key_scope));
+                    |key: &ApiKey| key.scopes.is_empty() || key.scopes.iter().any(|key_scope| key_scope.covers(at) || at.covers(key_scope));
                 self.grants.can_see(at) && self.key.as_ref().is_none_or(|key| within(key))
             }
         }
@@ -227,7 +227,7 @@ impl Principal {
 
 fn key_allows(key: &ApiKey, permission: Permission, at: &Scope) -> bool {
     key.permissions.as_ref().is_none_or(|names| names.contains(permission.as_str()))
-        && (key.places.is_empty() || key.places.iter().any(|key_scope| key_scope.covers(at)))
+        && (key.scopes.is_empty() || key.scopes.iter().any(|key_scope| key_scope.covers(at)))
 }
 
 /// The reason a request failed authentication or authorization.
@@ -462,7 +462,7 @@ impl Auth {
     }
 
     fn authenticate_token(&self, text: &str, attempt: AuthRequest<'_>, state: &State) -> Option<Principal> {
-        let signing = &state.access.signing;
+        let signing = &state.access.signing_keys;
         let hash = *blake3::hash(text.as_bytes()).as_bytes();
         let cached = self.verified.lock().get(&hash).cloned();
         let (claims, _) = match cached {

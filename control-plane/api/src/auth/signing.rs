@@ -21,8 +21,8 @@ pub async fn ensure_signer(tokens: &dyn TokenBox, store: &Store) -> Result<(Sign
             return Ok((signer, cluster));
         }
         let key = new_key(tokens, &store.env).ok_or(LoginError::NoSigner)?;
-        let after = state.access.signing.last().map(|newest| newest.id.clone());
-        check_applied(store.propose(Command::Access(AccessChange::AddSigningKey { key, after, vouches: false })).await?)?;
+        let after = state.access.signing_keys.last().map(|newest| newest.id.clone());
+        check_applied(store.propose(Command::Access(AccessChange::AddSigningKey { key, after, for_workload_identity: false })).await?)?;
     }
     Err(LoginError::NoSigner)
 }
@@ -40,7 +40,7 @@ pub async fn audit_head(tokens: &dyn TokenBox, store: &Store) -> Result<(u64, St
 
 /// Returns a signer for the newest key, if this server can unseal it and it is not due for rotation.
 pub fn current_signer(tokens: &dyn TokenBox, state: &State, now: Timestamp) -> Option<Signer> {
-    let newest = state.access.signing.last().filter(|key| now.since(key.created_at) < KEY_ROTATION_INTERVAL)?;
+    let newest = state.access.signing_keys.last().filter(|key| now.since(key.created_at) < KEY_ROTATION_INTERVAL)?;
     Signer::new(&tokens.open_seed(newest)?)
 }
 

@@ -142,7 +142,7 @@ fn fixture() -> (Auth, State, Credential) {
         label: "ci".into(),
         secret_hash: credential.hash(),
         permissions: Some(["deploy".to_owned()].into()),
-        places: vec![Scope::Project(name("shop"))],
+        scopes: vec![Scope::Project(name("shop"))],
         networks: vec![],
         created_at: Timestamp(0),
         expires_at: Some(Timestamp(1000)),

@@ -136,10 +136,10 @@ pub(crate) fn actor(trace: &RequestTrace, principal: Option<&Principal>, route: 
         Some((PrincipalKind::Root | PrincipalKind::Pipeline { .. }, name)) => (name.to_string(), None),
         Some((PrincipalKind::User(name, by), _)) => (format!("user {name}"), Some(by.to_string())),
     };
-    let verb = route.operation.operation_id.clone().unwrap_or_default();
+    let operation = route.operation.operation_id.clone().unwrap_or_default();
     let request = trace.request_id.clone();
     let trace_id = trace.trace_id.clone();
-    Actor { who, by, address: trace.client.to_string(), verb, object: path.to_owned(), request, trace: trace_id }
+    Actor { principal: who, by, address: trace.client.to_string(), operation, object: path.to_owned(), request, trace: trace_id }
 }
 
 /// Returns whether a successful request to the route is recorded in the audit log.
@@ -174,7 +174,7 @@ pub(crate) fn audit_context(trace: &RequestTrace, authorized: &Authorized, route
 pub(crate) fn audit_if_unlogged(shared: &ApiState, audit: &AuditContext, result: &Result<Response, ApiError>) {
     let status = result.as_ref().map_or_else(|error| error.status, |response| response.status());
     if !audit.has_proposed() && status.is_success() {
-        shared.audit_buffer.add(&shared.deps.store, audit.actor().clone(), AuditResult::Answered(status.as_u16()));
+        shared.audit_buffer.add(&shared.deps.store, audit.actor().clone(), AuditResult::Responded(status.as_u16()));
     }
 }
 
@@ -240,14 +240,16 @@ impl AuditBuffer {
     pub fn add(&self, store: &Store, actor: Actor, result: AuditResult) {
         let at: Timestamp = store.env.clock.now();
         // Unauthenticated callers share one entry, because they control every other field.
-        let verb = if actor.who == "nobody known" { String::new() } else { actor.verb.clone() };
-        let key = (actor.who.clone(), verb, result.describe(Wording::Display));
+        let verb = if actor.principal == "nobody known" { String::new() } else { actor.operation.clone() };
+        let key = (actor.principal.clone(), verb, result.describe(Wording::Display));
         let mut pending = self.0.lock();
         let full = pending.entries.len() >= AUDIT_BUFFER_MAX;
         match pending.entries.get_mut(&key) {
-            Some(entry) => entry.times = entry.times.saturating_add(1),
-            None if full => tracing::warn!(who = actor.who, verb = actor.verb, result = key.2, "audit buffer is full; entry dropped"),
-            None => drop(pending.entries.insert(key, AuditEntry { at, actor, named: None, result, change: None, times: 1 })),
+            Some(entry) => entry.count = entry.count.saturating_add(1),
+            None if full => {
+                tracing::warn!(who = actor.principal, verb = actor.operation, result = key.2, "audit buffer is full; entry dropped")
+            }
+            None => drop(pending.entries.insert(key, AuditEntry { at, actor, subject: None, result, change: None, count: 1 })),
         }
         if !std::mem::replace(&mut pending.flushing, true) {
             let buffer = self.0.clone();
@@ -279,9 +281,9 @@ async fn flush_audit_buffer(buffer: Arc<Mutex<PendingEntries>>, store: Store) {
                     let flushed = sent
                         .iter()
                         .find(|flushed| flushed.actor == buffered.actor && flushed.result == buffered.result)
-                        .map_or(0, |flushed| flushed.times);
-                    buffered.times -= flushed;
-                    buffered.times > 0
+                        .map_or(0, |flushed| flushed.count);
+                    buffered.count -= flushed;
+                    buffered.count > 0
                 });
             }
             Err(error) => tracing::warn!(%error, "failed to write recent denials to the audit log; retrying"),

@@ -104,7 +104,7 @@ pub(crate) async fn commit<C: Into<Option<Command>>>(
         if earlier.digest != fingerprint.digest {
             return Err(CommandError::RequestReused.into());
         }
-        return into_result(Committed { applied: earlier.answer.clone(), state: before, replayed: true, is_dry_run: false });
+        return into_result(Committed { applied: earlier.result.clone(), state: before, replayed: true, is_dry_run: false });
     }
     let command: Option<Command> = command(&before)?.into();
     let condition = preconditions::check(ctx, &before)?;
@@ -118,7 +118,7 @@ pub(crate) async fn commit<C: Into<Option<Command>>>(
         });
     };
     let command = match condition {
-        Some((row, stamp)) => Command::If { row, stamp, then: Box::new(command) },
+        Some((row, etag)) => Command::If { object: row, etag, then: Box::new(command) },
         None => command,
     };
     if query.dry_run {

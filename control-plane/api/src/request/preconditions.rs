@@ -31,7 +31,7 @@ pub(crate) fn target_row(ctx: &Ctx, state: &State) -> Result<Option<ObjectRef>, 
         }
         "projects/{project}/envs/{env}/secrets/{secret}" => {
             let scope = SecretScope { project: ctx.name("project")?, environment: ctx.name("env")? };
-            ObjectRef::Secret(SecretKey { vault: scope, name: ctx.param("secret")?.to_owned() })
+            ObjectRef::Secret(SecretKey { scope, name: ctx.param("secret")?.to_owned() })
         }
         "projects/{project}/envs/{env}" => {
             ObjectRef::Environment(EnvironmentKey { project: ctx.name("project")?, environment: ctx.name("env")? })

@@ -30,14 +30,14 @@ pub(crate) async fn scale_workload(mut ctx: Ctx) -> Result<Response, ApiError> {
     let limits = NewLimits { cpu, memory_request, memory_limit };
     if limits != NewLimits::default() {
         let follows = Some((key.clone(), None));
-        let command = Command::Resize { key, limits, copies, deployment };
+        let command = Command::Resize { key, limits, replicas: copies, deployment };
         return commit_workload_change(ctx, &bytes, follows, |state| validate_resize(state, command)).await;
     }
     let Some(copies) = copies else {
         let error = FieldError { pointer: "/copies".into(), message: "specify replicas, cpu or memory".into() };
         return Err(ApiError::invalid(code::INVALID_SPEC, "no changes specified", vec![error]));
     };
-    commit_action(ctx, &bytes, Command::Scale { key, copies, deployment }).await
+    commit_action(ctx, &bytes, Command::Scale { key, replicas: copies, deployment }).await
 }
 
 /// Returns the command if the resized spec is valid.
@@ -98,7 +98,7 @@ pub(crate) async fn read_empty_body(ctx: &mut Ctx) -> Result<Vec<u8>, ApiError> 
 /// Commits a workload command and responds with the deployment that it started or changed, if any.
 pub(crate) async fn commit_action(ctx: Ctx, body: &[u8], command: Command) -> Result<Response, ApiError> {
     let follows = match &command {
-        Command::Restart { key, .. } | Command::Steer { key, .. } => Some((key.clone(), None)),
+        Command::Restart { key, .. } | Command::ControlDeployment { key, .. } => Some((key.clone(), None)),
         // Scaling starts no deployment if a failed release was left in place.
         Command::Scale { key, deployment, .. } => Some((key.clone(), Some(*deployment))),
         _ => None,

@@ -139,8 +139,8 @@ pub(crate) async fn run_action(ctx: Ctx) -> Result<Response, ApiError> {
     let ActionQuery { name, columns, rows, term } = ctx.query()?;
     let terminal = terminal(columns, rows, term)?;
     open_session(ctx, |alloc, spec| {
-        let Some(run) = spec.inside.actions.get(&name) else {
-            let known: Vec<&str> = spec.inside.actions.keys().map(Name::as_str).collect();
+        let Some(run) = spec.runtime.actions.get(&name) else {
+            let known: Vec<&str> = spec.runtime.actions.keys().map(Name::as_str).collect();
             let hint = if known.is_empty() {
                 "the workload defines no actions; see `optimus explain actions`".to_owned()
             } else {
@@ -218,7 +218,7 @@ pub(crate) async fn signal(mut ctx: Ctx) -> Result<Response, ApiError> {
     let (alloc, _) = find_running(&ctx, &state)?;
     let by = ctx.principal().name().to_string();
     let description = format!("sent SIG{}", signal.name());
-    let command = Command::EnterCopy { alloc: alloc.id, by, what: description };
+    let command = Command::RecordAttach { alloc: alloc.id, by, action: description };
     let committed = commit(&ctx, RequestFingerprint::from_request(&ctx, &bytes)?, &query, |_| Ok(command)).await?;
     // A retry with the same key must not send the signal again.
     if !committed.replayed && !query.dry_run {
@@ -246,7 +246,7 @@ pub(crate) async fn list_checks(ctx: Ctx) -> Result<Response, ApiError> {
 
 /// Sends an agent a request that takes no input, and waits for the complete response.
 async fn call_agent(ctx: &Ctx, alloc: &Alloc, request: &AttachRequest) -> Result<(AttachExit, Vec<u8>), ApiError> {
-    let mut stream = ctx.shared.deps.agents.attach(alloc.node, Attach { alloc: alloc.id, ask: Blob::encode(request) }).await?;
+    let mut stream = ctx.shared.deps.agents.attach(alloc.node, Attach { alloc: alloc.id, request: Blob::encode(request) }).await?;
     let mut output = Vec::new();
     let response = async {
         while let Ok(Some(Frame::StreamChunk(StreamChunk { channel, bytes }))) = stream.from_agent.next().await {
@@ -298,9 +298,9 @@ async fn open_session(
     let by = ctx.principal().name().to_string();
     let now = ctx.store().env.clock.now();
     if !(matches!(request, AttachRequest::Forward { .. }) && has_recent_event(&state, &alloc, &by, &description, now)) {
-        ctx.store().propose(Command::EnterCopy { alloc: alloc.id, by, what: description }).await?;
+        ctx.store().propose(Command::RecordAttach { alloc: alloc.id, by, action: description }).await?;
     }
-    let stream = ctx.shared.deps.agents.attach(alloc.node, Attach { alloc: alloc.id, ask: Blob::encode(&request) }).await?;
+    let stream = ctx.shared.deps.agents.attach(alloc.node, Attach { alloc: alloc.id, request: Blob::encode(&request) }).await?;
     let shutdown = ctx.shared.shutdown.clone();
     let revoked = access::wait_until_revoked(ctx.shared.clone(), ctx.authorized.clone());
     Ok(upgrade.max_message_size(MESSAGE_MAX).max_frame_size(MESSAGE_MAX).on_upgrade(move |socket| async move {

@@ -31,7 +31,7 @@ fn hex(bytes: &[u8]) -> String {
 
 fn describe(entry: &AuditEntry, wording: Wording) -> AuditText {
     let (before, after) = entry.change.as_ref().map(|(before, after)| (before.describe(wording), after.describe(wording))).unzip();
-    let who = match (wording, entry.actor.who.as_str()) {
+    let who = match (wording, entry.actor.principal.as_str()) {
         (Wording::Export, who) => who.to_owned(),
         (Wording::Display, "nobody known") => "anonymous".to_owned(),
         (Wording::Display, who) => who.replacen("somebody as ", "anonymous as ", 1),
@@ -42,7 +42,7 @@ fn describe(entry: &AuditEntry, wording: Wording) -> AuditText {
 /// Converts an audit row to its export form, including the bytes that were hashed.
 pub(crate) fn to_api(number: u64, row: &AuditRow) -> AuditRecord {
     let AuditRow { entry, hash } = row;
-    let AuditEntry { at, actor, named, result: _, change: _, times } = entry;
+    let AuditEntry { at, actor, subject, result: _, change: _, count } = entry;
     let AuditText { who, result, before, after } = describe(entry, Wording::Export);
     AuditRecord {
         number,
@@ -50,14 +50,14 @@ pub(crate) fn to_api(number: u64, row: &AuditRow) -> AuditRecord {
         who,
         by: actor.by.clone(),
         address: actor.address.clone(),
-        verb: actor.verb.clone(),
-        object: named.as_ref().map_or_else(|| actor.object.clone(), |named| format!("{}: {named}", actor.object)),
+        verb: actor.operation.clone(),
+        object: subject.as_ref().map_or_else(|| actor.object.clone(), |subject| format!("{}: {subject}", actor.object)),
         request_id: actor.request.clone(),
         trace_id: actor.trace.clone(),
         result,
         before,
         after,
-        times: *times,
+        times: *count,
         sealed: STANDARD.encode(codec::to_msgpack(entry)),
         hash: hex(hash),
         display: None,
@@ -78,7 +78,7 @@ pub(crate) async fn list_audit(ctx: Ctx) -> Result<Response, ApiError> {
     let cursor: Option<u64> = request.after()?;
     let state = ctx.read(query.fresh()).await?;
     let matches_user = |(_, row): &(&u64, &Arc<AuditRow>)| {
-        let who = &row.entry.actor.who;
+        let who = &row.entry.actor.principal;
         user.as_ref().is_none_or(|user| [format!("user {user}"), format!("somebody as {user}")].contains(who))
     };
     let rows = &state.audit.rows;

@@ -67,7 +67,7 @@ pub(crate) async fn list_backups(ctx: Ctx) -> Result<Response, ApiError> {
     let is_selected = |key: &WorkloadKey| query.matches_environment(&key.project, &key.environment) && ctx.can_see(key);
     // Hide removed workloads whose only remaining data is waiting for deletion.
     let is_pending_deletion =
-        |key: &WorkloadKey, row: &BackupRow| row.points.is_empty() && !row.let_go.is_empty() && state.workload(key).is_none();
+        |key: &WorkloadKey, row: &BackupRow| row.points.is_empty() && !row.deleted.is_empty() && state.workload(key).is_none();
     let rows = state.backups.range((from, Bound::Unbounded)).filter(|(key, row)| is_selected(key) && !is_pending_deletion(key, row));
     let page = request.list(state.index, rows, |(key, _)| key.to_string(), |(key, row)| Some(view::backups(&state, key, row)))?;
     ctx.page(&page)
@@ -164,7 +164,7 @@ async fn request_run(
     let id = RunId(fingerprint.id().0); // a retry requests the same run
     let committed = commit(ctx, fingerprint, &query, |state| {
         let task = task(state)?;
-        Ok(Command::Backup { key: key.clone(), step: BackupStep::Ask { id, task, trigger: Trigger::Request } })
+        Ok(Command::Backup { key: key.clone(), step: BackupStep::Request { id, task, trigger: Trigger::Request } })
     })
     .await?;
     let state = &committed.state;
@@ -205,7 +205,7 @@ pub(crate) async fn start_backup(mut ctx: Ctx) -> Result<Response, ApiError> {
             Err(ApiError::conflict(format!("{key} is a workload; its project file defines what is backed up"))
                 .hint("set backup = { directories = [\"/srv/uploads\"] } in the project file, or use another name for this backup"))
         }
-        Some(node) => Ok(BackupTask::Save { node: find_node(state, node)?.id, directories: directories.clone() }),
+        Some(node) => Ok(BackupTask::BackupDirectories { node: find_node(state, node)?.id, directories: directories.clone() }),
         None if state.workload(&key).is_none() => Err(CommandError::NoSuchWorkload(key.clone()).into()),
         None => {
             let (volumes, directories) = optimus_core::backups::backup_sources(state, &key, &BackupTask::Backup);
@@ -287,7 +287,7 @@ pub(crate) async fn check_backups(mut ctx: Ctx) -> Result<Response, ApiError> {
     let CheckBackupsRequest { read_data, copies_in } = if bytes.is_empty() { CheckBackupsRequest::default() } else { json::parse(&bytes)? };
     request_run(&ctx, &bytes, &key, |state| {
         let newest = newest_in(state, &key, copies_in.as_deref())?;
-        Ok(BackupTask::Check { part: read_data.then_some((0, 1)), copies_in: newest.copy_destination().map(str::to_owned) })
+        Ok(BackupTask::Check { part: read_data.then_some((0, 1)), secondary_destination: newest.copy_destination().map(str::to_owned) })
     })
     .await
 }
@@ -335,7 +335,7 @@ pub(crate) async fn remove_backups(mut ctx: Ctx) -> Result<Response, ApiError> {
             return Err(ApiError::conflict(warnings.join("; ")).hint("set `force` to delete the backups regardless"));
         }
         let snapshots = selected.iter().cloned().collect();
-        Ok(Command::Backup { key: key.clone(), step: BackupStep::LetGo { snapshots } })
+        Ok(Command::Backup { key: key.clone(), step: BackupStep::Delete { snapshots } })
     })
     .await?;
     let index = committed.index();
@@ -390,7 +390,7 @@ async fn call_agent(
         BackupEvent::Done(output) => Ok(output),
         BackupEvent::Failed(failure) if failure.kind == FailureKind::Refused => Err(ApiError::bad_request(failure.message)),
         BackupEvent::Failed(failure) => Err(ApiError::conflict(failure.message)),
-        BackupEvent::Progress(_) | BackupEvent::Piece(_) => Err(ApiError::internal("the agent's last message was not a result")),
+        BackupEvent::Progress(_) | BackupEvent::Chunk(_) => Err(ApiError::internal("the agent's last message was not a result")),
     }
 }
 
@@ -417,7 +417,7 @@ pub(crate) async fn preview_restore(mut ctx: Ctx) -> Result<Response, ApiError> 
     match call_agent(&ctx, &state, &key, &point, operation).await? {
         BackupTaskOutput::Restored(preview) => {
             let backup = view::recovery_point(&state, &point);
-            ctx.json(state.index, &RestorePreview { backup, files: preview.files, bytes: preview.bytes, reached: preview.reached })
+            ctx.json(state.index, &RestorePreview { backup, files: preview.files, bytes: preview.bytes, reached: preview.replay_end })
         }
         _ => Err(ApiError::internal("unexpected response from the agent")),
     }
@@ -499,7 +499,7 @@ async fn next_chunk(state: DownloadState) -> Option<(io::Result<Bytes>, Download
             None => tokio::time::timeout(backups::IDLE_TIMEOUT, events.recv()).await.unwrap_or_default(),
         };
         match event {
-            Some(BackupEvent::Piece(bytes)) => return Some((Ok(bytes.into()), Some((None, events, permit)))),
+            Some(BackupEvent::Chunk(bytes)) => return Some((Ok(bytes.into()), Some((None, events, permit)))),
             Some(BackupEvent::Progress(_)) => {}
             Some(BackupEvent::Done(_)) => return None,
             Some(BackupEvent::Failed(failure)) => return Some((Err(io::Error::other(failure.message)), None)),

@@ -89,7 +89,7 @@ pub(crate) async fn cancel_build(mut ctx: Ctx) -> Result<Response, ApiError> {
     let key = find_build(&ctx, &ctx.store().state(), id)?.key.clone();
     ctx.require(Permission::Deploy, &Scope::Environment(key.project, key.environment))?;
     let fingerprint = RequestFingerprint::from_request(&ctx, &bytes)?;
-    let command = Command::Build { id, step: BuildStep::Cancel { reason: Reason::CalledOff { why: None } } };
+    let command = Command::Build { id, step: BuildStep::Cancel { reason: Reason::Aborted { why: None } } };
     let committed = commit(&ctx, fingerprint, &query, |state| find_build(&ctx, state, id).map(|_| command)).await?;
     committed.respond(&ctx, &view::build(&committed.state, find_build(&ctx, &committed.state, id)?))
 }

@@ -50,9 +50,9 @@ pub(crate) async fn set_certificate(mut ctx: Ctx) -> Result<Response, ApiError> 
     // The stored request fingerprint must reveal nothing about the key.
     let fingerprint = RequestFingerprint::from_request(&ctx, &ctx.shared.deps.secrets.keyed_digest(&bytes))?;
     let committed = commit(&ctx, fingerprint, &query, |state| {
-        let (key_sealed, vault) = ctx.shared.deps.ingress_keys.seal_key(state, name.as_str(), &key).map_err(ApiError::conflict)?;
+        let (key_sealed, data_key) = ctx.shared.deps.ingress_keys.seal_key(state, name.as_str(), &key).map_err(ApiError::conflict)?;
         let certificate = StoredCertificate { chain, key_sealed, hosts, issuer, not_before, not_after, directory: None };
-        Ok(Command::Ingress(IngressChange::SetCertificate { name: name.clone(), certificate, vault }))
+        Ok(Command::Ingress(IngressChange::SetCertificate { name: name.clone(), certificate, data_key }))
     })
     .await?;
     let stored = committed.state.ingress.certificates.get(&name);

@@ -68,7 +68,7 @@ pub(crate) async fn run_council(mut ctx: Ctx) -> Result<Response, ApiError> {
     let _turn = LARGE_READ.lock().await;
     let state = ctx.read(Freshness::default()).await?;
     if !state.supports(Feature::Council) {
-        return Err(CommandError::NotYet { cluster: state.cluster_version(), needed: Feature::Council.level() }.into());
+        return Err(CommandError::ClusterVersionTooLow { cluster: state.cluster_version(), needed: Feature::Council.level() }.into());
     }
     let subjects = all_subjects(&state).into_iter().filter(|subject| is_visible(&ctx, subject)).collect();
     let deps = &ctx.shared.deps;

@@ -181,7 +181,7 @@ pub(crate) fn check_spec(spec: &ProjectSpec) -> Result<(), ApiError> {
 pub(crate) fn check_dependencies(state: &State, spec: &ProjectSpec) -> Result<(), ApiError> {
     let ProjectSpec { project, environment, workloads } = spec;
     let vault = SecretScope { project: project.clone(), environment: environment.clone() };
-    let is_secret = |name: &str| state.secrets.contains_key(&SecretKey { vault: vault.clone(), name: name.to_owned() });
+    let is_secret = |name: &str| state.secrets.contains_key(&SecretKey { scope: vault.clone(), name: name.to_owned() });
     let secrets = workloads.values().flat_map(WorkloadSpec::all_secrets).map(String::as_str).filter(|name| !is_secret(name));
     reject_missing("secret", &secrets.collect(), &vault, |name| {
         format!("set it first: `optimus secret set {name} --project {project} --env {environment}`")

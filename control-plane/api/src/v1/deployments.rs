@@ -93,7 +93,7 @@ impl<'a> DeploymentOutline<'a> {
             ended_at,
             paused,
             promoted,
-            asked_by: row.asked_by.as_deref(),
+            asked_by: row.triggered_by.as_deref(),
         }
     }
 }

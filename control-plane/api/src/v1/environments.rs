@@ -168,7 +168,7 @@ fn workload_diff(state: &State, from: &EnvironmentKey, to: &EnvironmentKey, name
     };
     // The replica count may have been scaled since the release.
     let spec = |(row, release): (&Arc<Workload>, &Arc<Release>)| WorkloadSpec {
-        copies: row.autoscaling.is_none().then_some(row.copies),
+        replicas: row.autoscaling.is_none().then_some(row.replicas),
         ..(*release.spec).clone()
     };
     let from = current_release(state, from, name);
@@ -184,7 +184,7 @@ fn rules_diff(state: &State, from: &EnvironmentKey, to: &EnvironmentKey) -> Vec<
     let rules = |key: &EnvironmentKey| state.environments.get(key).map(|row| row.rules.clone());
     let quota = |key: &EnvironmentKey| {
         let key = QuotaKey { project: key.project.clone(), environment: Some(key.environment.clone()) };
-        let Quota { cpu, memory, disk, copies, devices } = state.quotas.get(&key).map(|row| **row).unwrap_or_default();
+        let Quota { cpu, memory, disk, replicas: copies, devices } = state.quotas.get(&key).map(|row| **row).unwrap_or_default();
         QuotaLimits { cpu, memory, disk, copies, devices }
     };
     let quotas = differences(&quota(from), &quota(to)).into_iter().map(|c| SpecChange { field: format!("quota.{}", c.field), ..c });

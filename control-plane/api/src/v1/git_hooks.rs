@@ -156,6 +156,6 @@ async fn propose(ctx: &Ctx, state: &State, project: &Name, change: PipelineChang
     if matches!(trial, ApplyResult::Unchanged { .. } | ApplyResult::Refused(_)) {
         return Ok(trial);
     }
-    let sender = Actor { who: format!("git-hook:{project}"), ..actor(&ctx.trace, None, ctx.route, &ctx.trace.path) };
+    let sender = Actor { principal: format!("git-hook:{project}"), ..actor(&ctx.trace, None, ctx.route, &ctx.trace.path) };
     Ok(Arc::new(AuditContext::new(sender)).scope(ctx.store().propose(command)).await?)
 }

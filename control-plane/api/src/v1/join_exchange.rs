@@ -53,7 +53,7 @@ pub(crate) async fn exchange_join_secret(mut ctx: Ctx) -> Result<Response, ApiEr
     if store.read().await?.servers.is_empty() {
         return Err(ProposeError::NoLeader { retry_after: RETRY_DEFAULT.into() }.into());
     }
-    let audit = Arc::new(AuditContext::new(Actor { who: format!("{role} secret"), ..anonymous }));
+    let audit = Arc::new(AuditContext::new(Actor { principal: format!("{role} secret"), ..anonymous }));
     let created = audit.scope(tokens::create(&ctx, role, TOKEN_TTL, 1)).await?;
     let mut response = ctx.json(store.state().index, &secret.seal(&request, &created.token, &*store.env.entropy))?;
     *response.status_mut() = StatusCode::CREATED;

@@ -20,13 +20,13 @@ use crate::request::commit::ChangeQuery;
 use crate::request::context::{Ctx, Freshness};
 
 pub(crate) fn to_api(id: KeyId, row: &Row) -> ApiKey {
-    let Row { user, label, secret_hash: _, permissions, places, networks, created_at, expires_at, used_at } = row;
+    let Row { user, label, secret_hash: _, permissions, scopes, networks, created_at, expires_at, used_at } = row;
     ApiKey {
         id,
         user: user.clone(),
         label: label.clone(),
         permissions: permissions.as_ref().map(|names| names.iter().cloned().collect()),
-        places: places.iter().map(place).collect(),
+        places: scopes.iter().map(place).collect(),
         networks: networks.clone(),
         created_at: *created_at,
         expires_at: *expires_at,
@@ -118,7 +118,7 @@ pub(crate) async fn create_key(mut ctx: Ctx) -> Result<Response, ApiError> {
         label,
         secret_hash: credential.hash(),
         permissions: permissions.map(|names| names.into_iter().collect()),
-        places,
+        scopes: places,
         networks,
         created_at: now,
         expires_at: ttl.map(|ttl| now + ttl),

@@ -68,10 +68,10 @@ pub(crate) async fn set_receiver(mut ctx: Ctx) -> Result<Response, ApiError> {
     let state = ctx.read(Freshness::default()).await?;
     let text = SecretValue::new(WebhookSender::encode_secrets(&url, request.secret.as_ref()))
         .map_err(|error| ApiError::bad_request(error.to_string()))?;
-    let (sealed, vault) = ctx.shared.deps.secrets.seal(&state, &Row::secret_key(&name), &text).map_err(ApiError::internal)?;
+    let (sealed, data_key) = ctx.shared.deps.secrets.seal(&state, &Row::secret_key(&name), &text).map_err(ApiError::internal)?;
     let sealed = Arc::new(SecretVersion { number: 1, sealed, created_at: ctx.store().env.clock.now() });
     let change =
-        ReceiverChange::Set { name: name.clone(), sealed, host: webhooks::host(&url), settings: Box::new(request.settings), vault };
+        ReceiverChange::Set { name: name.clone(), sealed, host: webhooks::host(&url), settings: Box::new(request.settings), data_key };
     let committed = commit_change(&ctx, &bytes, change).await?;
     committed.respond_with_object(&ctx, &to_api(&name, &*find(&committed.state, &name)?))
 }

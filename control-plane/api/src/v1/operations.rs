@@ -99,12 +99,13 @@ pub(crate) async fn cancel_operation(mut ctx: Ctx) -> Result<Response, ApiError>
             }
             OperationRow::Deployment(row) => {
                 let object_ref = ObjectRef::Workload(row.key.clone());
-                let abort = Command::Steer { key: row.key.clone(), act: DeploymentAction::Abort, why: None, deployment: next };
+                let abort =
+                    Command::ControlDeployment { key: row.key.clone(), action: DeploymentAction::Abort, reason: None, deployment: next };
                 // Guard against a concurrent deploy, whose deployment would be aborted instead.
-                Ok(Command::If { stamp: state.etag(&object_ref), row: object_ref, then: Box::new(abort) })
+                Ok(Command::If { etag: state.etag(&object_ref), object: object_ref, then: Box::new(abort) })
             }
             OperationRow::Build(row) => {
-                Ok(Command::Build { id: row.id, step: BuildStep::Cancel { reason: Reason::CalledOff { why: None } } })
+                Ok(Command::Build { id: row.id, step: BuildStep::Cancel { reason: Reason::Aborted { why: None } } })
             }
             OperationRow::Run(row) => Ok(Command::CancelRun { key: row.job.clone(), number: row.number }),
             OperationRow::Backup(_, run) if !run.is_cancellable() => {

@@ -115,18 +115,18 @@ pub(crate) async fn set_otlp(mut ctx: Ctx) -> Result<Response, ApiError> {
     // Blind the body, so that the stored request fingerprint reveals nothing about the headers.
     let fingerprint = RequestFingerprint::from_request(&ctx, &secrets.keyed_digest(&bytes))?;
     let committed = commit(&ctx, fingerprint, &query, |state| {
-        let (header_names, headers, vault) = match (headers, &state.otlp) {
+        let (header_names, headers, data_key) = match (headers, &state.otlp) {
             (Some(headers), _) if !headers.is_empty() => {
                 let text = SecretValue::new(serde_json::to_string(&headers).map_err(ApiError::internal)?).map_err(ApiError::internal)?;
-                let (sealed, vault) = secrets.seal(state, &OtlpRow::secret_key(), &text).map_err(ApiError::internal)?;
-                (headers.into_keys().collect(), Some(Arc::new(SecretVersion { number: 1, sealed, created_at: now })), Some(vault))
+                let (sealed, data_key) = secrets.seal(state, &OtlpRow::secret_key(), &text).map_err(ApiError::internal)?;
+                (headers.into_keys().collect(), Some(Arc::new(SecretVersion { number: 1, sealed, created_at: now })), Some(data_key))
             }
             // Stored credentials never follow to another URL, where they could be read.
             (None, Some(row)) if row.export.url == url => (row.export.header_names.clone(), row.headers.clone(), None),
             _ => (vec![], None, None),
         };
         let export = OtlpExport { url, header_names, logs, metrics, delta, only, changed_at: now };
-        Ok(Command::Otlp(OtlpChange::Set { export, headers, vault }))
+        Ok(Command::Otlp(OtlpChange::Set { export, headers, data_key }))
     })
     .await?;
     committed.respond_with_object(&ctx, find(&committed.state)?)

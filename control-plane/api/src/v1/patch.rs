@@ -107,11 +107,11 @@ fn current_settings(ctx: &Ctx, state: &State, row: &ObjectRef) -> Result<Value, 
         ObjectRef::Workload(key) => state.workload(key).and_then(|workload| {
             let mut spec = (*state.release(key, workload.release)?.spec).clone();
             // The replica count may have been scaled since the release.
-            spec.copies = spec.copies.map(|_| workload.copies);
+            spec.replicas = spec.replicas.map(|_| workload.replicas);
             Some(to_json_value(&WorkloadSettings { spec }))
         }),
         ObjectRef::Quota(key) => state.quotas.get(key).map(|quota| {
-            let Quota { cpu, memory, disk, copies, devices } = **quota;
+            let Quota { cpu, memory, disk, replicas: copies, devices } = **quota;
             to_json_value(&QuotaLimits { cpu, memory, disk, copies, devices })
         }),
         ObjectRef::Pool(name) => view::pool(state, name.as_str()).map(|pool| to_json_value(&PoolSettings { layout: pool.layout })),

@@ -115,11 +115,11 @@ fn to_api(state: &State, planned: &WorkloadDryRun, specs: &BTreeMap<Name, Worklo
         && let Some(release) = state.release(key, workload.release)
     {
         // The replica count may have been scaled since the release. A file without `replicas` keeps it.
-        let old = WorkloadSpec { copies: Some(workload.copies), ..(*release.spec).clone() };
-        let new = WorkloadSpec { copies: wanted.copies.or(old.copies), ..wanted.clone() };
+        let old = WorkloadSpec { replicas: Some(workload.replicas), ..(*release.spec).clone() };
+        let new = WorkloadSpec { replicas: wanted.replicas.or(old.replicas), ..wanted.clone() };
         changes = differences(&old, &new);
     }
-    let previous_replicas = existing.map_or(0, |w| w.copies);
+    let previous_replicas = existing.map_or(0, |w| w.replicas);
     let listed = moves.iter().map(|m| PlannedMove {
         copy: match m.kind {
             PlannedChangeKind::ReleaseCommand => format!("{}-release", key.workload),

@@ -167,16 +167,16 @@ pub(crate) async fn set_identity_provider(mut ctx: Ctx) -> Result<Response, ApiE
     let secret = request.client_secret.clone();
     let mut provider = validate_provider(&name, request)?;
     let state = ctx.read(Freshness::default()).await?;
-    let vault = match secret {
+    let data_key = match secret {
         Some(secret) => {
-            let (sealed, vault) = seal(&ctx, &state, &name, &secret)?;
+            let (sealed, data_key) = seal(&ctx, &state, &name, &secret)?;
             let created_at = ctx.store().env.clock.now();
             provider.secret = Some(Arc::new(SecretVersion { number: 1, sealed, created_at }));
-            Some(vault)
+            Some(data_key)
         }
         None => None,
     };
-    let committed = commit_change(&ctx, &bytes, AccessChange::SetProvider { name: name.clone(), provider, vault }).await?;
+    let committed = commit_change(&ctx, &bytes, AccessChange::SetProvider { name: name.clone(), provider, data_key }).await?;
     committed.respond_with_object(&ctx, &to_api(&name, &*find(&committed.state, &name)?))
 }
 
@@ -262,7 +262,7 @@ pub(crate) async fn approve_device_login(mut ctx: Ctx) -> Result<Response, ApiEr
     };
     let hash = parse_device_code(&code)
         .ok_or_else(|| ApiError::bad_request("`code` must be the 32 hex digits shown by the program that is logging in"))?;
-    let committed = commit_change(&ctx, &bytes, AccessChange::Admit { hash, user: user.clone() }).await?;
+    let committed = commit_change(&ctx, &bytes, AccessChange::ApproveLogin { hash, user: user.clone() }).await?;
     committed.respond(&ctx, &DeviceLoginApproval { user })
 }
 

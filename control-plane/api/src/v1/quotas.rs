@@ -60,7 +60,7 @@ async fn show_quota(ctx: Ctx, environment: bool) -> Result<Response, ApiError> {
 async fn put_quota(mut ctx: Ctx, environment: bool) -> Result<Response, ApiError> {
     let key = quota_key(&ctx, environment)?;
     let (bytes, QuotaLimits { cpu, memory, disk, copies, devices }) = read_body(&mut ctx).await?;
-    let quota = state::Quota { cpu, memory, disk, copies, devices };
+    let quota = state::Quota { cpu, memory, disk, replicas: copies, devices };
     if quota == state::Quota::default() {
         return Err(ApiError::bad_request("the quota sets no limits")
             .hint("set at least one of cpu, memory, disk, replicas and devices, or delete the quota"));

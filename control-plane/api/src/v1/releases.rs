@@ -59,6 +59,6 @@ fn drift(state: &state::State, current: &state::Release) -> Option<Vec<SpecChang
         inherited_fields,
     );
     // A file without `replicas` keeps the current replica count.
-    file.copies = file.copies.or(Some(workload.copies));
-    Some(differences(&file, &WorkloadSpec { copies: Some(workload.copies), ..(*current.spec).clone() }))
+    file.replicas = file.replicas.or(Some(workload.replicas));
+    Some(differences(&file, &WorkloadSpec { replicas: Some(workload.replicas), ..(*current.spec).clone() }))
 }

@@ -22,10 +22,10 @@ use crate::request::idempotency::RequestFingerprint;
 const WORKLOADS_NAMED_MAX: usize = 10;
 
 fn secret_key(ctx: &Ctx) -> Result<SecretKey, ApiError> {
-    let vault = SecretScope { project: ctx.name("project")?, environment: ctx.name("env")? };
+    let scope = SecretScope { project: ctx.name("project")?, environment: ctx.name("env")? };
     let name = ctx.param("secret")?.to_owned();
     match optimus_common::spec::secret_name_error(&name) {
-        None => Ok(SecretKey { vault, name }),
+        None => Ok(SecretKey { scope, name }),
         Some(reason) => Err(ApiError::bad_request(reason)),
     }
 }
@@ -46,20 +46,20 @@ pub(crate) async fn list_secrets(ctx: Ctx) -> Result<Response, ApiError> {
     let parse = |text: &str| {
         let mut parts = text.splitn(3, '/');
         let mut name = || parts.next().and_then(|part| Name::new(part).ok()).ok_or_else(invalid_token);
-        let vault = SecretScope { project: name()?, environment: name()? };
-        Ok::<_, ApiError>(SecretKey { vault, name: parts.next().ok_or_else(invalid_token)?.to_owned() })
+        let scope = SecretScope { project: name()?, environment: name()? };
+        Ok::<_, ApiError>(SecretKey { scope, name: parts.next().ok_or_else(invalid_token)?.to_owned() })
     };
     let after = request.after.as_deref().map(parse).transpose()?;
     let state = ctx.read(query.fresh()).await?;
     let from = after.map_or(std::ops::Bound::Unbounded, std::ops::Bound::Excluded);
-    let is_selected = |SecretKey { vault: SecretScope { project, environment }, .. }: &SecretKey| {
+    let is_selected = |SecretKey { scope: SecretScope { project, environment }, .. }: &SecretKey| {
         query.matches_environment(project, environment) && ctx.principal().can_see(project, environment)
     };
     let rows = state.secrets.range((from, std::ops::Bound::Unbounded)).filter(|(key, _)| is_selected(key));
     let page = request.list(
         state.index,
         rows,
-        |(key, _)| format!("{}/{}", key.vault, key.name),
+        |(key, _)| format!("{}/{}", key.scope, key.name),
         |(key, row)| Some(view::secret(&state, key, row)),
     )?;
     ctx.page(&page)
@@ -96,7 +96,7 @@ pub(crate) async fn set_secret(mut ctx: Ctx) -> Result<Response, ApiError> {
     let bytes = Zeroizing::new(json::body_bytes(&ctx.parts.headers, body, false).await?);
     let SecretRequest { value, restart } = parse_request(&bytes)?;
     if restart {
-        ctx.require(Permission::Restart, &Scope::Environment(key.vault.project.clone(), key.vault.environment.clone()))?;
+        ctx.require(Permission::Restart, &Scope::Environment(key.scope.project.clone(), key.scope.environment.clone()))?;
     }
     let query: ChangeQuery = ctx.query()?;
     let secrets = ctx.shared.deps.secrets.clone();
@@ -107,8 +107,8 @@ pub(crate) async fn set_secret(mut ctx: Ctx) -> Result<Response, ApiError> {
         if newest.is_some_and(|version| secrets.open(state, &key, version).is_ok_and(|stored| stored == value)) {
             return Ok(None);
         }
-        let (sealed, vault) = secrets.seal(state, &key, &value).map_err(|e| ApiError::conflict(e.to_string()))?;
-        Ok(Some(Command::SetSecret { key: key.clone(), sealed, vault }))
+        let (sealed, data_key) = secrets.seal(state, &key, &value).map_err(|e| ApiError::conflict(e.to_string()))?;
+        Ok(Some(Command::SetSecret { key: key.clone(), sealed, data_key }))
     })
     .await?;
     let secret = to_api(&committed.state, &key)?;
@@ -116,8 +116,8 @@ pub(crate) async fn set_secret(mut ctx: Ctx) -> Result<Response, ApiError> {
     let mut refreshed = Vec::new();
     let outdated = secret.readers.iter().filter(|reader| restart && !query.dry_run && reader.version.is_some_and(|v| v < secret.version));
     for reader in outdated {
-        let project = key.vault.project.clone();
-        let environment = key.vault.environment.clone();
+        let project = key.scope.project.clone();
+        let environment = key.scope.environment.clone();
         let workload = optimus_common::WorkloadKey { project, environment, workload: reader.workload.clone() };
         let deployment = DeploymentId(ctx.store().env.new_id());
         // A workload that reads the secret from an updatable file needs no restart.
@@ -125,7 +125,7 @@ pub(crate) async fn set_secret(mut ctx: Ctx) -> Result<Response, ApiError> {
         let release = state.workload(&workload).and_then(|row| state.release(&workload, row.release));
         let (command, updated) = match release.is_some_and(|release| release.spec.restarts_for_secret(&key.name)) {
             true => (Command::Restart { key: workload, deployment }, &mut restarted),
-            false => (Command::TakeSecrets { key: workload, deployment }, &mut refreshed),
+            false => (Command::RefreshSecrets { key: workload, deployment }, &mut refreshed),
         };
         match ctx.store().propose(command).await? {
             // The workload was stopped or removed in the meantime, or it is a job, whose next run gets the new version
@@ -185,5 +185,5 @@ fn check_kept_releases(state: &State, key: &SecretKey) -> Result<(), ApiError> {
         named.push(format!("and {} more workloads", releases.len() - WORKLOADS_NAMED_MAX));
     }
     Err(ApiError::conflict(format!("secret {key} is needed to roll back to {}", named.join("; ")))
-        .hint(format!("to remove it and give up those rollbacks: `optimus secret rm {}/{} --force`", key.vault, key.name)))
+        .hint(format!("to remove it and give up those rollbacks: `optimus secret rm {}/{} --force`", key.scope, key.name)))
 }

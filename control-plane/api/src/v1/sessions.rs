@@ -65,8 +65,8 @@ pub(crate) async fn create_login_code(ctx: Ctx) -> Result<Response, ApiError> {
 }
 
 /// Builds the audit actor for a request whose credential is in the body.
-fn login_actor(ctx: &Ctx, who: String) -> Actor {
-    Actor { who, ..actor(&ctx.trace, None, ctx.route, ctx.parts.uri.path()) }
+fn login_actor(ctx: &Ctx, principal: String) -> Actor {
+    Actor { principal, ..actor(&ctx.trace, None, ctx.route, ctx.parts.uri.path()) }
 }
 
 /// Opens a session for an authenticated user.
@@ -240,11 +240,11 @@ pub(crate) async fn create_tokens(mut ctx: Ctx) -> Result<Response, ApiError> {
     responses((status = 200, body = serde_json::Value)))]
 pub(crate) async fn jwks(ctx: Ctx) -> Result<Response, ApiError> {
     let state = ctx.store().state();
-    let access_keys = state.access.signing.iter().map(|key| {
+    let access_keys = state.access.signing_keys.iter().map(|key| {
         let x = URL_SAFE_NO_PAD.encode(&key.public);
         serde_json::json!({ "kty": "OKP", "crv": "Ed25519", "use": "sig", "alg": "EdDSA", "kid": key.id, "x": x })
     });
-    let workload_keys = state.access.vouching.iter().filter_map(|key| {
+    let workload_keys = state.access.identity_keys.iter().filter_map(|key| {
         // An uncompressed point: the byte 4, then x and y.
         let (x, y) = key.public.get(1..65)?.split_at(32);
         let x = URL_SAFE_NO_PAD.encode(x);

@@ -23,15 +23,15 @@ use crate::request::idempotency::RequestFingerprint;
 const FILTER_FIELDS: [&str; 7] = ["index", "n", "at", "kind", "subject", "message", "reason"];
 
 fn to_api(name: &Name, row: &Row) -> Webhook {
-    let Row { sealed: _, host, form, filter, revision: _, changed_at, told: _, last_told_at, failing, dropped } = row;
+    let Row { sealed: _, host, format, filter, revision: _, changed_at, cursor: _, last_delivered_at, failing, dropped } = row;
     let (failing_since, failing_why) = failing.clone().unzip();
     Webhook {
         name: name.clone(),
         host: host.clone(),
-        form: *form,
+        form: *format,
         filter: filter.clone(),
         changed_at: *changed_at,
-        last_told_at: *last_told_at,
+        last_told_at: *last_delivered_at,
         failing_since,
         failing_why,
         dropped: dropped.clone(),
@@ -95,16 +95,16 @@ pub(crate) async fn set_webhook(mut ctx: Ctx) -> Result<Response, ApiError> {
     let hook = Row {
         sealed: Arc::new(SecretVersion { number: 1, sealed, created_at: now }),
         host: webhooks::host(&url),
-        form,
+        format: form,
         filter,
         revision: 0,
         changed_at: now,
-        told: (0, 0),
-        last_told_at: None,
+        cursor: (0, 0),
+        last_delivered_at: None,
         failing: None,
         dropped: None,
     };
-    let committed = commit_change(&ctx, &bytes, WebhookChange::Set { name: name.clone(), hook, vault: Some(vault) }).await?;
+    let committed = commit_change(&ctx, &bytes, WebhookChange::Set { name: name.clone(), hook, data_key: Some(vault) }).await?;
     committed.respond_with_object(&ctx, &to_api(&name, &*find(&committed.state, &name)?))
 }
 

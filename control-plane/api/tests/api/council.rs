@@ -138,7 +138,13 @@ async fn veto_needs_a_recorded_override_by_an_approver() {
     assert_eq!(server.post(&path, &json!({})).await.status, 400);
     assert_eq!(server.post(&path, &body).await.json()["recommendation"]["applied"]["override_reason"], body["reason"]);
     assert!(
-        server.store.state().audit.rows.values().any(|row| row.entry.actor.verb == "override_recommendation" && row.entry.change.is_some())
+        server
+            .store
+            .state()
+            .audit
+            .rows
+            .values()
+            .any(|row| row.entry.actor.operation == "override_recommendation" && row.entry.change.is_some())
     );
 }
 

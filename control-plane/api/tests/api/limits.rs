@@ -98,14 +98,14 @@ async fn one_user_cannot_hold_all_permits() {
 /// Gives `web` a backup, whose download the fake node keeps open until it is cancelled.
 pub async fn seed_backup(server: &TestServer) -> &'static str {
     let environment = Some(SecretScope::for_workload(&key("web")));
-    let vault = WrappedDataKey { id: vec![1], key_sealed: vec![1], root_key: vec![] };
-    let password = Command::SetBackupKey { environment, sealed: b"password".to_vec(), vault, replace: false };
+    let data_key = WrappedDataKey { id: vec![1], key_sealed: vec![1], root_key: vec![] };
+    let password = Command::SetBackupKey { environment, sealed: b"password".to_vec(), data_key, replace: false };
     let applied = server.store.propose(password).await.unwrap();
     assert!(!matches!(applied, ApplyResult::Refused(_)), "{applied:?}");
     let point = RecoveryPoint {
         snapshot: "ab12cd34".into(),
         at: Timestamp(1000),
-        known_at: Timestamp(1000),
+        reported_at: Timestamp(1000),
         node: NODE,
         to: None,
         volumes: vec![],
@@ -114,7 +114,7 @@ pub async fn seed_backup(server: &TestServer) -> &'static str {
         bytes: 1,
         stored_bytes: 1,
         frozen: None,
-        missed: 0,
+        skipped_files: 0,
         continuous: false,
         copy_of: None,
     };

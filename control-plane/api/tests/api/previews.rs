@@ -122,7 +122,7 @@ async fn start_connected(host: &GitHost, poll_interval: Option<Span>) -> TestSer
     };
     let token = Some(Arc::new(SecretVersion { number: 1, sealed: b"nekot".to_vec(), created_at: Timestamp(0) }));
     let credentials = RepositoryCredentials { token, ..RepositoryCredentials::default() };
-    propose(&server, PipelineChange::Connect { settings, credentials, vault: None, hook_id: None, by: "user:ana".into() }).await;
+    propose(&server, PipelineChange::Connect { settings, credentials, data_key: None, hook_id: None, by: "user:ana".into() }).await;
     server
 }
 
@@ -229,7 +229,7 @@ async fn closed_and_expired_previews_are_removed_and_nothing_else() {
     let state = server.store.state();
     let volume_environment = |key: &VolumeKey| key.environment.to_string();
     assert_eq!(state.volumes.keys().map(volume_environment).collect::<Vec<_>>(), ["pr-3", "pr-4"]);
-    assert_eq!(state.secrets.keys().map(|key| key.vault.environment.as_str()).collect::<Vec<_>>(), ["pr-3", "pr-4"]);
+    assert_eq!(state.secrets.keys().map(|key| key.scope.environment.as_str()).collect::<Vec<_>>(), ["pr-3", "pr-4"]);
     assert_eq!(state.environments.keys().map(|key| key.environment.as_str()).collect::<Vec<_>>(), ["pr-3", "pr-4"]);
 }
 

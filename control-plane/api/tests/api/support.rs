@@ -208,7 +208,7 @@ impl AgentCalls for FakeAgents {
     }
     fn backup(&self, _node: NodeId, _request: BackupRequest) -> BackupCall<'_> {
         let (sender, receiver) = mpsc::channel(16);
-        sender.try_send(BackupEvent::Piece(b"the beginning".to_vec())).unwrap();
+        sender.try_send(BackupEvent::Chunk(b"the beginning".to_vec())).unwrap();
         self.archives.lock().push(sender);
         Box::pin(async move { Ok(receiver) })
     }
@@ -569,7 +569,7 @@ pub struct SingleServerAdmin(AtomicBool);
 
 impl ClusterAdmin for SingleServerAdmin {
     fn report(&self) -> admin::AdminFuture<'_, ClusterReport> {
-        let me = MemberReport { id: 1, voter: true, silent_ms: Some(0), behind: Some(0) };
+        let me = MemberReport { id: 1, voter: true, silent_ms: Some(0), lag: Some(0) };
         Box::pin(async { Ok(ClusterReport { leader: 1, term: 1, last_log: 1, members: vec![me] }) })
     }
     fn transfer(&self, to: Option<u64>) -> admin::AdminFuture<'_, u64> {
@@ -579,7 +579,7 @@ impl ClusterAdmin for SingleServerAdmin {
     }
     fn next_root_key(&self) -> admin::AdminFuture<'_, Rewrap> {
         let is_first = !self.0.swap(true, Ordering::Relaxed);
-        let rewrap = Rewrap { steps: 0, root_key: vec![7], ca_key_sealed: vec![8], holders: vec![1], vaults: vec![] };
+        let rewrap = Rewrap { revision: 0, root_key: vec![7], ca_key_sealed: vec![8], holders: vec![1], data_keys: vec![] };
         Box::pin(async move { is_first.then_some(rewrap).ok_or_else(|| AdminError::Refused("a server did not take it".into())) })
     }
 }
@@ -589,8 +589,8 @@ pub struct ReversingCipher;
 
 impl SecretBox for ReversingCipher {
     fn seal(&self, _: &State, _: &SecretKey, value: &SecretValue) -> Result<(Vec<u8>, WrappedDataKey), RootKeyError> {
-        let vault = WrappedDataKey { id: vec![1], key_sealed: vec![1], root_key: vec![] };
-        Ok((value.reveal().chars().rev().collect::<String>().into_bytes(), vault))
+        let data_key = WrappedDataKey { id: vec![1], key_sealed: vec![1], root_key: vec![] };
+        Ok((value.reveal().chars().rev().collect::<String>().into_bytes(), data_key))
     }
     fn open(&self, _: &State, _: &SecretKey, version: &SecretVersion) -> Result<SecretValue, RootKeyError> {
         let text: String = std::str::from_utf8(&version.sealed).unwrap().chars().rev().collect();

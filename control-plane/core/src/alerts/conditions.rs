@@ -51,11 +51,11 @@ impl<'a> Checker<'a> {
         let mut oom_events = BTreeMap::new();
         for event in state.events.values().rev().take_while(|event| now.since(event.at) < OOM_WINDOW) {
             let is_oom_exit = || event.reason.as_ref().is_some_and(|reason| matches!(reason.root_cause(), Reason::OutOfMemory { .. }));
-            let is_oom = event.kind == EventKind::CopyOomKill || (event.kind == EventKind::CopyExited && is_oom_exit());
+            let is_oom = event.kind == EventKind::ReplicaOomKill || (event.kind == EventKind::ReplicaExited && is_oom_exit());
             // The subject is a replica, such as `shop/prod/web-0`.
             if let Some((workload, _)) = event.subject.rsplit_once('-').filter(|_| is_oom && event.at <= now) {
                 // A summary of repeated kills is logged later, possibly after the release that has raised the limit.
-                let at = match &event.what {
+                let at = match &event.detail {
                     Some(EventDetail::Repeated { last_at, .. }) => *last_at,
                     _ => event.at,
                 };
@@ -98,7 +98,7 @@ impl<'a> Checker<'a> {
 
     pub fn workload(&self, workload: &WorkloadFacts<'a>, spec: &AlertRuleSpec) -> Reading<'a> {
         let WorkloadFacts { row, release, .. } = workload;
-        let is_idle = row.stopped || row.deployment.is_none() || (release.spec.kind == Kind::Service && row.copies == 0);
+        let is_idle = row.stopped || row.deployment.is_none() || (release.spec.kind == Kind::Service && row.replicas == 0);
         match (spec.metric, spec.condition) {
             (_, Some(Condition::BackupOverdue)) => self.backups(workload, true),
             (_, Some(Condition::RestoreTestFailed)) => self.backups(workload, false),
@@ -164,7 +164,7 @@ impl<'a> Checker<'a> {
         }
         let wanted = match release.spec.kind {
             Kind::Daemon => scheduler::daemon_nodes(self.state, row, release).count(),
-            _ => row.copies as usize,
+            _ => row.replicas as usize,
         };
         if wanted == 0 {
             return Reading::Inapplicable;
@@ -230,11 +230,11 @@ impl<'a> Checker<'a> {
         let is_stuck = |run: &Arc<BackupRun>| {
             run.task == BackupTask::Backup && run.phase == BackupPhase::Waiting && self.now.since(run.created_at) > BACKUP_WAIT_MAX
         };
-        let summary = match (&row.unsaved, policy.rpo) {
+        let summary = match (&row.unarchived, policy.rpo) {
             _ if !timeliness => last_failure(row, |task| matches!(task, BackupTask::Drill { .. }))
                 .map(|error| format!("the last restore test failed: {error}")),
             (Some(unsaved), _) => Some(format!("database changes since {} are not archived: {}", unsaved.since, unsaved.why)),
-            (None, Some(rpo)) => row.late.then(|| format!("{}; the RPO is {rpo}", newest())),
+            (None, Some(rpo)) => row.overdue.then(|| format!("{}; the RPO is {rpo}", newest())),
             // Without an RPO, every scheduled backup is expected to succeed.
             (None, None) if policy.schedule.is_none() => None,
             (None, None) if row.runs.iter().any(is_stuck) => Some(format!("{}; the next one cannot start", newest())),
@@ -279,7 +279,7 @@ fn missing(metric: Gauge, next_step: String, dead_node: Option<&Node>, is_explai
 /// Returns the error of the last run of a task that succeeded or failed, if it failed.
 fn last_failure(row: &BackupRow, is_task: impl Fn(&BackupTask) -> bool) -> Option<&str> {
     let last = row.runs.iter().rev().find(|run| is_task(&run.task) && matches!(run.phase, BackupPhase::Succeeded | BackupPhase::Failed))?;
-    (last.phase == BackupPhase::Failed).then_some(last.said.as_str())
+    (last.phase == BackupPhase::Failed).then_some(last.message.as_str())
 }
 
 /// Finds the expiring certificates that serve a host.

@@ -121,7 +121,7 @@ impl Applier<'_> {
         };
         if let Some(kind) = kind {
             let message = format!("alert {} is {} ({}): {}", alert.rule, alert.state.as_str(), alert.severity, alert.summary);
-            self.event(kind, &alert.subject, EventDetail::Words(message), None);
+            self.event(kind, &alert.subject, EventDetail::Text(message), None);
         }
         let transition = AlertTransition { at: self.at, alert };
         append_bounded(&mut self.alerts_mut().transitions, transition, ALERT_TRANSITIONS_KEPT);

@@ -8,19 +8,19 @@ use crate::state::{ARTIFACTS_MAX, Artifact, ArtifactChange, collectable_artifact
 impl Applier<'_> {
     pub(super) fn change_artifact(&mut self, change: ArtifactChange) -> ApplyResult {
         match change {
-            ArtifactChange::Held { digest, size, server, made_of } => {
+            ArtifactChange::Stored { digest, size, server, provenance } => {
                 let existing = self.state.artifacts.get(&digest).map(|row| Artifact::clone(row));
                 if existing.is_none() && self.state.artifacts.len() >= ARTIFACTS_MAX {
                     return too_many("artifacts", ARTIFACTS_MAX as u64);
                 }
-                let fresh = Artifact { size, holders: Default::default(), created_at: self.at, used_at: self.at, made_of: None };
+                let fresh = Artifact { size, holders: Default::default(), created_at: self.at, used_at: self.at, provenance: None };
                 let mut row = existing.clone().unwrap_or(fresh);
                 row.holders.insert(server);
                 // A repeated upload means that the artifact is about to be used.
                 if existing.as_ref().is_some_and(|row| row.holders.contains(&server)) {
                     row.used_at = row.used_at.max(self.at);
                 }
-                row.made_of = made_of.or(row.made_of);
+                row.provenance = provenance.or(row.provenance);
                 if existing.as_ref() == Some(&row) {
                     return self.unchanged();
                 }

@@ -6,7 +6,7 @@ impl Applier<'_> {
     pub(super) fn record_attach(&mut self, alloc: AllocId, by: &str, action: &str) -> ApplyResult {
         let Some(alloc) = self.state.allocs.get(&alloc) else { return self.unchanged() };
         let subject = alloc.subject();
-        self.event(EventKind::CopyEntered, &subject, &attach_message(by, action), None);
+        self.event(EventKind::ReplicaAttached, &subject, &attach_message(by, action), None);
         self.done()
     }
 }

@@ -12,8 +12,8 @@ use crate::state::{EnvironmentKey, QuotaKey, SecretKey, SecretScope, VolumeKey, 
 impl Applier<'_> {
     /// Applies a command and appends its audit entry, atomically.
     pub(super) fn apply_audited(&mut self, actor: Actor, command: Command) -> ApplyResult {
-        self.actor = Some(actor.who.clone());
-        let named = audit_subject(&command);
+        self.actor = Some(actor.principal.clone());
+        let subject = audit_subject(&command);
         let target = audit_target(&command);
         let before = target.as_ref().map(|target| target.snapshot(self.state));
         let applied = self.dispatch(command);
@@ -27,7 +27,7 @@ impl Applier<'_> {
             ApplyResult::Refused(refusal) => AuditResult::Refused(refusal.clone()),
         };
         let change = before.zip(after).filter(|(before, after)| before != after);
-        self.audit(vec![AuditEntry { at: self.at, actor, named, result, change, times: 1 }]);
+        self.audit(vec![AuditEntry { at: self.at, actor, subject, result, change, count: 1 }]);
         applied
     }
 
@@ -93,12 +93,12 @@ fn audit_target(command: &Command) -> Option<AuditTarget> {
             AuditTarget::Workloads(items.iter().map(|item| item.key.clone()).take(AUDITED_WORKLOADS_MAX).collect())
         }
         Command::Restart { key, .. }
-        | Command::TakeSecrets { key, .. }
+        | Command::RefreshSecrets { key, .. }
         | Command::Scale { key, .. }
         | Command::Resize { key, .. }
         | Command::StopWorkload { key }
         | Command::RemoveWorkload { key }
-        | Command::Steer { key, .. } => AuditTarget::Workloads(vec![key.clone()]),
+        | Command::ControlDeployment { key, .. } => AuditTarget::Workloads(vec![key.clone()]),
         Command::SetSecret { key, .. } | Command::RemoveSecret { key } => AuditTarget::Secret(key.clone()),
         Command::SetQuota { key, .. } | Command::RemoveQuota { key } => AuditTarget::Quota(key.clone()),
         Command::ChangeNode { node, .. } | Command::RemoveNode { node } => AuditTarget::Node(*node),
@@ -156,7 +156,9 @@ fn audit_subject(command: &Command) -> Option<AuditSubject> {
         Command::Deploy { items } | Command::DeployIf { items, .. } | Command::Promote { items, .. } => {
             AuditSubject::Workloads(items.iter().map(|item| item.key.clone()).take(AUDITED_WORKLOADS_MAX).collect())
         }
-        Command::Access(AccessChange::AddUser { name, .. } | AccessChange::Vouched { name, .. }) => AuditSubject::User(name.clone()),
+        Command::Access(AccessChange::AddUser { name, .. } | AccessChange::SetFederatedUser { name, .. }) => {
+            AuditSubject::User(name.clone())
+        }
         Command::Access(AccessChange::Bind(binding) | AccessChange::Unbind(binding)) => AuditSubject::Binding(binding.clone()),
         Command::Access(AccessChange::SetProvider { provider, .. }) => AuditSubject::Issuer(provider.issuer.clone()),
         Command::Access(AccessChange::AddKey { id, key }) => AuditSubject::Key { id: *id, user: key.user.clone() },
@@ -193,7 +195,7 @@ impl AuditTarget {
             }
             AuditTarget::Binding(binding) => {
                 access.bindings.get(binding)?;
-                AuditSnapshot::Has { role: binding.role.clone(), scope: binding.scope.clone() }
+                AuditSnapshot::Binding { role: binding.role.clone(), scope: binding.scope.clone() }
             }
             AuditTarget::Role(name) => AuditSnapshot::Role(access.roles.get(name)?.permissions.clone()),
             AuditTarget::Key(id) => key_snapshot(access.keys.get(id)?),
@@ -205,7 +207,7 @@ impl AuditTarget {
             AuditTarget::HealingPolicy(key) => AuditSnapshot::HealingPolicy(state.council.policy(key)),
             AuditTarget::Issuer => AuditSnapshot::Issuer(access.issuer.clone()?),
             AuditTarget::Environment(key) => AuditSnapshot::Environment(Box::new(truncated_rules(&state.environments.get(key)?.rules))),
-            AuditTarget::Pool(name) => AuditSnapshot::Pool(state.pools.get(name)?.layout),
+            AuditTarget::Pool(name) => AuditSnapshot::Pool(state.pools.get(name)?.strategy),
             AuditTarget::Volume(key) => {
                 let node = state.volumes.get(key)?.node;
                 AuditSnapshot::Volume { node, name: state.nodes.get(&node).map(|node| node.facts.name.clone()) }
@@ -260,12 +262,18 @@ impl AuditTarget {
 fn workload_snapshot(state: &State, key: &WorkloadKey) -> Option<AuditedWorkload> {
     let row = state.workload(key).filter(|row| !row.removing)?;
     let limits = state.release(key, row.release)?.spec.resources;
-    Some(AuditedWorkload { release: row.release, copies: row.copies, stopped: row.stopped, cpu: limits.cpu, memory: limits.memory_limit })
+    Some(AuditedWorkload {
+        release: row.release,
+        replicas: row.replicas,
+        stopped: row.stopped,
+        cpu: limits.cpu,
+        memory: limits.memory_limit,
+    })
 }
 
 fn key_snapshot(row: &ApiKey) -> AuditSnapshot {
-    let ApiKey { user, label, secret_hash: _, permissions, places, networks, created_at: _, expires_at, used_at: _ } = row.clone();
-    AuditSnapshot::Key(Box::new(AuditedApiKey { user, label, permissions, places, networks, expires_at }))
+    let ApiKey { user, label, secret_hash: _, permissions, scopes, networks, created_at: _, expires_at, used_at: _ } = row.clone();
+    AuditSnapshot::Key(Box::new(AuditedApiKey { user, label, permissions, scopes, networks, expires_at }))
 }
 
 fn provider_snapshot(row: &IdentityProviderRow) -> AuditSnapshot {
@@ -292,8 +300,9 @@ fn pem_digest(pem: &str) -> String {
 }
 
 fn webhook_snapshot(row: &Webhook) -> AuditSnapshot {
-    let Webhook { sealed, host, form, filter, revision: _, changed_at: _, told: _, last_told_at: _, failing: _, dropped: _ } = row.clone();
-    AuditSnapshot::Webhook { host, form, filter, address_set_at: sealed.created_at }
+    let Webhook { sealed, host, format, filter, revision: _, changed_at: _, cursor: _, last_delivered_at: _, failing: _, dropped: _ } =
+        row.clone();
+    AuditSnapshot::Webhook { host, format, filter, address_set_at: sealed.created_at }
 }
 
 /// Returns the rules with their texts truncated.

@@ -12,8 +12,8 @@ impl Applier<'_> {
             Ok(workload) => workload,
             Err(refusal) => return ApplyResult::Refused(refusal),
         };
-        let changed = || ApplyResult::Refused(CommandError::NotAsSeen(ObjectRef::Workload(key.clone())));
-        let is_as_seen = (workload.revision, workload.copies) == (revision, replicas) && !workload.stopped;
+        let changed = || ApplyResult::Refused(CommandError::PreconditionFailed(ObjectRef::Workload(key.clone())));
+        let is_as_seen = (workload.revision, workload.replicas) == (revision, replicas) && !workload.stopped;
         let Some(policy) = self.state.autoscale_policy(&workload).filter(|_| is_as_seen) else { return changed() };
         let mut row = workload.autoscaling.as_deref().cloned().unwrap_or_default();
         match step {
@@ -25,11 +25,11 @@ impl Applier<'_> {
                 let decision = ScaleDecision { at: self.at, from: replicas, to, cause, load };
                 let used_at = if cause == ScaleCause::Request { Some(self.at) } else { row.used_at };
                 row = AutoscaleRow { last_decision: Some(decision), used_at, ..AutoscaleRow::default() };
-                workload.copies = to;
+                workload.replicas = to;
                 // After a failed deployment that was left in place, the previous release gets the new count too.
                 let failed = self.deployment_keeping_previous(&workload).map(|deployment| deployment.id);
                 if let Some(deployment) = failed.and_then(|id| self.deployment_mut(id)) {
-                    deployment.from_copies = deployment.from_copies.map(|_| to);
+                    deployment.from_replicas = deployment.from_replicas.map(|_| to);
                 }
                 self.event(EventKind::WorkloadScaled, &key.to_string(), EventDetail::Autoscaled(decision), None);
             }
@@ -54,7 +54,7 @@ impl Applier<'_> {
     pub(super) fn fit_to_autoscale_policy(&self, workload: &mut Workload) {
         match self.state.autoscale_policy(workload) {
             Some(policy) => {
-                workload.copies = workload.copies.max(policy.min).min(policy.max);
+                workload.replicas = workload.replicas.max(policy.min).min(policy.max);
                 workload.autoscaling.get_or_insert_default();
             }
             None => workload.autoscaling = None,
@@ -65,8 +65,8 @@ impl Applier<'_> {
     /// replica, because a deployment without replicas would prove nothing. Returns the count to roll back to.
     pub(super) fn wake_for_deployment(&self, workload: &mut Workload, release: u64, rollback_replicas: u32) -> u32 {
         let Some(spec) = self.state.release(&workload.key, release).map(|release| &release.spec) else { return rollback_replicas };
-        if (spec.autoscale.is_some() || workload.autoscaling.is_some()) && spec.copies != Some(0) {
-            workload.copies = workload.copies.max(1);
+        if (spec.autoscale.is_some() || workload.autoscaling.is_some()) && spec.replicas != Some(0) {
+            workload.replicas = workload.replicas.max(1);
         }
         let Some(row) = &mut workload.autoscaling else { return rollback_replicas };
         row.hold = None;

@@ -25,7 +25,7 @@ const KEY_MAX: usize = 4096;
 
 /// Records the latest verification of a destination, keeping at most [`REPOSITORIES_MAX`] destinations.
 fn record_verification(all: &mut Vec<VerificationRecord>, new: VerificationRecord) {
-    all.retain(|existing| existing.copies_in != new.copies_in);
+    all.retain(|existing| existing.secondary_destination != new.secondary_destination);
     all.push(new);
     let excess = all.len().saturating_sub(REPOSITORIES_MAX);
     all.drain(..excess);
@@ -34,7 +34,7 @@ fn record_verification(all: &mut Vec<VerificationRecord>, new: VerificationRecor
 impl Applier<'_> {
     /// Drops the row of a removed workload that has no backups left.
     pub(super) fn forget_backups(&mut self, key: &WorkloadKey) {
-        let is_empty = |row: &Arc<BackupRow>| row.points.is_empty() && row.let_go.is_empty() && row.live().next().is_none();
+        let is_empty = |row: &Arc<BackupRow>| row.points.is_empty() && row.deleted.is_empty() && row.live().next().is_none();
         if self.state.backups.get(key).is_some_and(is_empty) {
             self.state.backups.remove(key);
         }
@@ -44,9 +44,9 @@ impl Applier<'_> {
         let mut row = match self.state.backups.get(&key) {
             Some(row) => BackupRow::clone(row),
             None if self.state.backups.len() >= BACKUPS_MAX => return too_many("workloads with backups", BACKUPS_MAX as u64),
-            None => BackupRow { born: self.index, ..BackupRow::default() },
+            None => BackupRow { created_index: self.index, ..BackupRow::default() },
         };
-        let had_deleted_backups = !row.let_go.is_empty();
+        let had_deleted_backups = !row.deleted.is_empty();
         let done = match step {
             BackupStep::Arm { release, decided, next } => {
                 row.armed_release = release;
@@ -66,8 +66,8 @@ impl Applier<'_> {
                 Some(())
             }
             BackupStep::Due { .. } => None, // Each scheduled time is decided only once.
-            BackupStep::Ask { id, .. } if row.runs.iter().any(|run| run.id == id) => None,
-            BackupStep::Ask { id, task, trigger } => {
+            BackupStep::Request { id, .. } if row.runs.iter().any(|run| run.id == id) => None,
+            BackupStep::Request { id, task, trigger } => {
                 // The restored data would stay on the old node.
                 if matches!(task, BackupTask::Restore { in_place: true, on: None, .. })
                     && let Some(volume) = self.moving_volume_of(&key)
@@ -76,12 +76,12 @@ impl Applier<'_> {
                 }
                 if row.live().count() >= WAITING_MAX {
                     let run = row.live().next().map_or(0, |run| run.number);
-                    return ApplyResult::Refused(CommandError::BackupUnderWay { key, run });
+                    return ApplyResult::Refused(CommandError::BackupInProgress { key, run });
                 }
                 self.new_backup_run(&mut row, id, task, trigger);
                 Some(())
             }
-            BackupStep::Enter { number, phase, node } => {
+            BackupStep::EnterPhase { number, phase, node } => {
                 let started = row
                     .run(number)
                     .filter(|run| run.phase == BackupPhase::Starting)
@@ -102,14 +102,14 @@ impl Applier<'_> {
             }
             BackupStep::End { number, outcome, start } => self.end_backup_run(&key, &mut row, number, outcome, start),
             BackupStep::Cancel { number, start } => self.cancel_backup_run(&key, &mut row, number, start),
-            BackupStep::Log { unsaved } if unsaved.is_some() == row.unsaved.is_some() => None,
-            BackupStep::Log { unsaved } => {
-                let truncated = |unsaved: &UnarchivedChanges| UnarchivedChanges {
-                    why: unsaved.why.chars().take(BACKUP_MESSAGE_MAX).collect(),
-                    ..*unsaved
+            BackupStep::SetUnarchived { unarchived } if unarchived.is_some() == row.unarchived.is_some() => None,
+            BackupStep::SetUnarchived { unarchived } => {
+                let truncated = |unarchived: &UnarchivedChanges| UnarchivedChanges {
+                    why: unarchived.why.chars().take(BACKUP_MESSAGE_MAX).collect(),
+                    ..*unarchived
                 };
-                let detail = EventDetail::BackupUnsaved(unsaved.as_ref().map(truncated));
-                row.unsaved = unsaved;
+                let detail = EventDetail::WalUnarchived(unarchived.as_ref().map(truncated));
+                row.unarchived = unarchived;
                 self.event(EventKind::Backup, &key.to_string(), detail, None);
                 Some(())
             }
@@ -118,15 +118,15 @@ impl Applier<'_> {
                 row.wal = statuses;
                 Some(())
             }
-            BackupStep::Late { late } if late == row.late => None,
-            BackupStep::Late { late } => {
-                row.late = late;
+            BackupStep::SetOverdue { overdue } if overdue == row.overdue => None,
+            BackupStep::SetOverdue { overdue } => {
+                row.overdue = overdue;
                 let target = policy(self.state, &key).and_then(|(_, policy)| policy.rpo).unwrap_or_default();
-                let detail = if late { EventDetail::BackupLate(target) } else { EventDetail::BackupInTime };
+                let detail = if overdue { EventDetail::BackupOverdue(target) } else { EventDetail::BackupUpToDate };
                 self.event(EventKind::Backup, &key.to_string(), detail, None);
                 Some(())
             }
-            BackupStep::LetGo { snapshots } => {
+            BackupStep::Delete { snapshots } => {
                 let original_ids: BTreeSet<String> = snapshots.into_iter().collect();
                 match self.delete_backups(&key, &mut row, &original_ids) {
                     Ok(done) => done,
@@ -163,20 +163,20 @@ impl Applier<'_> {
             _ => false,
         };
         if let Some(run) = before.live().find(needs_them) {
-            return Err(CommandError::BackupUnderWay { key: key.clone(), run: run.number });
+            return Err(CommandError::BackupInProgress { key: key.clone(), run: run.number });
         }
         let (deleted, remaining): (Vec<_>, Vec<_>) = row.points.drain(..).partition(|point| named.contains(point.original()));
         row.points = remaining;
         let Some(newest) = deleted.iter().map(|point| point.at).max() else { return Ok(None) };
-        if row.let_go.len() + deleted.len() > POINTS_MAX {
+        if row.deleted.len() + deleted.len() > POINTS_MAX {
             return Err(CommandError::TooMany { what: "backups that are being removed".into(), limit: POINTS_MAX as u64 });
         }
-        if row.proof.as_ref().is_some_and(|proof| deleted.iter().any(|point| point.snapshot == proof.snapshot)) {
-            row.proof = None;
+        if row.last_successful_drill.as_ref().is_some_and(|proof| deleted.iter().any(|point| point.snapshot == proof.snapshot)) {
+            row.last_successful_drill = None;
         }
         let backups = deleted.iter().map(|point| point.original()).collect::<BTreeSet<_>>().len() as u32; // Bounded by `POINTS_MAX`.
-        row.let_go.extend(deleted.into_iter().map(|point| DeletedBackup { point, removed_at: None }));
-        self.event(EventKind::Backup, &key.to_string(), EventDetail::BackupsLetGo { backups, newest }, None);
+        row.deleted.extend(deleted.into_iter().map(|point| DeletedBackup { point, removed_at: None }));
+        self.event(EventKind::Backup, &key.to_string(), EventDetail::BackupsDeleted { backups, newest }, None);
         Ok(Some(()))
     }
 
@@ -194,11 +194,11 @@ impl Applier<'_> {
             stopped: false,
             trial: None,
             undo: None,
-            called_off: false,
+            cancelled: false,
             created_at: self.at,
             since: self.at,
             ended_at: None,
-            said: String::new(),
+            message: String::new(),
         };
         row.runs.push(Arc::new(run));
     }
@@ -221,7 +221,7 @@ impl Applier<'_> {
         let run = row.run(number).filter(|run| run.is_cancellable())?;
         let phase = run.phase;
         let start = run.stopped.then_some(start);
-        self.change_run(row, number, |run, _| run.called_off = true)?;
+        self.change_run(row, number, |run, _| run.cancelled = true)?;
         if phase == BackupPhase::Working {
             return Some(()); // The agent receives the cancellation and reports when the run has ended.
         }
@@ -240,7 +240,7 @@ impl Applier<'_> {
         let task = run.task.clone();
         let previous_phase = run.phase;
         let since = run.since;
-        let cancelled = run.called_off;
+        let cancelled = run.cancelled;
         if outcome.is_ok() && (run.undo.is_some() || (previous_phase == BackupPhase::Starting && start.is_some())) {
             return None; // A repeated report from a sender that missed the acknowledgement.
         }
@@ -250,9 +250,9 @@ impl Applier<'_> {
             self.change_run(row, number, |run, at| {
                 run.phase = BackupPhase::Starting;
                 run.since = at;
-                run.said = outcome.said.chars().take(BACKUP_MESSAGE_MAX).collect();
+                run.message = outcome.message.chars().take(BACKUP_MESSAGE_MAX).collect();
                 run.trial = Some(deployment);
-                run.called_off = false; // A pending cancellation came too late.
+                run.cancelled = false; // A pending cancellation came too late.
             })?;
             self.restart(key.clone(), deployment, true); // Rejected if the workload has been removed.
             return Some(());
@@ -261,25 +261,25 @@ impl Applier<'_> {
             Ok(outcome) => (BackupPhase::Succeeded, outcome),
             Err(message) => {
                 let phase = if cancelled { BackupPhase::Cancelled } else { BackupPhase::Failed };
-                (phase, BackupOutcome { said: message, ..BackupOutcome::default() })
+                (phase, BackupOutcome { message, ..BackupOutcome::default() })
             }
         };
-        let BackupOutcome { said: message, point, copies, repository, proof: drill } = outcome;
+        let BackupOutcome { message, point, copies, repository, drill } = outcome;
         let message: String = message.chars().take(BACKUP_MESSAGE_MAX).collect();
         self.change_run(row, number, |run, at| {
             run.phase = phase;
             run.since = at;
             run.ended_at = Some(at);
-            run.said = message.clone();
+            run.message = message.clone();
         })?;
         if let Some(mut point) = point.filter(|point| row.points.iter().all(|existing| existing.snapshot != point.snapshot)) {
-            point.known_at = self.at;
+            point.reported_at = self.at;
             row.points.push(Arc::new(point));
         }
         for copy in copies {
             if row.points.iter().all(|existing| existing.snapshot != copy.snapshot) {
                 // Insert the copy just before its original, so that the original is the newest point with that time.
-                let at = row.points.partition_point(|point| point.known_at < copy.known_at);
+                let at = row.points.partition_point(|point| point.reported_at < copy.reported_at);
                 row.points.insert(at, Arc::new(copy));
             }
         }
@@ -297,8 +297,8 @@ impl Applier<'_> {
             BackupTask::Forget { snapshots, .. } if phase == BackupPhase::Succeeded => {
                 row.points.retain(|point| !snapshots.contains(&point.snapshot));
                 // The second removal also frees the data.
-                row.let_go.retain(|deleted| deleted.removed_at.is_none() || !snapshots.contains(&deleted.point.snapshot));
-                for deleted in row.let_go.iter_mut().filter(|deleted| snapshots.contains(&deleted.point.snapshot)) {
+                row.deleted.retain(|deleted| deleted.removed_at.is_none() || !snapshots.contains(&deleted.point.snapshot));
+                for deleted in row.deleted.iter_mut().filter(|deleted| snapshots.contains(&deleted.point.snapshot)) {
                     deleted.removed_at = Some(self.at);
                 }
             }
@@ -321,21 +321,24 @@ impl Applier<'_> {
                     self.register_restored_volumes(key, &point, paths, into.as_ref(), node, number);
                 }
             }
-            BackupTask::Check { part: Some((part, CHECK_PARTS)), copies_in } => {
-                record_verification(&mut row.checked, VerificationRecord { copies_in: copies_in.clone(), at: self.at, part: *part });
+            BackupTask::Check { part: Some((part, CHECK_PARTS)), secondary_destination } => {
+                record_verification(
+                    &mut row.checked,
+                    VerificationRecord { secondary_destination: secondary_destination.clone(), at: self.at, part: *part },
+                );
             }
             BackupTask::Drill { snapshot } => {
                 let point = row.points.iter().find(|point| point.snapshot == *snapshot);
-                let copies_in = point.and_then(|point| point.copy_destination()).map(str::to_owned);
-                record_verification(&mut row.drilled, VerificationRecord { copies_in, at: self.at, part: 0 });
+                let secondary_destination = point.and_then(|point| point.copy_destination()).map(str::to_owned);
+                record_verification(&mut row.drilled, VerificationRecord { secondary_destination, at: self.at, part: 0 });
                 if let Some(mut drill) = drill {
                     drill.at = self.at;
                     let target = policy(self.state, key).and_then(|(_, policy)| policy.rto);
                     rto_exceeded = target.filter(|target| drill.took > *target).map(|target| (drill.took, target));
                     // A backup cannot be newer than its drill, regardless of its node's clock.
-                    let of = |drill: &DrillRecord| drill.of.min(zero_if_future(drill.at, self.at));
-                    if row.proof.as_ref().is_none_or(|before| of(before) <= of(&drill)) {
-                        row.proof = Some(drill);
+                    let of = |drill: &DrillRecord| drill.backup_at.min(zero_if_future(drill.at, self.at));
+                    if row.last_successful_drill.as_ref().is_none_or(|before| of(before) <= of(&drill)) {
+                        row.last_successful_drill = Some(drill);
                     }
                 }
             }
@@ -352,8 +355,8 @@ impl Applier<'_> {
             self.restart(key.clone(), deployment, true); // Rejected if the workload has been removed.
         }
         let detail = match phase {
-            BackupPhase::Cancelled => EventDetail::BackupCalledOff { said: message },
-            _ => EventDetail::BackupEnded { task: task.kind(), failed: phase == BackupPhase::Failed, said: message },
+            BackupPhase::Cancelled => EventDetail::BackupCancelled { message },
+            _ => EventDetail::BackupEnded { task: task.kind(), failed: phase == BackupPhase::Failed, message },
         };
         self.event(EventKind::Backup, &key.to_string(), detail, None);
         if let Some((took, target)) = rto_exceeded {
@@ -392,24 +395,25 @@ impl Applier<'_> {
         &mut self,
         environment: Option<SecretScope>,
         sealed: Vec<u8>,
-        vault: WrappedDataKey,
+        data_key: WrappedDataKey,
         replace: bool,
     ) -> ApplyResult {
         if sealed.len() > KEY_MAX {
             return too_many("bytes of a key", KEY_MAX as u64);
         }
         let scope = environment.clone().unwrap_or_else(SecretScope::cluster);
-        if let Err(refused) = self.ensure_data_key(&scope, vault) {
+        if let Err(refused) = self.ensure_data_key(&scope, data_key) {
             return refused;
         }
-        let mut key = BackupKey { sealed, created_at: self.at, former: vec![] };
+        let mut key = BackupKey { sealed, created_at: self.at, previous_passwords: vec![] };
         match environment {
             Some(environment) => {
                 if let Some(previous) = self.state.backup_keys.get(&environment) {
                     if !replace {
                         return self.unchanged();
                     }
-                    key.former = std::iter::once(&previous.sealed).chain(&previous.former).take(FORMER_KEYS_MAX).cloned().collect();
+                    key.previous_passwords =
+                        std::iter::once(&previous.sealed).chain(&previous.previous_passwords).take(FORMER_KEYS_MAX).cloned().collect();
                     self.event(EventKind::Backup, &environment.to_string(), EventDetail::BackupPassword, None);
                 }
                 self.state.backup_keys.insert(environment, Arc::new(key));

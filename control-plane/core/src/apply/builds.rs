@@ -65,9 +65,9 @@ impl Applier<'_> {
             node: None,
             started_at: None,
             step: 0,
-            lost: vec![],
+            lost_on: vec![],
             reason: None,
-            made: None,
+            output: None,
             wanted_by: [key.clone()].into(),
         };
         self.state.builds.insert(id, Arc::new(build));
@@ -93,10 +93,10 @@ impl Applier<'_> {
                 build.step = 0;
                 build.reason = None;
             }
-            BuildStep::Reach { node, step } if is_running_on(&build, node) && step > build.step => build.step = step,
-            BuildStep::Lose { node, why } if is_running_on(&build, node) => {
+            BuildStep::Progress { node, step } if is_running_on(&build, node) && step > build.step => build.step = step,
+            BuildStep::Requeue { node, why } if is_running_on(&build, node) => {
                 phase = BuildPhase::Waiting;
-                build.lost.push(node);
+                build.lost_on.push(node);
                 build.step = 0;
                 build.reason = Some(Reason::Missing { what: why });
             }
@@ -117,7 +117,7 @@ impl Applier<'_> {
                 };
                 let tools = build.plan.tools.iter().filter_map(version).collect();
                 let arch = facts.map(|facts| facts.arch.clone()).unwrap_or_default();
-                build.made = Some(BuildOutputRecord { artifact, image, tools, arch });
+                build.output = Some(BuildOutputRecord { artifact, image, tools, arch });
                 phase = BuildPhase::Succeeded;
                 self.touch_artifact(artifact);
                 self.apply_build_output(&build);

@@ -23,19 +23,19 @@ impl Applier<'_> {
     ) -> ApplyResult {
         let at = self.at;
         let Some(cluster) = &mut self.state.cluster else { return ApplyResult::Refused(CommandError::NoCluster) };
-        let CaRotationState { signing, newest, steps, rotation, .. } = &mut cluster.authorities;
+        let CaRotationState { signing, newest, revision, rotation, .. } = &mut cluster.authorities;
         match rotation {
             Some(active) if active.number == number && active.certificate == certificate => return self.unchanged(), // Duplicate proposal.
-            Some(_) => return ApplyResult::Refused(CommandError::RotationUnderWay),
+            Some(_) => return ApplyResult::Refused(CommandError::RotationInProgress),
             // The proposal comes from a stale view, so its cross certificate may be from a CA that no longer signs.
-            None if number != newest.saturating_add(1) => return ApplyResult::Refused(CommandError::RotationUnderWay),
+            None if number != newest.saturating_add(1) => return ApplyResult::Refused(CommandError::RotationInProgress),
             None => {}
         }
         let (shortest, longest) = OVERLAP_BOUNDS;
         let from = *signing;
         let phase = RotationPhase::Announce;
         *newest = number;
-        *steps += 1;
+        *revision += 1;
         let fresh = Rotation {
             number,
             from,
@@ -55,34 +55,34 @@ impl Applier<'_> {
     }
 
     /// Replaces the root key, storing the CA key and the data keys encrypted with the new one.
-    pub(super) fn rewrap(&mut self, Rewrap { steps, root_key, ca_key_sealed, holders, vaults }: Rewrap) -> ApplyResult {
+    pub(super) fn rewrap(&mut self, Rewrap { revision, root_key, ca_key_sealed, holders, data_keys }: Rewrap) -> ApplyResult {
         let Some(cluster) = &mut self.state.cluster else { return ApplyResult::Refused(CommandError::NoCluster) };
         if cluster.authorities.root_key == root_key {
             return self.unchanged(); // Duplicate proposal.
         }
         // During a rotation, the new CA's key is also encrypted with the old root key.
-        if cluster.authorities.rotation.is_some() || cluster.authorities.steps != steps {
-            return ApplyResult::Refused(CommandError::RotationUnderWay);
+        if cluster.authorities.rotation.is_some() || cluster.authorities.revision != revision {
+            return ApplyResult::Refused(CommandError::RotationInProgress);
         }
         if let Some(missing_server) = self.state.servers.keys().find(|id| !holders.contains(id)) {
             return ApplyResult::Refused(CommandError::RootKeyNotHeld(*missing_server));
         }
         // An environment got its first secret in the meantime. Its data key would be lost with the old root key.
-        let rewrapped: BTreeMap<&SecretScope, &Vec<u8>> = vaults.iter().map(|(key, id, _)| (key, id)).collect();
-        if let Some((key, _)) = self.state.vaults.iter().find(|(key, vault)| rewrapped.get(key) != Some(&&vault.id)) {
-            return ApplyResult::Refused(CommandError::OtherVault(key.clone()));
+        let rewrapped: BTreeMap<&SecretScope, &Vec<u8>> = data_keys.iter().map(|(key, id, _)| (key, id)).collect();
+        if let Some((key, _)) = self.state.data_keys.iter().find(|(key, data_key)| rewrapped.get(key) != Some(&&data_key.id)) {
+            return ApplyResult::Refused(CommandError::DataKeyChanged(key.clone()));
         }
-        for (key, id, key_sealed) in vaults {
-            self.state.vaults.insert(key, Arc::new(WrappedDataKey { id, key_sealed, root_key: vec![] }));
+        for (key, id, key_sealed) in data_keys {
+            self.state.data_keys.insert(key, Arc::new(WrappedDataKey { id, key_sealed, root_key: vec![] }));
         }
         // The keys that sign access tokens (`signing`) and workload identity tokens (`vouching`) are also encrypted with the
         // old root key. New ones are created when they are next needed.
         let access = Arc::make_mut(&mut self.state.access);
-        access.signing.clear();
-        access.vouching.clear();
+        access.signing_keys.clear();
+        access.identity_keys.clear();
         cluster.ca_key_sealed = ca_key_sealed;
         cluster.authorities.root_key = root_key;
-        cluster.authorities.steps += 1;
+        cluster.authorities.revision += 1;
         // A CA prepared earlier has its key encrypted with the old root key and would be unusable, so its number is
         // skipped. Older servers skip none and would number the next CA differently.
         if cluster.version >= Feature::RootKeyChecks.level() {
@@ -112,7 +112,7 @@ impl Applier<'_> {
     fn drop_announced(&mut self, number: u32, reason: &str) {
         let Some(authorities) = self.state.cluster.as_mut().map(|c| &mut c.authorities) else { return };
         authorities.rotation = None;
-        authorities.steps += 1;
+        authorities.revision += 1;
         let message = format!("the rotation to CA {number} was aborted {reason}; CA {} is still signing", authorities.signing);
         self.event(EventKind::CaRotation, "cluster", &message, None);
     }
@@ -156,10 +156,10 @@ impl Applier<'_> {
         };
         let lagging_nodes = ca_rotation::node_names(self.state, &lagging.nodes);
         let Some(cluster) = &mut self.state.cluster else { return self.unchanged() };
-        let CaRotationState { signing, steps, cross, rotation: active, .. } = &mut cluster.authorities;
+        let CaRotationState { signing, revision, cross, rotation: active, .. } = &mut cluster.authorities;
         let Some(rotation) = active else { return self.unchanged() };
         let old_ca = rotation.from;
-        *steps += 1;
+        *revision += 1;
         let mut message = match from {
             RotationPhase::Announce => {
                 std::mem::swap(&mut cluster.ca_certificate, &mut rotation.certificate);
@@ -236,7 +236,7 @@ impl Applier<'_> {
             return self.unchanged();
         }
         *recorded = skew_ms;
-        self.event(EventKind::ClockSkew, &subject, EventDetail::Clock(skew_ms), None);
+        self.event(EventKind::ClockSkew, &subject, EventDetail::ClockSkew(skew_ms), None);
         self.done()
     }
 }

@@ -158,7 +158,7 @@ impl Applier<'_> {
         let by = if automatic { COUNCIL_NAME.to_owned() } else { self.actor.clone().unwrap_or_default() };
         let overriding = override_reason.as_ref().map(|reason| format!("; veto overridden: {reason}")).unwrap_or_default();
         let message = format!("recommendation {} applied by {by}: {action}{overriding}", key.1);
-        self.event(EventKind::Council, &workload.to_string(), EventDetail::Words(message), None);
+        self.event(EventKind::Council, &workload.to_string(), EventDetail::Text(message), None);
         let release = self.state.workload(&workload).map_or(0, |row| row.release);
         let watch = self.state.council.policy(&EnvironmentKey::for_workload(&workload)).watch;
         let applied = AppliedAction { at: self.at, by, automatic, override_reason, deployment, release, watch, outcome: None };
@@ -209,7 +209,7 @@ impl Applier<'_> {
             }
         }
         let message = format!("recommendation {} {status}: {detail}", key.1);
-        self.event(EventKind::Council, &workload.to_string(), EventDetail::Words(message), None);
+        self.event(EventKind::Council, &workload.to_string(), EventDetail::Text(message), None);
         if let Some(applied) = self.set_recommendation_status(key, status).and_then(|row| row.applied.as_mut()) {
             applied.outcome = Some(detail);
         }
@@ -228,11 +228,11 @@ impl Applier<'_> {
         };
         // A memory limit cannot be lowered below the current usage in place, so those replicas restart.
         let number = workload.newest + 1;
-        let fresh = from.memory_limit < to.memory_limit;
-        let release = Release { number, created_at: self.at, fresh, ..Release::clone(&previous) };
+        let force_restart = from.memory_limit < to.memory_limit;
+        let release = Release { number, created_at: self.at, force_restart, ..Release::clone(&previous) };
         self.state.releases.insert((key.clone(), number), Arc::new(release));
         // Without a release to return to, a failure of this deployment cannot bring the undone change back.
-        let params = DeploymentParams { id, release: number, from: None, from_copies: workload.copies, trigger: "rollback" };
+        let params = DeploymentParams { id, release: number, from: None, from_copies: workload.replicas, trigger: "rollback" };
         self.start_deployment(&mut workload, params);
         self.put_workload(workload);
     }

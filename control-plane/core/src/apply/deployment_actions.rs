@@ -21,8 +21,8 @@ impl Applier<'_> {
         };
         match (&action, self.state.held_deployment(&workload).cloned()) {
             // Users cannot approve their own deployments. The admin token can, because there may be nobody else.
-            (DeploymentAction::Approve { .. }, Some(held)) if held.asked_by == self.actor && self.actor_is_user() => {
-                return ApplyResult::Refused(CommandError::CannotSteer { key, why: DeploymentActionError::OwnApproval });
+            (DeploymentAction::Approve { .. }, Some(held)) if held.triggered_by == self.actor && self.actor_is_user() => {
+                return ApplyResult::Refused(CommandError::InvalidDeploymentAction { key, why: DeploymentActionError::OwnApproval });
             }
             (DeploymentAction::Approve { by }, Some(held)) => {
                 let approval = Approval { by: by.clone(), at: self.at, why };
@@ -36,18 +36,18 @@ impl Applier<'_> {
             }
             // An abort applies to the most recent request, which is the held deployment.
             (DeploymentAction::Abort, Some(_)) => {
-                self.drop_held(&mut workload, DeploymentPhase::Cancelled, Reason::CalledOff { why });
+                self.drop_held(&mut workload, DeploymentPhase::Cancelled, Reason::Aborted { why });
                 self.put_workload(Workload { updated_at: self.at, revision: self.index, ..workload });
                 return self.done();
             }
             _ => {}
         }
         let newest = workload.deployment.and_then(|id| self.state.deployments.get(&id)).cloned();
-        let reject = |why: DeploymentActionError| ApplyResult::Refused(CommandError::CannotSteer { key: key.clone(), why });
+        let reject = |why: DeploymentActionError| ApplyResult::Refused(CommandError::InvalidDeploymentAction { key: key.clone(), why });
         let Some(newest) = newest else { return reject(DeploymentActionError::NeverDeployed) };
         let forward = newest.phase.is_forward();
         match action {
-            DeploymentAction::Approve { .. } => return reject(DeploymentActionError::NoneHeld),
+            DeploymentAction::Approve { .. } => return reject(DeploymentActionError::NotAwaitingApproval),
             DeploymentAction::Promote => match self.check_promotable(&newest) {
                 Ok(()) => {
                     self.deployment_step(DeploymentStep::Promote { id: newest.id });
@@ -55,18 +55,18 @@ impl Applier<'_> {
                 Err(_) if newest.promoted => return self.unchanged(),
                 Err(why) => return reject(why),
             },
-            DeploymentAction::Pause if !forward => return reject(DeploymentActionError::NotForward),
+            DeploymentAction::Pause if !forward => return reject(DeploymentActionError::NotRollingOut),
             DeploymentAction::Pause if newest.paused.is_some() => return self.unchanged(),
             DeploymentAction::Pause => {
                 let pause = Pause { since: self.at, why };
                 self.set_pause(newest.id, Some(pause));
             }
-            DeploymentAction::Resume if !forward => return reject(DeploymentActionError::NotForward),
+            DeploymentAction::Resume if !forward => return reject(DeploymentActionError::NotRollingOut),
             DeploymentAction::Resume if newest.paused.is_none() => return self.unchanged(),
             DeploymentAction::Resume => self.set_pause(newest.id, None),
             DeploymentAction::Abort if newest.phase == DeploymentPhase::RollingBack => return self.unchanged(),
-            DeploymentAction::Abort if !forward => return reject(DeploymentActionError::NoneUnderWay),
-            DeploymentAction::Abort => self.abort_deployment(&newest, workload, Reason::CalledOff { why }, true),
+            DeploymentAction::Abort if !forward => return reject(DeploymentActionError::NotInProgress),
+            DeploymentAction::Abort => self.abort_deployment(&newest, workload, Reason::Aborted { why }, true),
             DeploymentAction::Retry => {
                 use DeploymentPhase::*;
                 if !matches!(newest.phase, Failed | RolledBack | Cancelled) {
@@ -80,7 +80,7 @@ impl Applier<'_> {
                     return self.unchanged();
                 }
                 if forward && newest.from_release.is_some() && to_previous {
-                    self.abort_deployment(&newest, workload, Reason::CalledOff { why }, false);
+                    self.abort_deployment(&newest, workload, Reason::Aborted { why }, false);
                 } else {
                     let held = newest.phase == DeploymentPhase::Failed && workload.release == newest.release;
                     let before = if held { newest.from_release } else { None };
@@ -119,10 +119,10 @@ impl Applier<'_> {
             (_, Some(workload)) => crate::reconciler::replicas_for_step(self.state, workload, deployment),
         };
         if deployment.promoted {
-            return Err(DeploymentActionError::PromotedAlready);
+            return Err(DeploymentActionError::AlreadyPromoted);
         }
         if !matches!(deployment.phase, Shifting | Baking | Promoting) {
-            return Err(DeploymentActionError::Unproved(deployment.phase));
+            return Err(DeploymentActionError::ChecksPending(deployment.phase));
         }
         let ready =
             |a: &&Arc<Alloc>| a.run && a.release == deployment.release && a.is_ready() && crate::state::is_node_reachable(self.state, a);
@@ -132,7 +132,7 @@ impl Applier<'_> {
 
     fn abort_deployment(&mut self, deployment: &Deployment, workload: Workload, reason: Reason, cancel: bool) {
         if cancel && let Some(row) = self.state.deployments.get_mut(&deployment.id) {
-            Arc::make_mut(row).called_off = true;
+            Arc::make_mut(row).aborted = true;
         }
         match deployment.from_release {
             Some(previous) => self.roll_back(deployment, workload, previous, reason),
@@ -169,10 +169,13 @@ impl Applier<'_> {
         };
         let current = self.state.release(&key, workload.release);
         if !retry && current.is_some_and(|current| current.number == release || current.is_equivalent_to(&row)) {
-            return ApplyResult::Refused(CommandError::CannotSteer { key, why: DeploymentActionError::RunsAlready(release) });
+            return ApplyResult::Refused(CommandError::InvalidDeploymentAction {
+                key,
+                why: DeploymentActionError::AlreadyCurrent(release),
+            });
         }
         if let Some(path) = self.find_dependency_cycle(&[(&key, &row.spec)]) {
-            return ApplyResult::Refused(CommandError::AfterCircle { path });
+            return ApplyResult::Refused(CommandError::DependencyCycle { path });
         }
         if let Err(conflict) = crate::ingress::check_deploy(self.state, &[(&key, &row.spec)]) {
             return ApplyResult::Refused(CommandError::Ingress(conflict));
@@ -185,7 +188,7 @@ impl Applier<'_> {
             return self.done();
         }
         // A replica count that came with an unfinished release is reverted with it.
-        workload.copies = row.spec.copies.filter(|_| retry).unwrap_or(from_copies);
+        workload.replicas = row.spec.replicas.filter(|_| retry).unwrap_or(from_copies);
         self.start_deployment(&mut workload, DeploymentParams { id, release, from, from_copies, trigger });
         self.put_workload(workload);
         self.done()

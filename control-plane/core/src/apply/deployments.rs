@@ -39,7 +39,7 @@ impl Applier<'_> {
         let resumed =
             newest.filter(|d| trigger == "retry" && d.phase == DeploymentPhase::Failed && workload.release == release && !d.keeps_old());
         let strategy = match (&row, trigger) {
-            (Some(row), "deploy" | "retry") if resumed.is_none() => strategy_of(old.as_deref(), &row.spec, row.fresh),
+            (Some(row), "deploy" | "retry") if resumed.is_none() => strategy_of(old.as_deref(), &row.spec, row.force_restart),
             _ => Strategy::Rolling,
         };
         // Replicas of the release exist only if its release command has succeeded.
@@ -65,17 +65,17 @@ impl Applier<'_> {
             weight: (strategy != Strategy::Rolling).then_some(0),
             paused: None,
             promoted: false,
-            called_off: false,
-            from_copies: from_release.map(|_| from_copies),
+            aborted: false,
+            from_replicas: from_release.map(|_| from_copies),
             relapses: 0,
             prepared: scale,
-            lacks: None,
+            prefetch_reason: None,
             release_step: None,
             approval: None,
-            asked_by: self.actor.clone(),
+            triggered_by: self.actor.clone(),
             build: None,
             traffic: Default::default(),
-            way: vec![],
+            phase_history: vec![],
             crashes: Default::default(),
         };
         if self.records_phase_history() {
@@ -163,15 +163,15 @@ impl Applier<'_> {
 
     pub(super) fn deployment_step(&mut self, step: DeploymentStep) -> bool {
         let id = match &step {
-            DeploymentStep::Hold { .. } | DeploymentStep::Admit { .. } | DeploymentStep::Lapse { .. } | DeploymentStep::Build { .. } => {
+            DeploymentStep::Hold { .. } | DeploymentStep::Admit { .. } | DeploymentStep::Expire { .. } | DeploymentStep::Build { .. } => {
                 return self.held_step(step);
             }
             DeploymentStep::Progress { id, .. }
             | DeploymentStep::Succeed { id }
             | DeploymentStep::Fail { id, .. }
             | DeploymentStep::RolledBack { id }
-            | DeploymentStep::Enter { id, .. }
-            | DeploymentStep::Lack { id, .. }
+            | DeploymentStep::EnterPhase { id, .. }
+            | DeploymentStep::AwaitPrefetch { id, .. }
             | DeploymentStep::Promote { id } => *id,
         };
         let Some(deployment) = self.state.deployments.get(&id).cloned() else { return false };
@@ -181,15 +181,15 @@ impl Applier<'_> {
         }
         let at = self.at;
         match step {
-            DeploymentStep::Hold { .. } | DeploymentStep::Admit { .. } | DeploymentStep::Lapse { .. } | DeploymentStep::Build { .. } => {
+            DeploymentStep::Hold { .. } | DeploymentStep::Admit { .. } | DeploymentStep::Expire { .. } | DeploymentStep::Build { .. } => {
                 return false;
             }
-            DeploymentStep::Lack { reason, .. } => {
-                if deployment.prepared || deployment.lacks.as_ref() == Some(&reason) {
+            DeploymentStep::AwaitPrefetch { reason, .. } => {
+                if deployment.prepared || deployment.prefetch_reason.as_ref() == Some(&reason) {
                     return false;
                 }
                 let Some(row) = self.deployment_mut(id) else { return false };
-                row.lacks = Some(reason);
+                row.prefetch_reason = Some(reason);
             }
             DeploymentStep::Progress { ready, .. } => {
                 // If a clock far ahead set the deadline, restart it from now.
@@ -200,7 +200,7 @@ impl Applier<'_> {
                 row.progress = row.progress.max(ready);
                 row.progress_at = at;
             }
-            DeploymentStep::Enter { from, to, step, weight, excused, .. } => {
+            DeploymentStep::EnterPhase { from, to, step, weight, excused, .. } => {
                 if deployment.phase != from || !to.is_forward() || (to == from && step == deployment.step && weight == deployment.weight) {
                     return false;
                 }
@@ -229,7 +229,7 @@ impl Applier<'_> {
                     return false;
                 }
                 // Keep the original failure reason.
-                let phase = if deployment.called_off { DeploymentPhase::Cancelled } else { DeploymentPhase::RolledBack };
+                let phase = if deployment.aborted { DeploymentPhase::Cancelled } else { DeploymentPhase::RolledBack };
                 self.end_deployment(id, phase, deployment.reason.clone());
             }
         }
@@ -253,7 +253,7 @@ impl Applier<'_> {
         row.weight = weight;
         row.step = step;
         row.prepared = true;
-        row.lacks = None;
+        row.prefetch_reason = None;
         row.relapses += u32::from(is_relapse && !excused);
         if resets_deadline && row.relapses <= RELAPSES_MAX {
             row.progress_at = at;
@@ -304,7 +304,7 @@ impl Applier<'_> {
         match previous {
             _ if deployment.phase == DeploymentPhase::RollingBack => self.end_deployment(id, DeploymentPhase::Failed, Some(reason)),
             Some(previous) if release.is_some_and(|r| r.is_equivalent_to(&previous)) => {
-                let reason = Reason::NothingToGoBackTo { release: previous.number, last: Box::new(reason) };
+                let reason = Reason::NoRollbackTarget { release: previous.number, last: Box::new(reason) };
                 self.end_deployment(id, DeploymentPhase::Failed, Some(reason));
             }
             Some(previous) if auto => self.roll_back(deployment, workload, previous.number, reason),
@@ -317,8 +317,8 @@ impl Applier<'_> {
     pub(super) fn roll_back(&mut self, deployment: &Deployment, workload: Workload, previous: u64, reason: Reason) {
         // Since the deployment ended, the autoscaler may have changed the count.
         let keeps_count = workload.autoscaling.is_some() && deployment.phase.is_final();
-        let copies = deployment.from_copies.filter(|_| !keeps_count).unwrap_or(workload.copies);
-        self.put_workload(Workload { release: previous, copies, updated_at: self.at, revision: self.index, ..workload });
+        let replicas = deployment.from_replicas.filter(|_| !keeps_count).unwrap_or(workload.replicas);
+        self.put_workload(Workload { release: previous, replicas, updated_at: self.at, revision: self.index, ..workload });
         let at = self.at;
         if let Some(row) = self.deployment_mut(deployment.id) {
             row.progress = 0;

@@ -50,7 +50,7 @@ impl Applier<'_> {
 
     pub(super) fn ack_endpoints(&mut self, router: String, generation: u64) -> ApplyResult {
         let at = self.at;
-        retain(&mut self.state.routers, |name, row| *name == router || at.since(zero_if_future(row.heard_at, at)) < ROUTER_TIMEOUT);
+        retain(&mut self.state.routers, |name, row| *name == router || at.since(zero_if_future(row.acked_at, at)) < ROUTER_TIMEOUT);
         let generation = generation.min(self.index);
         let previous = self.state.routers.get(&router).copied();
         // From level 5, the proxies' routers have their own limit, so that external routers cannot crowd them out.
@@ -60,10 +60,10 @@ impl Applier<'_> {
             return too_many("routers", ROUTERS_MAX as u64);
         }
         // A lower generation is accepted, because the router may have lost its state.
-        if previous.is_some_and(|row| row.generation == generation && at.since(zero_if_future(row.heard_at, at)) < ACK_DEDUP_WINDOW) {
+        if previous.is_some_and(|row| row.generation == generation && at.since(zero_if_future(row.acked_at, at)) < ACK_DEDUP_WINDOW) {
             return self.unchanged();
         }
-        self.state.routers.insert(router, RouterRow { generation, heard_at: at });
+        self.state.routers.insert(router, RouterRow { generation, acked_at: at });
         self.done()
     }
 }

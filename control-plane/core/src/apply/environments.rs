@@ -68,7 +68,7 @@ impl Applier<'_> {
         }
         let workload = self.state.workloads_in(&key.project, &key.environment).next().map(|row| ObjectRef::Workload(row.key.clone()));
         let secret =
-            || self.state.secrets_in(&key).next().map(|(name, _)| ObjectRef::Secret(SecretKey { vault: key.clone(), name: name.clone() }));
+            || self.state.secrets_in(&key).next().map(|(name, _)| ObjectRef::Secret(SecretKey { scope: key.clone(), name: name.clone() }));
         if let Some(by) = workload.or_else(secret) {
             return ApplyResult::Refused(CommandError::EnvironmentInUse { key, by: Box::new(by) });
         }
@@ -157,16 +157,16 @@ impl Applier<'_> {
         self.mark_held(&held.key, held.release, false);
         let from = self.rollback_release(&workload);
         let from_copies = self.rollback_replicas(&workload);
-        workload.copies = release.spec.copies.unwrap_or(workload.copies);
+        workload.replicas = release.spec.replicas.unwrap_or(workload.replicas);
         let trigger = if held.trigger == "retry" { "retry" } else { "deploy" };
         self.start_deployment(&mut workload, DeploymentParams { id: held.id, release: held.release, from, from_copies, trigger });
         if let Some(row) = self.state.deployments.get_mut(&held.id) {
             let row = Arc::make_mut(row);
             row.approval = approval;
             // Keep the original requester, not the approver.
-            row.asked_by = held.asked_by.clone();
+            row.triggered_by = held.triggered_by.clone();
             row.build = held.build;
-            row.way.splice(0..0, held.way.iter().cloned());
+            row.phase_history.splice(0..0, held.phase_history.iter().cloned());
         }
         self.put_workload(workload);
     }
@@ -175,7 +175,7 @@ impl Applier<'_> {
     pub(super) fn held_step(&mut self, step: DeploymentStep) -> bool {
         let (DeploymentStep::Hold { id, .. }
         | DeploymentStep::Admit { id }
-        | DeploymentStep::Lapse { id, .. }
+        | DeploymentStep::Expire { id, .. }
         | DeploymentStep::Build { id }) = &step
         else {
             return false;
@@ -194,7 +194,7 @@ impl Applier<'_> {
                 }
                 self.event(EventKind::DeploymentHeld, &held.key.to_string(), EventDetail::DeploymentHeld(held.release), Some(reason));
             }
-            DeploymentStep::Lapse { reason, .. } => {
+            DeploymentStep::Expire { reason, .. } => {
                 let phase = match reason {
                     Reason::BuildFailed { .. } => DeploymentPhase::Failed,
                     _ => DeploymentPhase::Cancelled,

@@ -5,12 +5,12 @@ use super::*;
 impl Applier<'_> {
     /// Records an event of an allocation, or counts it if the allocation has had many events in a row.
     pub(super) fn replica_event(&mut self, id: AllocId, kind: EventKind, subject: &str, detail: EventDetail, reason: Option<Reason>) {
-        let is_final = matches!(kind, EventKind::CopyStopped | EventKind::CopyFailed);
+        let is_final = matches!(kind, EventKind::ReplicaStopped | EventKind::ReplicaFailed);
         if self.state.event_series.get(&id).is_some_and(|series| is_final || series.has_ended(self.at)) {
             self.record_repeats(id);
             self.state.event_series.remove(&id);
         }
-        let is_failure = matches!(kind, EventKind::CopyExited | EventKind::CopyNotReady | EventKind::CopyOomKill);
+        let is_failure = matches!(kind, EventKind::ReplicaExited | EventKind::ReplicaNotReady | EventKind::ReplicaOomKill);
         if is_failure && self.state.supports(Feature::EventRepeats) && !self.state.event_series.contains_key(&id) {
             self.state.event_series.insert(id, Arc::new(EventSeries::new(subject, self.at)));
         }

@@ -13,19 +13,19 @@ impl Applier<'_> {
     pub(super) fn change_ingress(&mut self, change: IngressChange) -> ApplyResult {
         let outcome = match change {
             IngressChange::SetSettings(settings) => self.set_ingress_settings(settings),
-            IngressChange::SetCertificate { name, certificate, vault } => self.set_certificate(name, certificate, vault),
+            IngressChange::SetCertificate { name, certificate, data_key } => self.set_certificate(name, certificate, data_key),
             IngressChange::RemoveCertificate { name } => match self.ingress_mut().certificates.remove(&name) {
                 Some(_) => Ok(self.done()),
                 None => Err(refused(IngressError::NoSuchCertificate(name))),
             },
             IngressChange::Renew { host } => self.request_renewal(host),
-            IngressChange::SetAccount { account, vault } => self.set_acme_account(account, vault),
+            IngressChange::SetAccount { account, data_key } => self.set_acme_account(account, data_key),
             IngressChange::ClearAccount => Ok(self.edit_ingress(|ingress| ingress.account.take().is_some())),
             IngressChange::SetChallenge { host, token, key_authorization } => self.set_challenge(host, token, key_authorization),
             IngressChange::ClearChallenge { host } => {
                 Ok(self.edit_ingress(|ingress| ingress.orders.get_mut(&host).is_some_and(|order| order.challenge.take().is_some())))
             }
-            IngressChange::Issued { host, certificate, vault } => self.store_issued(host, certificate, vault),
+            IngressChange::Issued { host, certificate, data_key } => self.store_issued(host, certificate, data_key),
             IngressChange::OrderFailed { host, error, next_attempt } => self.fail_order(host, error, next_attempt),
             IngressChange::Forget { orders, certificates } => Ok(self.edit_ingress(|ingress| {
                 let orders = orders.iter().filter_map(|host| ingress.orders.remove(host)).count();
@@ -61,20 +61,20 @@ impl Applier<'_> {
         Ok(self.done())
     }
 
-    fn set_certificate(&mut self, name: Name, certificate: StoredCertificate, vault: WrappedDataKey) -> Outcome {
+    fn set_certificate(&mut self, name: Name, certificate: StoredCertificate, data_key: WrappedDataKey) -> Outcome {
         let existing = &self.state.ingress.certificates;
         within("certificates", existing.len() + usize::from(!existing.contains_key(&name)), CERTIFICATES_MAX)?;
-        self.admit_certificate(&certificate, vault)?;
+        self.admit_certificate(&certificate, data_key)?;
         self.ingress_mut().certificates.insert(name, Arc::new(certificate));
         Ok(self.done())
     }
 
     /// Checks a certificate's size, and stores the data key that encrypts its private key.
-    fn admit_certificate(&mut self, certificate: &StoredCertificate, vault: WrappedDataKey) -> Result<(), ApplyResult> {
+    fn admit_certificate(&mut self, certificate: &StoredCertificate, data_key: WrappedDataKey) -> Result<(), ApplyResult> {
         within("hosts in a certificate", certificate.hosts.len(), CERTIFICATE_HOSTS_MAX)?;
         let bytes = certificate.chain.iter().map(Vec::len).sum::<usize>() + certificate.key_sealed.len();
         within("bytes of a certificate", bytes, CERTIFICATE_BYTES_MAX)?;
-        self.ensure_data_key(&SecretScope::cluster(), vault)
+        self.ensure_data_key(&SecretScope::cluster(), data_key)
     }
 
     fn request_renewal(&mut self, host: String) -> Outcome {
@@ -97,9 +97,9 @@ impl Applier<'_> {
         Ok(self.done())
     }
 
-    fn set_acme_account(&mut self, account: AcmeAccount, vault: WrappedDataKey) -> Outcome {
+    fn set_acme_account(&mut self, account: AcmeAccount, data_key: WrappedDataKey) -> Outcome {
         within("bytes of an ACME account", account.url.len() + account.key_sealed.len(), CERTIFICATE_BYTES_MAX)?;
-        self.ensure_data_key(&SecretScope::cluster(), vault)?;
+        self.ensure_data_key(&SecretScope::cluster(), data_key)?;
         self.ingress_mut().account = Some(account);
         Ok(self.done())
     }
@@ -114,13 +114,13 @@ impl Applier<'_> {
         Ok(self.done())
     }
 
-    fn store_issued(&mut self, host: String, certificate: StoredCertificate, vault: WrappedDataKey) -> Outcome {
+    fn store_issued(&mut self, host: String, certificate: StoredCertificate, data_key: WrappedDataKey) -> Outcome {
         let existing = &self.state.ingress.acme_certificates;
         if existing.get(&host).is_some_and(|stored| **stored == certificate) {
             return Ok(self.unchanged()); // Duplicate proposal.
         }
         within("ACME certificates", existing.len() + usize::from(!existing.contains_key(&host)), ACME_HOSTS_MAX)?;
-        self.admit_certificate(&certificate, vault)?;
+        self.admit_certificate(&certificate, data_key)?;
         let detail = EventDetail::CertificateIssued { not_after: certificate.not_after };
         self.event(EventKind::CertificateIssued, &format!("domain/{host}"), detail, None);
         let ingress = self.ingress_mut();

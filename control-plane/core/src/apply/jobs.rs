@@ -39,7 +39,7 @@ impl Applier<'_> {
         match self.state.run(&key, number) {
             None => ApplyResult::Refused(CommandError::NoSuchRun(key, number)),
             Some(run) if run.phase == RunPhase::Cancelled => self.unchanged(),
-            Some(run) if run.phase.is_final() => ApplyResult::Refused(CommandError::RunOver(key, number)),
+            Some(run) if run.phase.is_final() => ApplyResult::Refused(CommandError::RunFinished(key, number)),
             Some(run) => {
                 let run = JobRun::clone(run);
                 self.end_run(run, RunPhase::Cancelled, Some(Reason::Cancelled));
@@ -111,9 +111,9 @@ impl Applier<'_> {
                 run.started_at = Some(self.at);
                 // A queued run uses the currently deployed release.
                 run.release = workload.release;
-                run.copies = workload.copies.max(1);
+                run.replicas = workload.replicas.max(1);
                 run.first_index = row.next_index;
-                row.next_index += run.copies;
+                row.next_index += run.replicas;
                 self.put_job(key, row);
                 self.state.put_run(run);
             }
@@ -128,7 +128,7 @@ impl Applier<'_> {
                     self.state.put_run(run);
                 }
             }
-            RunStep::Tried { key, number, alloc, retry_at } => {
+            RunStep::AttemptFailed { key, number, alloc, retry_at } => {
                 let mut run = self.live_run(&key, number)?;
                 self.record_alloc_exit(&run, alloc, false)?;
                 let status = self.state.allocs.get(&alloc)?.status.clone();
@@ -179,7 +179,7 @@ impl Applier<'_> {
 
     fn check_run_limits(&self, key: &WorkloadKey, rules: &RunPolicy) -> Result<(), CommandError> {
         if self.state.live_runs(key).count() as u64 >= u64::from(rules.active) + u64::from(rules.waiting) {
-            return Err(CommandError::RunsFull { key: key.clone(), waiting: rules.waiting });
+            return Err(CommandError::RunQueueFull { key: key.clone(), waiting: rules.waiting });
         }
         if self.state.indexes.live_runs.len() >= RUNS_MAX {
             return Err(CommandError::TooMany { what: "runs that wait or are active".into(), limit: RUNS_MAX as u64 });
@@ -220,7 +220,7 @@ impl Applier<'_> {
             release,
             phase: RunPhase::Waiting,
             first_index: 0,
-            copies: 0,
+            replicas: 0,
             done: imbl::OrdSet::new(),
             failures: 0,
             attempts: 0,
@@ -236,7 +236,7 @@ impl Applier<'_> {
         let detail = match (trigger, due) {
             (_, Some(due)) => EventDetail::RunDue { number, at: due.local.clone() },
             (Trigger::Deploy, None) => EventDetail::RunDeployed { number, release },
-            _ => EventDetail::RunAsked(number),
+            _ => EventDetail::RunRequested(number),
         };
         self.event(EventKind::RunStarted, &key.to_string(), detail, None);
     }
@@ -291,12 +291,12 @@ pub fn check_input(rules: &RunPolicy, params: &BTreeMap<String, String>, payload
         return refuse(RunInputError::Unknown(unknown.chars().take(64).collect()));
     }
     if let Some((invalid, _)) = params.iter().find(|(_, value)| value.len() > PARAM_MAX || value.contains('\0')) {
-        return refuse(RunInputError::Unfit { name: invalid.clone() });
+        return refuse(RunInputError::InvalidValue { name: invalid.clone() });
     }
     match (payload, rules.payload) {
-        (None, PayloadRule::Required) => refuse(RunInputError::NoPayload),
-        (Some(_), PayloadRule::Forbidden) => refuse(RunInputError::Payload),
-        (Some(payload), _) if payload.len() > PAYLOAD_MAX => refuse(RunInputError::LongPayload { bytes: payload.len() as u64 }),
+        (None, PayloadRule::Required) => refuse(RunInputError::PayloadRequired),
+        (Some(_), PayloadRule::Forbidden) => refuse(RunInputError::PayloadForbidden),
+        (Some(payload), _) if payload.len() > PAYLOAD_MAX => refuse(RunInputError::PayloadTooLarge { bytes: payload.len() as u64 }),
         _ => Ok(()),
     }
 }

@@ -59,7 +59,7 @@ impl State {
             && !is_injected("no-request-dedup")
         {
             self.index = index;
-            return if stored.digest == *digest { stored.answer.clone() } else { ApplyResult::Refused(CommandError::RequestReused) };
+            return if stored.digest == *digest { stored.result.clone() } else { ApplyResult::Refused(CommandError::RequestReused) };
         }
         self.index = index;
         if let Some((id, _)) = &request
@@ -67,13 +67,13 @@ impl State {
         {
             self.evict_results(at, Some(*id));
             if !self.can_store_result(*id) {
-                return ApplyResult::Refused(CommandError::KeysUsedUp);
+                return ApplyResult::Refused(CommandError::TooManyIdempotencyKeys);
             }
         }
         let mut applier = Applier { at, index, state: self, actor: None };
         let answer = applier.dispatch(command);
         if let Some((id, digest)) = request {
-            self.store_result(id, IdempotencyRecord { at, index, digest, answer: answer.clone() });
+            self.store_result(id, IdempotencyRecord { at, index, digest, result: answer.clone() });
             self.evict_results(at, None);
         }
         answer
@@ -94,7 +94,7 @@ impl Applier<'_> {
         // Proposers check the version first. This check catches a proposer with a stale view.
         let cluster = self.state.cluster.as_ref().map_or(LEVEL, |c| c.version);
         if command.level() > cluster {
-            return ApplyResult::Refused(CommandError::NotYet { cluster, needed: command.level() });
+            return ApplyResult::Refused(CommandError::ClusterVersionTooLow { cluster, needed: command.level() });
         }
         match command {
             Command::CreateCluster { id, ca_certificate, ca_key_sealed } => {
@@ -108,7 +108,7 @@ impl Applier<'_> {
                     ca_key_sealed,
                     version: 1,
                     authorities: CaRotationState::default(),
-                    rest: None,
+                    recovery_hold: None,
                 });
                 self.event(EventKind::ClusterCreated, "cluster", EventDetail::ClusterCreated, None);
                 self.done()
@@ -128,9 +128,9 @@ impl Applier<'_> {
             Command::Deploy { items } => self.deploy(items),
             Command::DeployIf { items, revision } => self.deploy_if(items, revision),
             Command::Restart { key, deployment } => self.restart(key, deployment, true),
-            Command::TakeSecrets { key, deployment } => self.restart(key, deployment, false),
-            Command::Scale { key, copies, deployment } => self.scale(key, copies, deployment),
-            Command::Resize { key, limits, copies, deployment } => self.resize(key, limits, copies, deployment),
+            Command::RefreshSecrets { key, deployment } => self.restart(key, deployment, false),
+            Command::Scale { key, replicas, deployment } => self.scale(key, replicas, deployment),
+            Command::Resize { key, limits, replicas, deployment } => self.resize(key, limits, replicas, deployment),
             Command::Autoscale(change) => self.autoscale(change),
             Command::Rewrap(rewrap) => self.rewrap(rewrap),
             Command::StopWorkload { key } => self.stop_workload(key),
@@ -140,7 +140,7 @@ impl Applier<'_> {
             Command::AdmitServer { token, server, key_fingerprint } => self.admit_server(token, server, key_fingerprint),
             Command::ServerUp { id, server } => self.server_up(id, server),
             Command::RaiseVersion { to } => self.raise_version(to),
-            Command::ResumeCluster => match self.state.cluster.as_mut().and_then(|cluster| cluster.rest.take()) {
+            Command::ResumeCluster => match self.state.cluster.as_mut().and_then(|cluster| cluster.recovery_hold.take()) {
                 Some(_) => {
                     self.event(EventKind::ClusterCreated, "cluster", EventDetail::ClusterResumed, None);
                     self.done()
@@ -160,7 +160,7 @@ impl Applier<'_> {
             Command::MemberClock { member, skew_ms } => self.record_clock_skew(member, skew_ms),
             Command::AckEndpoints { router, generation } => self.ack_endpoints(router, generation),
             Command::CountTraffic { router, generation, counts } => self.count_traffic(router, generation, counts),
-            Command::Steer { key, act, why, deployment } => self.deployment_action(key, act, why, deployment),
+            Command::ControlDeployment { key, action, reason, deployment } => self.deployment_action(key, action, reason, deployment),
             Command::StartRun(order) => self.start_run(order),
             Command::CancelRun { key, number } => self.cancel_run(key, number),
             Command::RunSteps(steps) => self.run_steps(steps),
@@ -175,28 +175,28 @@ impl Applier<'_> {
             Command::SetVolume { volume } => self.set_volume(volume),
             Command::RemoveVolume { key } => self.remove_volume(&key),
             Command::MoveVolume { key, id, step } => self.volume_move_step(&key, id, step),
-            Command::SetSecret { key, sealed, vault } => self.set_secret(key, sealed, vault),
+            Command::SetSecret { key, sealed, data_key } => self.set_secret(key, sealed, data_key),
             Command::RemoveSecret { key } => self.remove_secret(key),
             Command::FlushEvents { allocs } => self.flush_events(allocs),
             Command::AckEvents { subscriber, seq } => self.ack_events(subscriber, seq),
-            Command::EnterCopy { alloc, by, what } => self.record_attach(alloc, &by, &what),
+            Command::RecordAttach { alloc, by, action: what } => self.record_attach(alloc, &by, &what),
             Command::Artifact(change) => self.change_artifact(change),
-            Command::If { row, stamp, then } => match self.state.etag(&row) == stamp {
+            Command::If { object: row, etag, then } => match self.state.etag(&row) == etag {
                 true => self.dispatch(*then),
-                false => ApplyResult::Refused(CommandError::NotAsSeen(row)),
+                false => ApplyResult::Refused(CommandError::PreconditionFailed(row)),
             },
             Command::Backup { key, step } => self.backup_step(key, step),
-            Command::SetBackupKey { environment, sealed, vault, replace } => self.set_backup_key(environment, sealed, vault, replace),
+            Command::SetBackupKey { environment, sealed, data_key, replace } => self.set_backup_key(environment, sealed, data_key, replace),
             Command::SetEnvironment { key, rules, if_revision } => self.set_environment(key, rules, if_revision),
             Command::RemoveEnvironment { key } => self.remove_environment(key),
             Command::Promote { items, origins, revision } => self.promote_releases(items, &origins, revision),
             Command::Access(change) => self.change_access(change),
-            Command::Acted { by, command } => self.apply_audited(*by, *command),
+            Command::Audited { actor: by, command } => self.apply_audited(*by, *command),
             Command::Audit(entries) => self.audit(entries),
             Command::Build { id, step } => self.build_step(id, step),
             Command::Webhook(change) => self.change_webhook(change),
             Command::Receiver(change) => self.change_receiver(change),
-            Command::NodeTwice { node, name, address } => self.record_duplicate_node(node, &name, &address),
+            Command::RecordDuplicateNode { node, name, address } => self.record_duplicate_node(node, &name, &address),
             Command::Otlp(change) => self.change_otlp(change),
             Command::Pipeline { project, change } => self.change_pipeline(&project, change),
             Command::Ingress(change) => self.change_ingress(change),
@@ -220,10 +220,10 @@ impl Applier<'_> {
         };
         let subject = subject.to_owned();
         let what = Some(what.into());
-        let mut event = Event { index: self.index, n, at: self.at, kind, subject, message: String::new(), reason, what };
+        let mut event = Event { index: self.index, n, at: self.at, kind, subject, message: String::new(), reason, detail: what };
         if !self.state.supports(Feature::StructuredEvents) {
             event.message = event.render_message();
-            event.what = None;
+            event.detail = None;
         }
         self.state.events.insert((self.index, n), Arc::new(event));
         while self.state.events.len() > EVENTS_KEPT {

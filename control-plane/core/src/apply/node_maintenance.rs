@@ -23,7 +23,7 @@ impl Applier<'_> {
             }
             NodeChange::Pool(pool) => {
                 new.pool = pool.filter(|p| p.as_str() != DEFAULT_POOL);
-                EventDetail::NodePooled(new.pool().to_owned())
+                EventDetail::NodePoolChanged(new.pool().to_owned())
             }
             NodeChange::Cordon => {
                 new.cordoned = true;
@@ -48,7 +48,7 @@ impl Applier<'_> {
                 new.drain = Some(Drain { started_at, deadline, keep_daemons, move_volumes, was_cordoned, done_at: None });
                 new.cordoned = true;
                 match deadline {
-                    Some(at) if at <= self.at => EventDetail::DrainingAtOnce,
+                    Some(at) if at <= self.at => EventDetail::DrainingImmediately,
                     until => EventDetail::Draining { until },
                 }
             }

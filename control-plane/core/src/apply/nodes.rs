@@ -82,7 +82,7 @@ impl Applier<'_> {
         let came_up = !row.up;
         let name = facts.name.clone();
         let changed = |from: &[NodeCondition], to: &[NodeCondition]| -> Vec<String> {
-            to.iter().filter(|condition| !from.contains(condition)).map(|condition| condition.what.clone()).collect()
+            to.iter().filter(|condition| !from.contains(condition)).map(|condition| condition.message.clone()).collect()
         };
         let raised = changed(&row.facts.conditions, &facts.conditions);
         let cleared = changed(&facts.conditions, &row.facts.conditions);
@@ -102,7 +102,7 @@ impl Applier<'_> {
             self.event(EventKind::NodeChanged, &format!("node/{name}"), &message, None);
         }
         for message in cleared {
-            self.event(EventKind::NodeChanged, &format!("node/{name}"), EventDetail::NoLonger(message), None);
+            self.event(EventKind::NodeChanged, &format!("node/{name}"), EventDetail::NodeConditionCleared(message), None);
         }
         self.done()
     }
@@ -136,7 +136,7 @@ impl Applier<'_> {
         let Some(row) = self.state.remove_node(node) else { return ApplyResult::Refused(CommandError::NoSuchNode(node)) };
         let alloc_ids: Vec<_> = self.state.allocs_on(node).map(|a| a.id).collect();
         self.forget_recommendations(&optimus_common::model::council::CouncilSubject::Node(node));
-        let detail = EventDetail::NodeRemoved { copies: alloc_ids.len() as u32 };
+        let detail = EventDetail::NodeRemoved { replicas: alloc_ids.len() as u32 };
         for id in alloc_ids {
             self.state.remove_alloc(id);
         }

@@ -8,12 +8,12 @@ use crate::state::audit::truncate_utf8;
 impl Applier<'_> {
     pub(super) fn change_receiver(&mut self, change: ReceiverChange) -> ApplyResult {
         match change {
-            ReceiverChange::Set { name, sealed, host, settings, vault } => {
+            ReceiverChange::Set { name, sealed, host, settings, data_key } => {
                 let previous = self.state.receivers.get(&name).cloned();
                 if previous.is_none() && self.state.receivers.len() >= RECEIVERS_MAX {
                     return too_many("notification receivers", RECEIVERS_MAX as u64);
                 }
-                if let Err(refused) = self.ensure_data_key(&SecretScope::cluster(), vault) {
+                if let Err(refused) = self.ensure_data_key(&SecretScope::cluster(), data_key) {
                     return refused;
                 }
                 // Correcting a wrong URL must not lose the notifications that are waiting.

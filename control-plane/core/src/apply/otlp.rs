@@ -5,9 +5,9 @@ use super::*;
 impl Applier<'_> {
     pub(super) fn change_otlp(&mut self, change: OtlpChange) -> ApplyResult {
         match change {
-            OtlpChange::Set { export, headers, vault } => {
-                if let Some(vault) = vault
-                    && let Err(refused) = self.ensure_data_key(&SecretScope::cluster(), vault)
+            OtlpChange::Set { export, headers, data_key } => {
+                if let Some(data_key) = data_key
+                    && let Err(refused) = self.ensure_data_key(&SecretScope::cluster(), data_key)
                 {
                     return refused;
                 }

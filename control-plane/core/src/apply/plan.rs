@@ -112,7 +112,7 @@ impl Applier<'_> {
         self.create_missing_volumes(&key, release, node);
         let name = self.state.nodes.get(&node).map_or_else(String::new, |n| n.facts.name.clone());
         self.count_attempt(&key, index);
-        self.event(EventKind::CopyPlaced, &subject, EventDetail::CopyPlaced { release, node: name }, None);
+        self.event(EventKind::ReplicaPlaced, &subject, EventDetail::ReplicaPlaced { release, node: name }, None);
     }
 
     /// Places a release command and records it in the deployment's row, so that no second one is ever placed.
@@ -158,9 +158,10 @@ impl Applier<'_> {
     /// Returns whether a service's slot should hold this release: the target, or the previous release while it is kept.
     fn slot_accepts_release(&self, workload: &Workload, index: u32, release: u64) -> bool {
         let keeping_previous = self.deployment_keeping_previous(workload);
-        (workload.release == release && index < workload.copies)
-            || keeping_previous
-                .is_some_and(|d| d.from_release == Some(release) && index < d.from_copies.unwrap_or(workload.copies).max(workload.copies))
+        (workload.release == release && index < workload.replicas)
+            || keeping_previous.is_some_and(|d| {
+                d.from_release == Some(release) && index < d.from_replicas.unwrap_or(workload.replicas).max(workload.replicas)
+            })
     }
 
     /// Returns the newest deployment if replicas of its previous release may still be placed.
@@ -201,7 +202,7 @@ impl Applier<'_> {
             a.release = release;
             true
         });
-        self.event(EventKind::CopyUpdated, &alloc.subject(), EventDetail::CopyUpdated(release), None);
+        self.event(EventKind::ReplicaUpdated, &alloc.subject(), EventDetail::ReplicaUpdated(release), None);
         true
     }
 

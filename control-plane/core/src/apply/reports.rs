@@ -25,12 +25,12 @@ impl Applier<'_> {
 
     /// Records an allocation that a restored cluster does not know, for the operator who resumes the cluster.
     fn track_unknown_alloc(&mut self, node: NodeId, status: &AllocStatus) -> bool {
-        let Some(rest) = self.state.cluster.as_mut().and_then(|cluster| cluster.rest.as_mut()) else { return false };
+        let Some(rest) = self.state.cluster.as_mut().and_then(|cluster| cluster.recovery_hold.as_mut()) else { return false };
         let entry = (node, status.id);
         if status.phase.is_terminal() {
-            rest.strangers.remove(&entry)
+            rest.unknown_allocs.remove(&entry)
         } else {
-            rest.strangers.len() < UNKNOWN_ALLOCS_MAX && rest.strangers.insert(entry)
+            rest.unknown_allocs.len() < UNKNOWN_ALLOCS_MAX && rest.unknown_allocs.insert(entry)
         }
     }
 
@@ -84,7 +84,7 @@ impl Applier<'_> {
         let old_phase = old.map_or(Phase::Pending, |o| o.phase);
         let was_ready = old.is_some_and(|o| o.ready);
         // An allocation in its `after_stop` hook has ended for good. Its event is emitted when the hook finishes.
-        let has_ended = new.phase == Phase::Stopped || matches!(new.reason, Some(Reason::AfterStopRuns { .. }));
+        let has_ended = new.phase == Phase::Stopped || matches!(new.reason, Some(Reason::AfterStopRunning { .. }));
         if new.last_exit.is_some() && new.last_exit != old.and_then(|o| o.last_exit.clone()) && !has_ended {
             let reason = new.reason.as_ref().map(|r| match r {
                 Reason::CrashLoop { last, .. } => Reason::clone(last),
@@ -95,29 +95,31 @@ impl Applier<'_> {
                 None => Reason::Exited { exit },
             });
             let reason = reason.filter(|r| !matches!(r, Reason::Starting | Reason::NotReady { .. })).or(exit);
-            self.replica_event(new.id, EventKind::CopyExited, subject, EventDetail::CopyExited, reason);
+            self.replica_event(new.id, EventKind::ReplicaExited, subject, EventDetail::ReplicaExited, reason);
         }
         if new.started_at.is_some() && new.started_at != old.and_then(|o| o.started_at) {
-            self.replica_event(new.id, EventKind::CopyStarted, subject, EventDetail::CopyStarted { pid: new.pid.unwrap_or(0) }, None);
+            self.replica_event(new.id, EventKind::ReplicaStarted, subject, EventDetail::ReplicaStarted { pid: new.pid.unwrap_or(0) }, None);
         }
         if new.ready && !was_ready {
-            self.replica_event(new.id, EventKind::CopyReady, subject, EventDetail::CopyReady, None);
+            self.replica_event(new.id, EventKind::ReplicaReady, subject, EventDetail::ReplicaReady, None);
         }
         let known_kills = old.filter(|old| old.started_at == new.started_at).and_then(|old| old.child_oom_kills).unwrap_or(0);
         if let Some(kills) = new.child_oom_kills.filter(|kills| *kills > known_kills && new.started_at.is_some()) {
             let detail = EventDetail::ChildOomKill { kills: kills - known_kills, limit: new.limits.map(|limits| limits.memory_limit) };
-            self.replica_event(new.id, EventKind::CopyOomKill, subject, detail, None);
+            self.replica_event(new.id, EventKind::ReplicaOomKill, subject, detail, None);
         }
         if was_ready && !new.ready && new.phase == Phase::Running {
-            self.replica_event(new.id, EventKind::CopyNotReady, subject, EventDetail::CopyNotReady, new.reason.clone());
+            self.replica_event(new.id, EventKind::ReplicaNotReady, subject, EventDetail::ReplicaNotReady, new.reason.clone());
         }
         if new.phase != old_phase {
             match new.phase {
-                Phase::Stopped => self.replica_event(new.id, EventKind::CopyStopped, subject, EventDetail::CopyStopped, None),
-                Phase::Failed => self.replica_event(new.id, EventKind::CopyFailed, subject, EventDetail::CopyFailed, new.reason.clone()),
+                Phase::Stopped => self.replica_event(new.id, EventKind::ReplicaStopped, subject, EventDetail::ReplicaStopped, None),
+                Phase::Failed => {
+                    self.replica_event(new.id, EventKind::ReplicaFailed, subject, EventDetail::ReplicaFailed, new.reason.clone())
+                }
                 // A start that failed before creating a process has no exit to report.
                 Phase::Backoff if new.last_exit == old.and_then(|o| o.last_exit.clone()) => {
-                    self.replica_event(new.id, EventKind::CopyExited, subject, EventDetail::CopyWaits, new.reason.clone());
+                    self.replica_event(new.id, EventKind::ReplicaExited, subject, EventDetail::ReplicaBackoff, new.reason.clone());
                 }
                 _ => {}
             }

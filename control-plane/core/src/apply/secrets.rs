@@ -4,14 +4,14 @@ use super::*;
 use crate::state::{SEALED_MAX, SECRETS_MAX, Secret, SecretKey, SecretScope, SecretVersion, VERSIONS_KEPT, WrappedDataKey};
 
 impl Applier<'_> {
-    pub(super) fn set_secret(&mut self, key: SecretKey, sealed: Vec<u8>, vault: WrappedDataKey) -> ApplyResult {
+    pub(super) fn set_secret(&mut self, key: SecretKey, sealed: Vec<u8>, data_key: WrappedDataKey) -> ApplyResult {
         if self.state.secrets.len() >= SECRETS_MAX && !self.state.secrets.contains_key(&key) {
             return too_many("secrets", SECRETS_MAX as u64);
         }
         if sealed.len() > SEALED_MAX {
             return too_many("bytes of a secret", SEALED_MAX as u64);
         }
-        if let Err(refused) = self.ensure_data_key(&key.vault, vault) {
+        if let Err(refused) = self.ensure_data_key(&key.scope, data_key) {
             return refused;
         }
         let existing = self.state.secrets.get(&key).map(|row| Secret::clone(row));
@@ -23,7 +23,7 @@ impl Applier<'_> {
         self.state.secrets.insert(key.clone(), Arc::new(row));
         self.pin_in_waiting_releases(&key, newest);
         let detail = EventDetail::SecretSet { name: key.name, version: newest };
-        self.event(EventKind::SecretSet, &key.vault.to_string(), detail, None);
+        self.event(EventKind::SecretSet, &key.scope.to_string(), detail, None);
         self.done()
     }
 
@@ -33,18 +33,18 @@ impl Applier<'_> {
         let current_root_key = self.state.cluster.as_ref().map(|cluster| &cluster.authorities.root_key);
         let is_decryptable = current_root_key.is_none_or(|current_root_key| *current_root_key == vault.root_key)
             || !self.state.supports(Feature::RootKeyChecks);
-        match self.state.vaults.get(at) {
+        match self.state.data_keys.get(at) {
             Some(existing) if existing.id == vault.id => {}
-            None if is_decryptable => drop(self.state.vaults.insert(at.clone(), Arc::new(WrappedDataKey { root_key: vec![], ..vault }))),
+            None if is_decryptable => drop(self.state.data_keys.insert(at.clone(), Arc::new(WrappedDataKey { root_key: vec![], ..vault }))),
             // Another proposal set the key first, or its root key is gone.
-            _ => return Err(ApplyResult::Refused(CommandError::OtherVault(at.clone()))),
+            _ => return Err(ApplyResult::Refused(CommandError::DataKeyChanged(at.clone()))),
         }
         Ok(())
     }
 
     /// Drops the versions that no stored release uses, except for the newest few.
     fn prune_versions(&self, key: &SecretKey, row: &mut Secret) {
-        let workloads = self.state.workloads_in(&key.vault.project, &key.vault.environment);
+        let workloads = self.state.workloads_in(&key.scope.project, &key.scope.environment);
         let releases = workloads.flat_map(|w| self.state.releases_of(&w.key));
         let pinned: std::collections::BTreeSet<u64> = releases.filter_map(|r| r.secrets.get(&key.name).copied()).collect();
         let keep_from = row.versions.len().saturating_sub(VERSIONS_KEPT);
@@ -58,7 +58,7 @@ impl Applier<'_> {
     /// Pins the new version in releases that were deployed before the secret existed. None of their replicas has
     /// started.
     fn pin_in_waiting_releases(&mut self, key: &SecretKey, version: u64) {
-        let workloads = self.state.workloads_in(&key.vault.project, &key.vault.environment);
+        let workloads = self.state.workloads_in(&key.scope.project, &key.scope.environment);
         let releases = workloads.flat_map(|w| self.state.releases_of(&w.key));
         let waits = |r: &&Arc<Release>| r.spec.all_secrets().contains(&key.name) && !r.secrets.contains_key(&key.name);
         let waiting: Vec<(WorkloadKey, u64)> = releases.filter(waits).map(|r| (r.key.clone(), r.number)).collect();
@@ -77,7 +77,7 @@ impl Applier<'_> {
             return ApplyResult::Refused(CommandError::SecretInUse { key, by });
         }
         self.state.secrets.remove(&key);
-        self.event(EventKind::SecretSet, &key.vault.to_string(), EventDetail::SecretRemoved(key.name), None);
+        self.event(EventKind::SecretSet, &key.scope.to_string(), EventDetail::SecretRemoved(key.name), None);
         self.done()
     }
 }

@@ -17,7 +17,7 @@ impl Applier<'_> {
         }
         let cluster = self.state.cluster_version();
         let checked = match token {
-            _ if server.level < cluster => Err(CommandError::TooOld { cluster, server: server.level }),
+            _ if server.level < cluster => Err(CommandError::ServerTooOld { cluster, server: server.level }),
             _ if self.state.servers.len() >= SERVERS_MAX => {
                 Err(CommandError::TooMany { what: "servers".into(), limit: SERVERS_MAX as u64 })
             }

@@ -19,7 +19,7 @@ impl Applier<'_> {
                 row.restores.retain(|(_, pending)| *pending != task);
                 row.run = Some((owner.clone(), id));
                 // If the run is rejected, the next decision does not find it and fails the move.
-                self.backup_step(owner, BackupStep::Ask { id, task, trigger: Trigger::Request });
+                self.backup_step(owner, BackupStep::Request { id, task, trigger: Trigger::Request });
                 self.put_move(key, row, phase)
             }
             (VolumeMoveStep::Rebind, Some(row)) if row.locks_volumes() && self.state.nodes.contains_key(&row.to) => {
@@ -93,7 +93,7 @@ impl Applier<'_> {
                 _ => continue,
             };
             if let Some(id) = self.state.backups.get(&user.key).map(|backups| backups.next_id(&user.key)) {
-                self.backup_step(user.key.clone(), BackupStep::Ask { id, task: BackupTask::Backup, trigger });
+                self.backup_step(user.key.clone(), BackupStep::Request { id, task: BackupTask::Backup, trigger });
             }
         }
     }
@@ -102,7 +102,7 @@ impl Applier<'_> {
         let Some(backups) = self.state.backups.get(&owner) else { return self.unchanged() };
         let snapshots: Vec<String> = backups.points.iter().map(|point| point.snapshot.clone()).collect();
         if !snapshots.is_empty() {
-            return self.backup_step(owner, BackupStep::LetGo { snapshots });
+            return self.backup_step(owner, BackupStep::Delete { snapshots });
         }
         self.forget_backups(&owner);
         if self.state.backups.contains_key(&owner) { self.unchanged() } else { self.done() }
@@ -120,6 +120,6 @@ impl Applier<'_> {
     }
 
     fn move_event(&mut self, key: &VolumeKey, what: &str) {
-        self.event(EventKind::Backup, &key.to_string(), EventDetail::Words(format!("volume {} {what}", key.name)), None);
+        self.event(EventKind::Backup, &key.to_string(), EventDetail::Text(format!("volume {} {what}", key.name)), None);
     }
 }

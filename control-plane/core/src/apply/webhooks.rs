@@ -8,18 +8,18 @@ use crate::state::{SecretScope, WEBHOOK_ERROR_MAX, WEBHOOKS_MAX, Webhook, Webhoo
 impl Applier<'_> {
     pub(super) fn change_webhook(&mut self, change: WebhookChange) -> ApplyResult {
         match change {
-            WebhookChange::Set { name, hook, vault } => {
+            WebhookChange::Set { name, hook, data_key } => {
                 let hooks = &self.state.webhooks;
                 if !hooks.contains_key(&name) && hooks.len() >= WEBHOOKS_MAX {
                     return too_many("webhooks", WEBHOOKS_MAX as u64);
                 }
-                if let Some(vault) = vault
-                    && let Err(refused) = self.ensure_data_key(&SecretScope::cluster(), vault)
+                if let Some(data_key) = data_key
+                    && let Err(refused) = self.ensure_data_key(&SecretScope::cluster(), data_key)
                 {
                     return refused;
                 }
                 let cursor = (self.index, u32::MAX);
-                let hook = Webhook { revision: self.index, changed_at: self.at, told: cursor, last_told_at: None, failing: None, ..hook };
+                let hook = Webhook { revision: self.index, changed_at: self.at, cursor, last_delivered_at: None, failing: None, ..hook };
                 self.state.webhooks.insert(name, Arc::new(hook));
                 self.done()
             }
@@ -30,12 +30,12 @@ impl Applier<'_> {
             WebhookChange::Dropped { name, revision, cursor, reason } => {
                 let hook = self.state.webhooks.get_mut(&name).filter(|hook| hook.revision == revision);
                 let Some(hook) = hook.map(Arc::make_mut) else { return self.unchanged() };
-                hook.told = hook.told.max(cursor);
+                hook.cursor = hook.cursor.max(cursor);
                 hook.failing = None;
                 super::notifications::count_dropped(&mut hook.dropped, self.at, reason);
                 self.done()
             }
-            WebhookChange::Told { name, revision, told: cursor, failed, tried } => {
+            WebhookChange::Progress { name, revision, cursor, failed, attempted } => {
                 let at = self.at;
                 let hook = self.state.webhooks.get_mut(&name).filter(|hook| hook.revision == revision);
                 let Some(hook) = hook.map(Arc::make_mut) else { return self.unchanged() };
@@ -46,9 +46,9 @@ impl Applier<'_> {
                         hook.failing = Some((since, error));
                     }
                     None => {
-                        hook.told = hook.told.max(cursor);
-                        if tried {
-                            hook.last_told_at = Some(at);
+                        hook.cursor = hook.cursor.max(cursor);
+                        if attempted {
+                            hook.last_delivered_at = Some(at);
                             hook.failing = None;
                         }
                     }

@@ -25,7 +25,7 @@ impl Applier<'_> {
         }
         // The deploy is atomic, so validate every item before the first change.
         for item in &items {
-            if item.spec.copies.unwrap_or(0) > REPLICAS_MAX {
+            if item.spec.replicas.unwrap_or(0) > REPLICAS_MAX {
                 return too_many("copies", u64::from(REPLICAS_MAX));
             }
             if self.state.workloads.get(&item.key).is_some_and(|w| w.removing) {
@@ -34,7 +34,7 @@ impl Applier<'_> {
             if let Some(is) = self.kind_of(&item.key).filter(|is| *is != item.spec.kind) {
                 return ApplyResult::Refused(CommandError::KindChanged { key: item.key.clone(), is });
             }
-            if let Some(above) = self.above_maximum(&item.key, &item.spec, item.spec.copies) {
+            if let Some(above) = self.above_maximum(&item.key, &item.spec, item.spec.replicas) {
                 return ApplyResult::Refused(above);
             }
         }
@@ -43,7 +43,7 @@ impl Applier<'_> {
         }
         let specs: Vec<(&WorkloadKey, &WorkloadSpec)> = items.iter().map(|item| (&item.key, &*item.spec)).collect();
         if let Some(path) = self.find_dependency_cycle(&specs) {
-            return ApplyResult::Refused(CommandError::AfterCircle { path });
+            return ApplyResult::Refused(CommandError::DependencyCycle { path });
         }
         if let Err(conflict) = crate::ingress::check_deploy(self.state, &specs) {
             return ApplyResult::Refused(CommandError::Ingress(conflict));
@@ -133,7 +133,7 @@ impl Applier<'_> {
     pub(super) fn deploy_one(&mut self, item: &DeployItem) -> bool {
         self.ensure_environment(&item.key);
         let existing = self.state.workloads.get(&item.key).cloned();
-        let copies = item.spec.copies.or(existing.as_ref().map(|w| w.copies)).unwrap_or(1);
+        let replicas = item.spec.replicas.or(existing.as_ref().map(|w| w.replicas)).unwrap_or(1);
         let secrets = self.state.secret_versions(&item.key, &item.spec);
         if let Some(workload) = &existing {
             let same_spec = self.state.release(&item.key, workload.release).is_some_and(|r| r.spec == item.spec && r.secrets == secrets);
@@ -143,7 +143,7 @@ impl Applier<'_> {
             if held.is_some_and(|r| r.spec == item.spec && r.secrets == secrets) {
                 return false;
             }
-            if same_spec && !workload.stopped && workload.copies == copies && (settled || in_progress) {
+            if same_spec && !workload.stopped && workload.replicas == replicas && (settled || in_progress) {
                 let mut row = Workload::clone(workload);
                 if self.drop_held(&mut row, DeploymentPhase::Superseded, Reason::Superseded { by: workload.release }) {
                     self.put_workload(row);
@@ -153,14 +153,14 @@ impl Applier<'_> {
         }
         if item.spec.backup.is_some() {
             // Create the row so that the backup schedule is evaluated.
-            let new = || Arc::new(BackupRow { born: self.index, ..BackupRow::default() });
+            let new = || Arc::new(BackupRow { created_index: self.index, ..BackupRow::default() });
             self.state.backups.entry(item.key.clone()).or_insert_with(new);
         }
         let number = existing.as_ref().map_or(1, |w| w.newest + 1);
         // Deploying the same spec again is a retry and restarts the replicas. So do changed secret versions.
         let current = existing.as_ref().and_then(|w| self.state.release(&item.key, w.release));
         let is_identical = |r: &Arc<Release>| r.spec == item.spec && r.secrets == secrets;
-        let fresh = current.is_some_and(|r| is_identical(r) || r.secrets_require_restart(&item.spec, &secrets));
+        let force_restart = current.is_some_and(|r| is_identical(r) || r.secrets_require_restart(&item.spec, &secrets));
         let spec = item.spec.clone();
         let source = item.source.clone();
         let release = Release {
@@ -169,7 +169,7 @@ impl Applier<'_> {
             spec,
             source,
             created_at: self.at,
-            fresh,
+            force_restart,
             secrets,
             held: false,
             origin: None,
@@ -183,7 +183,7 @@ impl Applier<'_> {
                 release: number,
                 newest: number,
                 stable: None,
-                copies,
+                replicas,
                 stopped: holds, // Nothing runs yet.
                 removing: false,
                 created_at: self.at,
@@ -198,13 +198,13 @@ impl Applier<'_> {
         );
         if holds {
             let release = number;
-            let from_copies = workload.copies;
+            let from_copies = workload.replicas;
             self.hold(workload, DeploymentParams { id: item.deployment, release, from: None, from_copies, trigger: "deploy" });
             return true;
         }
         let from = self.rollback_release(&workload);
         let from_copies = self.rollback_replicas(&workload);
-        workload.copies = copies;
+        workload.replicas = replicas;
         self.start_deployment(
             &mut workload,
             DeploymentParams { id: item.deployment, release: number, from, from_copies, trigger: "deploy" },
@@ -225,7 +225,7 @@ impl Applier<'_> {
         };
         if current.held {
             let release = current.number;
-            let from_copies = workload.copies;
+            let from_copies = workload.replicas;
             self.hold(workload, DeploymentParams { id: deployment, release, from: None, from_copies, trigger: "deploy" });
             return self.done();
         }
@@ -235,7 +235,7 @@ impl Applier<'_> {
             return self.unchanged();
         }
         let fresh = force_restart || current.secrets_require_restart(&current.spec, &secrets);
-        let release = Release { number, created_at: self.at, fresh, secrets, ..Release::clone(&current) };
+        let release = Release { number, created_at: self.at, force_restart: fresh, secrets, ..Release::clone(&current) };
         self.state.releases.insert((key.clone(), number), Arc::new(release));
         let from = self.rollback_release(&workload);
         let from_copies = self.rollback_replicas(&workload);
@@ -267,12 +267,12 @@ impl Applier<'_> {
             Err(refusal) => return ApplyResult::Refused(refusal),
         };
         if self.kind_of(&key) == Some(Kind::Daemon) {
-            return ApplyResult::Refused(CommandError::NoCopies(key));
+            return ApplyResult::Refused(CommandError::NotScalable(key));
         }
         if let Some(refusal) = self.autoscaled_refusal(&workload) {
             return refusal;
         }
-        if workload.copies == copies && !workload.stopped {
+        if workload.replicas == copies && !workload.stopped {
             return self.unchanged();
         }
         if let Some(above) = self.state.release(&key, workload.release).and_then(|r| self.above_maximum(&key, &r.spec, Some(copies))) {
@@ -281,8 +281,8 @@ impl Applier<'_> {
         if self.state.release(&key, workload.release).is_some_and(|r| r.held) {
             return ApplyResult::Refused(CommandError::Stopped(key));
         }
-        self.event(EventKind::WorkloadScaled, &key.to_string(), EventDetail::Scaled { from: workload.copies, to: copies }, None);
-        workload.copies = copies;
+        self.event(EventKind::WorkloadScaled, &key.to_string(), EventDetail::Scaled { from: workload.replicas, to: copies }, None);
+        workload.replicas = copies;
         // Scaling does not resume a failed deployment that was left in place. Additional replicas use the previous
         // release.
         let failed = self.deployment_keeping_previous(&workload).filter(|d| d.phase.is_final() && !workload.stopped).cloned();
@@ -290,14 +290,14 @@ impl Applier<'_> {
             // The existing deployment gets the new count, for both the new and the previous release.
             if let Some(row) = self.state.deployments.get_mut(&existing.id) {
                 let row = Arc::make_mut(row);
-                row.from_copies = row.from_copies.map(|_| copies);
+                row.from_replicas = row.from_replicas.map(|_| copies);
             }
             workload.updated_at = self.at;
             workload.revision = self.index;
         } else {
             // A scale has no rollback. If it does not fit, the replicas stay pending with a reason.
             let release = workload.release;
-            let from_copies = workload.copies;
+            let from_copies = workload.replicas;
             let trigger = if self.is_release_unproven(&workload) { "deploy" } else { "scale" };
             self.start_deployment(&mut workload, DeploymentParams { id: deployment, release, from: None, from_copies, trigger });
         }
@@ -316,12 +316,12 @@ impl Applier<'_> {
         if workload.stopped {
             return ApplyResult::Refused(CommandError::Stopped(key));
         }
-        let reject = |why: DeploymentActionError| ApplyResult::Refused(CommandError::CannotSteer { key: key.clone(), why });
+        let reject = |why: DeploymentActionError| ApplyResult::Refused(CommandError::InvalidDeploymentAction { key: key.clone(), why });
         let Some(current) = self.state.release(&key, workload.release).filter(|r| r.spec.kind != Kind::Job).cloned() else {
-            return reject(DeploymentActionError::LimitsOfRuns);
+            return reject(DeploymentActionError::JobNotResizable);
         };
         if copies.is_some() && current.spec.kind == Kind::Daemon {
-            return ApplyResult::Refused(CommandError::NoCopies(key));
+            return ApplyResult::Refused(CommandError::NotScalable(key));
         }
         if let Some(refusal) = copies.and_then(|_| self.autoscaled_refusal(&workload)) {
             return refusal;
@@ -338,16 +338,16 @@ impl Applier<'_> {
             return ApplyResult::Refused(above);
         }
         if self.running_deployment(&workload).is_some() {
-            return reject(DeploymentActionError::UnderWay);
+            return reject(DeploymentActionError::InProgress);
         }
         let number = workload.newest + 1;
-        let spec = Arc::new(optimus_common::spec::WorkloadSpec { copies: copies.or(current.spec.copies), ..resized });
-        let release = Release { number, spec, created_at: self.at, fresh: false, ..Release::clone(&current) };
+        let spec = Arc::new(optimus_common::spec::WorkloadSpec { replicas: copies.or(current.spec.replicas), ..resized });
+        let release = Release { number, spec, created_at: self.at, force_restart: false, ..Release::clone(&current) };
         self.state.releases.insert((key.clone(), number), Arc::new(release));
         let from = workload.stable;
-        let from_copies = workload.copies;
+        let from_copies = workload.replicas;
         let trigger = if self.is_release_unproven(&workload) { "deploy" } else { "resize" };
-        workload.copies = copies.unwrap_or(workload.copies);
+        workload.replicas = copies.unwrap_or(workload.replicas);
         self.start_deployment(&mut workload, DeploymentParams { id: deployment, release: number, from, from_copies, trigger });
         self.put_workload(workload);
         self.done()
@@ -364,9 +364,9 @@ impl Applier<'_> {
         }
         // An unproven release is aborted, so a later start uses the previous release.
         let unproven = self.running_deployment(&workload).filter(|_| self.is_release_unproven(&workload));
-        if let Some(Deployment { from_release: Some(previous), from_copies, .. }) = unproven.as_deref() {
+        if let Some(Deployment { from_release: Some(previous), from_replicas, .. }) = unproven.as_deref() {
             workload.release = *previous;
-            workload.copies = from_copies.unwrap_or(workload.copies);
+            workload.replicas = from_replicas.unwrap_or(workload.replicas);
         }
         self.end_running(&workload, DeploymentPhase::Cancelled, Some(Reason::Cancelled));
         workload.stopped = true;
@@ -417,14 +417,14 @@ impl Applier<'_> {
             workload.updated_at.0 += TICKS.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
         }
         self.fit_to_autoscale_policy(&mut workload);
-        self.forget_failures(&workload.key, workload.copies);
+        self.forget_failures(&workload.key, workload.replicas);
         self.state.insert_workload(workload);
     }
 
     /// Returns the replica count to roll back to. After several unfinished deployments in a row, the count before the
     /// first of them applies.
     pub(super) fn rollback_replicas(&self, workload: &Workload) -> u32 {
-        self.running_deployment(workload).and_then(|d| d.from_copies).unwrap_or(workload.copies)
+        self.running_deployment(workload).and_then(|d| d.from_replicas).unwrap_or(workload.replicas)
     }
 
     pub(super) fn running_deployment(&self, workload: &Workload) -> Option<Arc<Deployment>> {

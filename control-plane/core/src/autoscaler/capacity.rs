@@ -28,16 +28,16 @@ impl<'s> Capacity<'s> {
         let state = self.state;
         let now = self.now;
         let key = &workload.key;
-        let allowed = state.rules_of(key).and_then(|rules| rules.maximum.copies).map_or(wanted, |maximum| wanted.min(maximum));
-        let release = state.release(key, workload.release).filter(|_| allowed > workload.copies).ok_or((ScaleHold::Maximum, None))?;
+        let allowed = state.rules_of(key).and_then(|rules| rules.maximum.replicas).map_or(wanted, |maximum| wanted.min(maximum));
+        let release = state.release(key, workload.release).filter(|_| allowed > workload.replicas).ok_or((ScaleHold::Maximum, None))?;
         // The service's own pending replicas come first.
-        let slots = state.allocs_of(key).filter(|alloc| alloc.run && alloc.index < workload.copies).map(|alloc| alloc.index);
+        let slots = state.allocs_of(key).filter(|alloc| alloc.run && alloc.index < workload.replicas).map(|alloc| alloc.index);
         let placed = slots.collect::<BTreeSet<u32>>().len() as u32;
         let view = self.view.get_or_insert_with(|| SchedulerView::new(state, now));
         let request =
             |slot: u32| PlacementRequest { key, spec: &release.spec, alloc: AllocId(Uuid::from_u128(slot.into())), avoid_nodes: &[] };
         let fitting = (placed..allowed).find(|slot| view.place(request(*slot)).is_none()).unwrap_or(allowed);
-        if fitting > workload.copies {
+        if fitting > workload.replicas {
             return Ok(fitting);
         }
         let reason = unschedulable_reason(state, key, &release.spec, now);

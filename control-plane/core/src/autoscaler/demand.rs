@@ -28,7 +28,7 @@ struct Total {
 
 /// Returns the ready replicas of a service that are not being removed.
 pub(super) fn ready_replicas<'s>(state: &'s State, workload: &'s Workload) -> impl Iterator<Item = &'s Alloc> {
-    let is_ready = |alloc: &&Alloc| alloc.run && alloc.is_ready() && alloc.draining_since.is_none() && alloc.index < workload.copies;
+    let is_ready = |alloc: &&Alloc| alloc.run && alloc.is_ready() && alloc.draining_since.is_none() && alloc.index < workload.replicas;
     state.allocs_of(&workload.key).map(|alloc| &**alloc).filter(is_ready)
 }
 
@@ -78,7 +78,7 @@ pub(super) fn measure(state: &State, workload: &Workload, policy: &Autoscale, ob
         };
         demand.incomplete = demand.incomplete.or(incomplete);
         if let Some(sum) = sum.filter(|sum| demand.highest.is_none_or(|(replicas, _)| sum / target > replicas)) {
-            let value = Finite::new(sum / f64::from(workload.copies.max(1)));
+            let value = Finite::new(sum / f64::from(workload.replicas.max(1)));
             demand.highest = Some((sum / target, ScaleLoad { metric, value, target: Finite::new(target) }));
         }
     }

@@ -87,7 +87,7 @@ impl Autoscaler {
             let new = || Watch { revision: workload.revision, ..Watch::default() };
             let mut watch = previous.remove(&workload.key).filter(is_current).unwrap_or_else(new);
             let step = match watch.goal(&pass, workload, policy) {
-                Goal::Scale(wanted, cause, load) if wanted > workload.copies => match capacity.grow(workload, wanted) {
+                Goal::Scale(wanted, cause, load) if wanted > workload.replicas => match capacity.grow(workload, wanted) {
                     Ok(to) => AutoscaleStep::Scale { to, cause, load },
                     Err((hold, blocked_by)) => AutoscaleStep::Hold { hold: Some(hold), blocked_by },
                 },
@@ -108,7 +108,7 @@ impl Autoscaler {
 
 impl Watch {
     fn goal(&mut self, pass: &Pass<'_>, workload: &Workload, policy: &Autoscale) -> Goal {
-        let current = workload.copies;
+        let current = workload.replicas;
         let minimum = policy.min_at(pass.now);
         if current == 0 {
             *self = Watch { revision: self.revision, hold: self.hold, ..Watch::default() };
@@ -184,7 +184,7 @@ pub fn on_use(state: &State, key: &WorkloadKey, now: Timestamp) -> Option<Autosc
     let workload = state.workload(key).filter(|workload| !workload.stopped && !state.is_in_recovery_hold())?;
     let row = workload.autoscaling.as_deref()?;
     let policy = state.autoscale_policy(workload).filter(|policy| policy.min == 0)?;
-    let step = match workload.copies {
+    let step = match workload.replicas {
         0 => AutoscaleStep::Scale { to: 1, cause: ScaleCause::Request, load: None },
         _ => row.is_use_record_due(policy, now).then_some(AutoscaleStep::Used)?,
     };

@@ -21,7 +21,7 @@ const CLOCK_SKEW_MARGIN: Span = Span::secs(24 * 3600);
 /// Returns the removal that is due in one reachable repository. The second removal is an automatic task, so it waits
 /// while `outside_window` is set.
 pub(super) fn due(state: &State, row: &BackupRow, now: Timestamp, outside_window: bool) -> Option<BackupTask> {
-    if row.let_go.is_empty() || row.live().next().is_some() {
+    if row.deleted.is_empty() || row.live().next().is_some() {
         return None;
     }
     // A failed removal is not retried immediately and does not block other destinations.
@@ -38,10 +38,10 @@ pub(super) fn due(state: &State, row: &BackupRow, now: Timestamp, outside_window
     let is_removable = |deleted: &&DeletedBackup| {
         failing.iter().all(|other| !other.same_repository(&deleted.point)) && can_forget_now(state, &deleted.point)
     };
-    let first = &row.let_go.iter().filter(is_due).find(is_removable)?.point;
-    let in_repository = row.let_go.iter().filter(is_due).filter(|deleted| deleted.point.same_repository(first));
+    let first = &row.deleted.iter().filter(is_due).find(is_removable)?.point;
+    let in_repository = row.deleted.iter().filter(is_due).filter(|deleted| deleted.point.same_repository(first));
     let snapshots = in_repository.map(|deleted| deleted.point.snapshot.clone()).take(MAX_FORGET_PER_RUN).collect();
-    Some(BackupTask::Forget { snapshots, copies_in: first.copy_destination().map(str::to_owned) })
+    Some(BackupTask::Forget { snapshots, secondary_destination: first.copy_destination().map(str::to_owned) })
 }
 
 /// Returns human-readable warnings about what deleting these backups would lose. `named` identifies copies by their
@@ -69,7 +69,7 @@ pub fn deletion_warnings(state: &State, key: &WorkloadKey, row: &BackupRow, name
         }
         _ => {}
     }
-    if row.proof.as_ref().is_some_and(|proof| deleted.iter().any(|point| point.snapshot == proof.snapshot)) {
+    if row.last_successful_drill.as_ref().is_some_and(|proof| deleted.iter().any(|point| point.snapshot == proof.snapshot)) {
         warnings.push("this backup was used in the last restore test".to_owned());
     }
     warnings

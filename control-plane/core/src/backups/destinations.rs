@@ -92,7 +92,7 @@ fn directory_node(state: &State, key: &WorkloadKey) -> Result<NodeId, String> {
 
 /// Selects the node that runs a task.
 pub(super) fn select_node(state: &State, key: &WorkloadKey, row: &BackupRow, task: &BackupTask) -> Result<NodeId, String> {
-    if let BackupTask::Save { node, .. } | BackupTask::Transfer { node, .. } = task {
+    if let BackupTask::BackupDirectories { node, .. } | BackupTask::Transfer { node, .. } = task {
         return Ok(*node);
     }
     if *task == BackupTask::Backup {
@@ -142,7 +142,7 @@ pub(super) fn select_node(state: &State, key: &WorkloadKey, row: &BackupRow, tas
 fn destination_of<'a>(state: &'a State, key: &WorkloadKey, row: &'a BackupRow, task: &'a BackupTask) -> Option<&'a String> {
     match task {
         BackupTask::Transfer { to, .. } => Some(to),
-        BackupTask::Backup | BackupTask::Save { .. } => policy(state, key).and_then(|(_, policy)| policy.to.as_ref()),
+        BackupTask::Backup | BackupTask::BackupDirectories { .. } => policy(state, key).and_then(|(_, policy)| policy.to.as_ref()),
         task => point_of(row, task).and_then(|point| point.to.as_ref()),
     }
 }

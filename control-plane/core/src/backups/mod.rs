@@ -84,7 +84,7 @@ pub fn decide(state: &State, now: Timestamp, new_id: &mut dyn FnMut() -> Deploym
         if decision.steps.len() == decided
             && let Some(task) = deletion::due(state, row, now, outside_window)
         {
-            decision.steps.push((key.clone(), BackupStep::Ask { id: row.next_id(key), task, trigger: Trigger::Request }));
+            decision.steps.push((key.clone(), BackupStep::Request { id: row.next_id(key), task, trigger: Trigger::Request }));
         }
         // A run that waits for its backup window does not block other runs.
         let in_progress = row.live().find(|run| run.phase != BackupPhase::Waiting);
@@ -154,7 +154,7 @@ fn schedule(
                 return;
             }
             if start {
-                decision.steps.push((key.clone(), BackupStep::Ask { id, task: BackupTask::Backup, trigger: Trigger::Schedule }));
+                decision.steps.push((key.clone(), BackupStep::Request { id, task: BackupTask::Backup, trigger: Trigger::Schedule }));
                 return;
             }
         }
@@ -169,7 +169,7 @@ fn schedule(
             replication::ReplicationDue::Never => None,
         };
         if let Some(task) = copy.or_else(|| due_retention_task(state, row, policy, now)) {
-            decision.steps.push((key.clone(), BackupStep::Ask { id: row.next_id(key), task, trigger: Trigger::Schedule }));
+            decision.steps.push((key.clone(), BackupStep::Request { id: row.next_id(key), task, trigger: Trigger::Schedule }));
             return;
         }
     }
@@ -191,14 +191,16 @@ fn due_retention_task(state: &State, row: &BackupRow, policy: &BackupPolicy, now
         let is_at_destination = |point: &&Arc<RecoveryPoint>| point.copy_of.as_ref().and(point.to.as_ref()) == destination;
         let mut last = row.runs.iter().rev().filter(|run| match &run.task {
             // A manual removal does not postpone a scheduled one.
-            BackupTask::Forget { copies_in, .. } => run.trigger == Trigger::Schedule && copies_in.as_ref() == destination,
+            BackupTask::Forget { secondary_destination, .. } => {
+                run.trigger == Trigger::Schedule && secondary_destination.as_ref() == destination
+            }
             _ => false,
         });
         if last.next().is_some_and(|run| now.since(zero_if_future(run.created_at, now)) < every) {
             return None;
         }
         let points: Vec<_> = row.points.iter().filter(is_at_destination).cloned().collect();
-        let drilled = row.proof.as_ref().map(|proof| proof.snapshot.as_str());
+        let drilled = row.last_successful_drill.as_ref().map(|proof| proof.snapshot.as_str());
         let mut snapshots = expired_snapshots(&points, &policy.keep, drilled, now);
         if snapshots.is_empty() {
             let newest = points.last().map(|point| point.snapshot.as_str());
@@ -210,7 +212,7 @@ fn due_retention_task(state: &State, row: &BackupRow, policy: &BackupPolicy, now
         // A run that waits for a node would block the next backups.
         let first = snapshots.iter().filter_map(find_point).find(|point| can_forget_now(state, point))?;
         snapshots.retain(|id| find_point(id).is_some_and(|point| point.same_repository(first)));
-        Some(BackupTask::Forget { snapshots, copies_in: destination.cloned() })
+        Some(BackupTask::Forget { snapshots, secondary_destination: destination.cloned() })
     })
 }
 
@@ -234,8 +236,8 @@ fn advance_run(
         BackupPhase::Waiting => {
             let is_lost = |point: &Arc<RecoveryPoint>| destinations::is_lost(state, point);
             if matches!(run.task, BackupTask::Forget { .. }) && point_of(row, &run.task).is_some_and(is_lost) {
-                let said = "their node was removed from the cluster, so the backup data remains on its disk".into();
-                let outcome = Ok(BackupOutcome { said, ..BackupOutcome::default() });
+                let message = "their node was removed from the cluster, so the backup data remains on its disk".into();
+                let outcome = Ok(BackupOutcome { message, ..BackupOutcome::default() });
                 return decision.steps.push((key.clone(), BackupStep::End { number, outcome, start: None }));
             }
             let node = match destinations::select_node(state, key, row, &run.task) {
@@ -257,11 +259,11 @@ fn advance_run(
             busy.extend(repositories);
             let runs = state.workload(key).is_some_and(|w| !w.stopped);
             let phase = if runs && requires_stop(state, key, &run.task) { BackupPhase::Stopping } else { BackupPhase::Working };
-            decision.steps.push((key.clone(), BackupStep::Enter { number, phase, node }));
+            decision.steps.push((key.clone(), BackupStep::EnterPhase { number, phase, node }));
         }
         BackupPhase::Stopping => {
             if let Some(node) = run.node.filter(|_| state.allocs_of(key).all(|alloc| alloc.has_ended())) {
-                decision.steps.push((key.clone(), BackupStep::Enter { number, phase: BackupPhase::Working, node }));
+                decision.steps.push((key.clone(), BackupStep::EnterPhase { number, phase: BackupPhase::Working, node }));
             } else if now >= until {
                 decision.steps.push(fail("the workload did not stop in time".into()));
             } else {
@@ -271,12 +273,12 @@ fn advance_run(
         BackupPhase::Starting => match (restore_start_result(state, key, run, now), run.node) {
             (None, _) => decision.wake(run.since + START_TIMEOUT),
             (Some(Err(_)), Some(node)) if restore_check::auto_rollback_enabled(state, key) => {
-                decision.steps.push((key.clone(), BackupStep::Enter { number, phase: BackupPhase::Stopping, node }));
+                decision.steps.push((key.clone(), BackupStep::EnterPhase { number, phase: BackupPhase::Stopping, node }));
             }
             (Some(started), _) => {
-                let outcome = started.map(|()| BackupOutcome { said: run.said.clone(), ..BackupOutcome::default() });
+                let outcome = started.map(|()| BackupOutcome { message: run.message.clone(), ..BackupOutcome::default() });
                 let outcome =
-                    outcome.map_err(|error| format!("{}; but the workload did not start with the restored data: {error}", run.said));
+                    outcome.map_err(|error| format!("{}; but the workload did not start with the restored data: {error}", run.message));
                 decision.steps.push((key.clone(), BackupStep::End { number, outcome, start: None }));
             }
         },
@@ -313,7 +315,7 @@ pub fn volumes_of(state: &State, key: &WorkloadKey) -> Vec<Name> {
 /// Returns the volumes and host directories that a task backs up.
 pub fn backup_sources(state: &State, key: &WorkloadKey, task: &BackupTask) -> (Vec<Name>, Vec<String>) {
     match task {
-        BackupTask::Save { directories, .. } => (vec![], directories.clone()),
+        BackupTask::BackupDirectories { directories, .. } => (vec![], directories.clone()),
         BackupTask::Transfer { volumes, .. } => (volumes.clone(), vec![]),
         _ => (volumes_of(state, key), policy(state, key).map(|(_, policy)| policy.directories.clone()).unwrap_or_default()),
     }
@@ -323,11 +325,11 @@ pub fn backup_sources(state: &State, key: &WorkloadKey, task: &BackupTask) -> (V
 pub fn point_of<'a>(row: &'a BackupRow, task: &BackupTask) -> Option<&'a Arc<RecoveryPoint>> {
     let by_id = |id: &String| row.known_point(id);
     match task {
-        BackupTask::Backup | BackupTask::Save { .. } | BackupTask::Transfer { .. } => None,
+        BackupTask::Backup | BackupTask::BackupDirectories { .. } | BackupTask::Transfer { .. } => None,
         BackupTask::Restore { snapshot, .. } => by_id(snapshot),
         BackupTask::Forget { snapshots, .. } => snapshots.first().and_then(by_id),
         BackupTask::Drill { snapshot } => by_id(snapshot),
-        BackupTask::Check { copies_in, .. } => row.newest_in(copies_in.as_deref()),
+        BackupTask::Check { secondary_destination, .. } => row.newest_in(secondary_destination.as_deref()),
         BackupTask::Copy { to } => snapshots_to_copy(row, to).first().and_then(by_id),
     }
 }

@@ -43,9 +43,9 @@ fn missing<'a>(row: &'a BackupRow, to: &str) -> impl Iterator<Item = &'a Arc<Rec
         row.points.iter().filter(|point| point.copy_destination() == Some(to)).map(|point| point.copy_of.as_ref()).collect();
     // Compare by position, because a timestamp may come from a clock that was ahead.
     let last = row.points.iter().rposition(|point| copied.contains(&Some(&point.snapshot)));
-    let from = newest(row, to).filter(|_| last.is_none()).map(|copy| copy.known_at); // The originals have been removed.
+    let from = newest(row, to).filter(|_| last.is_none()).map(|copy| copy.reported_at); // The originals have been removed.
     let later = row.points.iter().skip(last.map_or(0, |last| last + 1)).filter(|point| point.copy_of.is_none());
-    later.filter(move |point| from.is_none_or(|from| point.known_at > from))
+    later.filter(move |point| from.is_none_or(|from| point.reported_at > from))
 }
 
 pub fn replication_status(row: &BackupRow, to: &str) -> ReplicationStatus {
@@ -55,7 +55,7 @@ pub fn replication_status(row: &BackupRow, to: &str) -> ReplicationStatus {
     ReplicationStatus {
         newest: newest(row, to).map(|copy| copy.at),
         missing: missing(row, to).count(),
-        failed: last.filter(|run| run.phase == BackupPhase::Failed).map(|run| run.said.clone()),
+        failed: last.filter(|run| run.phase == BackupPhase::Failed).map(|run| run.message.clone()),
     }
 }
 
@@ -68,7 +68,7 @@ pub fn snapshots_to_copy(row: &BackupRow, to: &str) -> Vec<String> {
 
 pub(super) fn due(row: &BackupRow, policy: &BackupPolicy, now: Timestamp) -> ReplicationDue {
     let mut earliest = ReplicationDue::Never;
-    for to in &policy.copies_to {
+    for to in &policy.secondary_destinations {
         if missing(row, to).next().is_none() {
             continue;
         }

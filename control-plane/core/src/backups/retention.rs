@@ -37,18 +37,18 @@ pub fn expired_snapshots(points: &[Arc<RecoveryPoint>], keep: &RetentionPolicy, 
         (monthly, &month),
         (yearly, &|at| i64::from(month_of(at).0)),
     ];
-    let candidates: Vec<&Arc<RecoveryPoint>> = points.iter().filter(|point| point.known_at <= now + MAX_CLOCK_SKEW).collect();
+    let candidates: Vec<&Arc<RecoveryPoint>> = points.iter().filter(|point| point.reported_at <= now + MAX_CLOCK_SKEW).collect();
     let mut kept = vec![false; candidates.len()];
     kept.iter_mut().rev().take(last.max(1) as usize).for_each(|kept| *kept = true);
     kept.iter_mut().zip(&candidates).for_each(|(kept, point)| *kept |= drilled == Some(point.snapshot.as_str()));
     if let Some(within) = within {
-        kept.iter_mut().zip(&candidates).for_each(|(kept, point)| *kept |= now.since(point.known_at) <= within);
+        kept.iter_mut().zip(&candidates).for_each(|(kept, point)| *kept |= now.since(point.reported_at) <= within);
     }
     for (limit, bucket) in rules {
         let mut remaining = limit;
         let mut previous_bucket = None;
         for (kept, point) in kept.iter_mut().zip(&candidates).rev() {
-            let bucket = Some(bucket(point.known_at));
+            let bucket = Some(bucket(point.reported_at));
             if remaining > 0 && bucket != previous_bucket {
                 *kept = true;
                 remaining -= 1;
@@ -70,7 +70,7 @@ mod tests {
         let point = |hour: u64| RecoveryPoint {
             snapshot: hour.to_string(),
             at: Timestamp(0), // Not used by retention.
-            known_at: Timestamp(hour * HOUR),
+            reported_at: Timestamp(hour * HOUR),
             node: NodeId(uuid::Uuid::nil()),
             to: None,
             volumes: vec![],
@@ -79,7 +79,7 @@ mod tests {
             bytes: 1,
             stored_bytes: 1,
             frozen: None,
-            missed: 0,
+            skipped_files: 0,
             copy_of: None,
             continuous: false,
         };
@@ -92,7 +92,7 @@ mod tests {
             let expired = expired_snapshots(&points, &keep, None, now);
             assert!(expired.len() <= (points.len() / 3).max(1));
             if expired.is_empty() {
-                return points.iter().map(|p| p.known_at.0 / HOUR).collect();
+                return points.iter().map(|p| p.reported_at.0 / HOUR).collect();
             }
             points.retain(|p| !expired.contains(&p.snapshot));
         }

@@ -29,9 +29,9 @@ pub(super) fn schedule_verification(
     let policy = schedule.policy;
     // With WAL archiving, the WAL determines how much data would be lost.
     let has_wal = policy.continuous.is_some() && row.points.iter().any(|point| point.continuous);
-    let late = policy.rpo.filter(|_| !has_wal).is_some_and(|max_age| {
+    let overdue = policy.rpo.filter(|_| !has_wal).is_some_and(|max_age| {
         // A backup cannot be newer than the time it was reported, regardless of its node's clock.
-        let newest = row.points.iter().map(|point| point.at.min(zero_if_future(point.known_at, now))).max();
+        let newest = row.points.iter().map(|point| point.at.min(zero_if_future(point.reported_at, now))).max();
         // Before the first backup, use the age of the workload.
         let since = newest.or_else(|| state.workload(key).map(|workload| workload.created_at)).unwrap_or(now);
         if now <= since + max_age {
@@ -39,11 +39,11 @@ pub(super) fn schedule_verification(
         }
         now > since + max_age
     });
-    if late != row.late {
-        decision.steps.push((key.clone(), BackupStep::Late { late }));
+    if overdue != row.overdue {
+        decision.steps.push((key.clone(), BackupStep::SetOverdue { overdue }));
     }
     // Destinations that have backups, each with its newest one. The primary destination comes first.
-    let destinations = std::iter::once(None).chain(policy.copies_to.iter().map(|to| Some(to.as_str())));
+    let destinations = std::iter::once(None).chain(policy.secondary_destinations.iter().map(|to| Some(to.as_str())));
     let destinations: Vec<_> = destinations.filter_map(|destination| Some((destination, row.newest_in(destination)?))).collect();
     let checked: Vec<_> = destinations.iter().filter(|(_, newest)| is_first(newest)).collect();
     if row.live().next().is_some() || destinations.is_empty() || schedule.window_opens_at.is_some() {
@@ -51,8 +51,8 @@ pub(super) fn schedule_verification(
     }
     // The ID is deterministic, so a leader that has not seen this request makes an identical one.
     let id = row.next_id(key);
-    let request_step = |task| (key.clone(), BackupStep::Ask { id, task, trigger: Trigger::Schedule });
-    if let Some(drill) = &policy.drill {
+    let request_step = |task| (key.clone(), BackupStep::Request { id, task, trigger: Trigger::Schedule });
+    if let Some(drill) = &policy.restore_test {
         let last = row.drilled.iter().max_by_key(|record| zero_if_future(record.at, now));
         let failed = last_run(row, |task| matches!(task, BackupTask::Drill { .. })).is_some_and(|run| run.phase == BackupPhase::Failed);
         let every = if failed { drill.every.min(DRILL_RETRY_DELAY) } else { drill.every };
@@ -76,13 +76,13 @@ pub(super) fn schedule_verification(
             row.points
                 .iter()
                 .find(|point| point.copy_destination() == *destination)
-                .map_or(now, |point| zero_if_future(point.known_at, now))
+                .map_or(now, |point| zero_if_future(point.reported_at, now))
         };
         let (last, part) = last_verification(&row.checked, *destination)
             .map_or_else(|| (first(), 0), |record| (zero_if_future(record.at, now), (record.part + 1) % CHECK_PARTS));
         if now >= last + CHECK_INTERVAL {
-            let copies_in = destination.map(str::to_owned);
-            return decision.steps.push(request_step(BackupTask::Check { part: Some((part, CHECK_PARTS)), copies_in }));
+            let secondary_destination = destination.map(str::to_owned);
+            return decision.steps.push(request_step(BackupTask::Check { part: Some((part, CHECK_PARTS)), secondary_destination }));
         }
     }
 }
@@ -96,7 +96,7 @@ fn sample_older_point<'a>(row: &'a BackupRow, destination: Option<&str>, seed: u
 }
 
 fn last_verification<'a>(all: &'a [VerificationRecord], destination: Option<&str>) -> Option<&'a VerificationRecord> {
-    all.iter().find(|record| record.copies_in.as_deref() == destination)
+    all.iter().find(|record| record.secondary_destination.as_deref() == destination)
 }
 
 /// Returns the last matching run that succeeded or failed. Cancelled runs prove nothing and are skipped.
@@ -110,25 +110,25 @@ pub fn backup_problem(state: &State, key: &WorkloadKey) -> Option<Reason> {
     let (_, policy) = policy(state, key)?;
     let failed = |what: &str, is_match: fn(&BackupTask) -> bool| {
         let run = last_run(row, is_match).filter(|run| run.phase == BackupPhase::Failed)?;
-        Some(format!("the last {what} failed: {}", run.said))
+        Some(format!("the last {what} failed: {}", run.message))
     };
     let late = || {
         let newest = row.points.iter().map(|point| point.at).max();
         let newest = newest.map_or_else(|| "there is no backup".to_owned(), |at| format!("the latest backup is from {at}"));
-        Some(format!("{newest}; the RPO is {}", policy.rpo.filter(|_| row.late)?))
+        Some(format!("{newest}; the RPO is {}", policy.rpo.filter(|_| row.overdue)?))
     };
     let unsaved = || {
-        let UnarchivedChanges { since, why } = row.unsaved.as_ref()?;
+        let UnarchivedChanges { since, why } = row.unarchived.as_ref()?;
         Some(format!("changes since {since} may be lost: {why}"))
     };
     let slow = || {
-        let drill = row.proof.as_ref()?;
+        let drill = row.last_successful_drill.as_ref()?;
         let max_duration = policy.rto?;
         (drill.took > max_duration).then(|| format!("a restore takes {}, which exceeds the RTO of {max_duration}", drill.took))
     };
     let partial = || {
-        let newest = row.newest_in(None).filter(|point| point.missed > 0)?;
-        Some(format!("the latest backup is partial: {} files could not be read, which the backup policy allows", newest.missed))
+        let newest = row.newest_in(None).filter(|point| point.skipped_files > 0)?;
+        Some(format!("the latest backup is partial: {} files could not be read, which the backup policy allows", newest.skipped_files))
     };
     let what = failed("backup", |task| *task == BackupTask::Backup)
         .or_else(|| failed("backup verification", |task| matches!(task, BackupTask::Check { .. })))

@@ -27,7 +27,7 @@ pub struct WalArchiveConfig {
 pub fn wal_archive_config(state: &State, key: &WorkloadKey, row: &BackupRow) -> Option<WalArchiveConfig> {
     let (_, policy) = policy(state, key).filter(|(_, policy)| policy.continuous.is_some())?;
     let base_backups = || row.points.iter().filter(|point| point.continuous);
-    let remote = policy.to.iter().filter(|to| !BackupDestination::is_local(Some(to))).chain(&policy.copies_to);
+    let remote = policy.to.iter().filter(|to| !BackupDestination::is_local(Some(to))).chain(&policy.secondary_destinations);
     let from = |to: &String| base_backups().filter(|point| point.to.as_ref() == Some(to)).map(|point| point.at).min();
     Some(WalArchiveConfig {
         node: destinations::volume_node(state, key)?,
@@ -49,5 +49,5 @@ pub fn request_base_backup(key: &WorkloadKey, row: &BackupRow, begins: Timestamp
     let may_begin =
         last.is_none_or(|run| run.phase.is_final() && now.since(zero_if_future(run.created_at, now)) >= MIN_BASE_BACKUP_INTERVAL);
     let id = row.next_id(key);
-    (may_begin && has_wal_gap(row, begins)).then_some(BackupStep::Ask { id, task: BackupTask::Backup, trigger: Trigger::Schedule })
+    (may_begin && has_wal_gap(row, begins)).then_some(BackupStep::Request { id, task: BackupTask::Backup, trigger: Trigger::Schedule })
 }

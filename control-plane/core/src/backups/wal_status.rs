@@ -27,7 +27,7 @@ pub fn wal_targets(state: &State, key: &WorkloadKey, row: &BackupRow) -> Vec<Wal
         let base_backup = row.points.iter().filter(|point| point.continuous && point.to == to).map(|point| point.at).max();
         WalTarget { to, base_backup }
     };
-    std::iter::once(policy.to.clone()).chain(policy.copies_to.iter().cloned().map(Some)).map(target).collect()
+    std::iter::once(policy.to.clone()).chain(policy.secondary_destinations.iter().cloned().map(Some)).map(target).collect()
 }
 
 /// Returns the step that records an agent's report on `targets`, if the report changes anything. `previous_report` is

@@ -49,7 +49,7 @@ pub(super) fn of_workload(state: &State, key: &WorkloadKey, findings: Vec<Findin
         volumes: spec.placement.volumes.iter().take(ITEMS_MAX).cloned().collect(),
         backups: match state.backups.get(key) {
             _ if spec.backup.is_none() => BackupCoverage::Unconfigured,
-            Some(row) if row.late => BackupCoverage::Late,
+            Some(row) if row.overdue => BackupCoverage::Late,
             Some(row) if !row.points.is_empty() => BackupCoverage::Current,
             _ => BackupCoverage::Pending,
         },
@@ -105,9 +105,9 @@ pub(super) fn oom_kills(state: &State, key: &WorkloadKey) -> Vec<OomKill> {
         if status.child_oom_kills.is_some_and(|count| count > 0) {
             let subject = alloc.subject();
             let pending = state.event_series.get(&alloc.id).into_iter().flat_map(|series| series.pending());
-            let recorded = state.events.values().rev().filter(|event| event.kind == EventKind::CopyOomKill && event.subject == subject);
+            let recorded = state.events.values().rev().filter(|event| event.kind == EventKind::ReplicaOomKill && event.subject == subject);
             let mut details =
-                pending.map(|event| (event.at, &event.detail)).chain(recorded.filter_map(|event| Some((event.at, event.what.as_ref()?))));
+                pending.map(|event| (event.at, &event.detail)).chain(recorded.filter_map(|event| Some((event.at, event.detail.as_ref()?))));
             kills.extend(details.find_map(|(at, detail)| child_kill(at, detail)));
         }
     }

@@ -21,7 +21,7 @@ pub fn measure(sources: Sources<'_>, row: &RecommendationRow) -> Option<(Outcome
     let key = row.snapshot.subject.workload()?;
     // A deployment is dropped from the state only after many later ones.
     let deployment = state.deployments.get(&applied.deployment);
-    if let Some(failed) = deployment.filter(|row| matches!(row.phase, Failed | RollingBack | RolledBack) && !row.called_off) {
+    if let Some(failed) = deployment.filter(|row| matches!(row.phase, Failed | RollingBack | RolledBack) && !row.aborted) {
         let cause = failed.reason.as_ref().map(|reason| format!(" ({})", reason.root_cause().code().title)).unwrap_or_default();
         return Some((Outcome::Failed, format!("the deployment failed{cause}")));
     }

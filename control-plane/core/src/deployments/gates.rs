@@ -17,7 +17,7 @@ pub(crate) fn evaluate(state: &State, held: &Deployment, now: Timestamp) -> (Opt
         // A deployment whose build failed cannot run, so it needs no approval.
         Some(build) if matches!(build.phase, BuildPhase::Failed | BuildPhase::Cancelled) => {
             let reason = build.reason.clone().unwrap_or(Reason::Cancelled);
-            return (Some(DeploymentStep::Lapse { id, reason }), None);
+            return (Some(DeploymentStep::Expire { id, reason }), None);
         }
         build => build,
     };
@@ -37,6 +37,6 @@ pub(crate) fn evaluate(state: &State, held: &Deployment, now: Timestamp) -> (Opt
     let until = rules.thawed_at(held.created_at, now) + rules.approve_within;
     match now < until {
         true => wait(Reason::AwaitingApproval { until }, until),
-        false => (Some(DeploymentStep::Lapse { id, reason: Reason::NotApproved { within: rules.approve_within } }), None),
+        false => (Some(DeploymentStep::Expire { id, reason: Reason::NotApproved { within: rules.approve_within } }), None),
     }
 }

@@ -70,7 +70,7 @@ fn fetch_time(state: &State, deployment: &Deployment) -> Span {
     let release = state.workload(&deployment.key).and_then(|w| state.release(&w.key, w.release));
     let Some((release, timeout)) = release.and_then(|release| Some((release, fetch_timeout(&release.spec)?))) else { return Span(0) };
     if deployment.phase == DeploymentPhase::Preparing {
-        return if deployment.lacks.is_some() { timeout } else { Span(0) };
+        return if deployment.prefetch_reason.is_some() { timeout } else { Span(0) };
     }
     let is_starting =
         |a: &&Arc<Alloc>| a.run && a.release == release.number && a.created_at >= deployment.created_at && !a.phase().is_terminal();
@@ -99,8 +99,8 @@ fn first_started_at(status: &AllocStatus) -> Option<Timestamp> {
 /// missing.
 pub(crate) fn serving_replicas(state: &State, workload: &Workload) -> u32 {
     let newest = workload.deployment.and_then(|id| state.deployments.get(&id));
-    let previous_replicas = newest.filter(|d| d.keeps_old() && keeps_previous_release(workload, d)).and_then(|d| d.from_copies);
-    previous_replicas.map_or(workload.copies, |previous| previous.min(workload.copies))
+    let previous_replicas = newest.filter(|d| d.keeps_old() && keeps_previous_release(workload, d)).and_then(|d| d.from_replicas);
+    previous_replicas.map_or(workload.replicas, |previous| previous.min(workload.replicas))
 }
 
 /// Returns the effective strategy. A deployment with no previous release, or with no replicas to restart, is rolling.

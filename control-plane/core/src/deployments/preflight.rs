@@ -118,7 +118,7 @@ pub fn preflight(state: &State, workload: &Workload, release: &Release, now: Tim
     }
     let fits_when_empty =
         |node: &crate::state::Node| scheduler::fits_with(node, &AllocatedResources::default(), &release.spec, None, now).is_ok();
-    if workload.copies > 0 && !state.nodes.values().any(|node| fits_when_empty(node)) {
+    if workload.replicas > 0 && !state.nodes.values().any(|node| fits_when_empty(node)) {
         return scheduler::unschedulable_reason(state, &workload.key, &release.spec, now);
     }
     None

@@ -58,7 +58,7 @@ pub(crate) fn release_command_gate(state: &State, workload: &Workload, deploymen
         let other = state.allocs_in_slot(&workload.key, RELEASE_SLOT).find(|a| !a.phase().is_terminal() && now < until(a));
         return match other {
             Some(other) => ReleaseCommandGate::Wait {
-                why: Reason::ReleaseCommandRuns { node: node_name(other), release: other.release },
+                why: Reason::ReleaseCommandRunning { node: node_name(other), release: other.release },
                 until: until(other),
             },
             None => ReleaseCommandGate::Place,
@@ -77,7 +77,7 @@ pub(crate) fn release_command_gate(state: &State, workload: &Workload, deploymen
             node_name(alloc)
         )),
         false => ReleaseCommandGate::Wait {
-            why: Reason::ReleaseCommandRuns { node: node_name(alloc), release: alloc.release },
+            why: Reason::ReleaseCommandRunning { node: node_name(alloc), release: alloc.release },
             until: until(alloc),
         },
     }

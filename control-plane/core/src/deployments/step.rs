@@ -131,7 +131,7 @@ impl StepEvaluator<'_> {
         }
         if phase != d.phase {
             let excused = is_relapse && !s.unhealthy;
-            steps.push(DeploymentStep::Enter { id: d.id, from: d.phase, to: phase, step: d.step, weight: d.weight, excused });
+            steps.push(DeploymentStep::EnterPhase { id: d.id, from: d.phase, to: phase, step: d.step, weight: d.weight, excused });
             return StepDecision::Steps(steps);
         }
         self.steps_or_deadline(steps)
@@ -186,7 +186,7 @@ impl StepEvaluator<'_> {
     }
 
     fn enter(&self, to: DeploymentPhase, step: u32, weight: Option<u32>) -> DeploymentStep {
-        DeploymentStep::Enter { id: self.deployment.id, from: self.deployment.phase, to, step, weight, excused: false }
+        DeploymentStep::EnterPhase { id: self.deployment.id, from: self.deployment.phase, to, step, weight, excused: false }
     }
 
     /// Returns `steps` if there are any. Otherwise waits for the deadline, or fails if it has passed.
@@ -199,10 +199,10 @@ impl StepEvaluator<'_> {
 
     fn fail(&self, reason: Option<Reason>) -> StepDecision {
         let reason = reason.unwrap_or_else(|| {
-            let RolloutDiagnosis { replica: copy, last } = (self.observation.diagnose)();
+            let RolloutDiagnosis { replica, last } = (self.observation.diagnose)();
             match last {
                 Some(last) if self.now < self.observation.deadline_at => last,
-                last => Reason::DeadlinePassed { deadline: self.deployment.deadline, copy, last: last.map(Box::new) },
+                last => Reason::DeadlinePassed { deadline: self.deployment.deadline, replica, last: last.map(Box::new) },
             }
         });
         StepDecision::Steps(vec![DeploymentStep::Fail { id: self.deployment.id, reason }])

@@ -206,12 +206,12 @@ fn kill_reason<'s>(state: &'s State, alloc: &Alloc, now: Timestamp) -> Option<&'
     let exit = alloc.status.as_ref()?.last_exit.as_ref().filter(|exit| exit.oom.is_none())?;
     let subject = alloc.subject();
     let mut events = state.events.values().rev().take_while(|event| event.at >= alloc.created_at && now.since(event.at) < OOM_RECENT);
-    let event = events.find(|event| event.kind == EventKind::CopyExited && event.subject == subject)?;
+    let event = events.find(|event| event.kind == EventKind::ReplicaExited && event.subject == subject)?;
     // Repeated events are summarized, so an older event may stand for this exit, unless the process crashed.
     let describes_exit = symptoms::node_time(state, alloc, event.at) + REPORT_DELAY >= exit.at
         || matches!((exit.signal, exit.code), (Some(9 | 15), _) | (_, Some(0 | 137 | 143)));
     let reason = event.reason.as_ref()?.root_cause();
-    (describes_exit && matches!(reason, Reason::LivenessFailed { .. } | Reason::OverDisk { .. })).then_some(reason)
+    (describes_exit && matches!(reason, Reason::LivenessFailed { .. } | Reason::DiskNearlyFull { .. })).then_some(reason)
 }
 
 fn busiest_neighbor<'s>(state: &'s State, observation: &Observation, alloc: &Alloc) -> Option<(&'s WorkloadKey, u64)> {

@@ -79,7 +79,7 @@ pub(super) fn describe(reason: &Reason) -> String {
         | Reason::WaitsFor { .. }
         | Reason::AnalysisFailed { .. }
         | Reason::TimedOut { .. }
-        | Reason::OverDisk { .. }
+        | Reason::DiskNearlyFull { .. }
         | Reason::VolumeFull { .. } => reason.to_string(),
         other => format!("{} ({})", other.code().title, other.code().code),
     }

@@ -140,7 +140,7 @@ pub(super) fn recent_deployment<'s>(state: &'s State, workload: &'s Workload, no
     let is_recent = deployment.ended_at.is_none_or(|at| now.since(at) < DEPLOYMENT_RECENT);
     // A workload whose first build has failed is stopped too, but not on request.
     let was_stopped = workload.stopped && workload.deployment.is_some();
-    ((is_stuck || is_recent) && !deployment.called_off && !was_stopped).then_some(deployment)
+    ((is_stuck || is_recent) && !deployment.aborted && !was_stopped).then_some(deployment)
 }
 
 fn is_blocker(reason: &Reason) -> bool {

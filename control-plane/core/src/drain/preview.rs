@@ -78,7 +78,7 @@ pub fn preview(state: &State, node: NodeId, keep_daemons: bool, now: Timestamp) 
         previewed.push(PreviewedReplica { replica: alloc.subject(), key: alloc.key.clone(), fate });
     }
     let waves_of = |(key, previewed): (&&WorkloadKey, &u32)| {
-        let parallel = state.workload(key).and_then(|w| Some(wave_size(&state.release(&w.key, w.release)?.spec, w.copies))).unwrap_or(1);
+        let parallel = state.workload(key).and_then(|w| Some(wave_size(&state.release(&w.key, w.release)?.spec, w.replicas))).unwrap_or(1);
         previewed.div_ceil(parallel)
     };
     DrainSimulation { waves: per_workload.iter().map(waves_of).max().unwrap_or(0), replicas: previewed }

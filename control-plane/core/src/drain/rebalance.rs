@@ -135,7 +135,7 @@ impl<'a> Simulation<'a> {
         for (id, (node, _)) in &self.nodes {
             pools.entry(node.pool()).or_default().push((self.utilization(*id, None, None), *id));
         }
-        let packed = self.state.pools.iter().filter(|(_, pool)| pool.layout == PlacementStrategy::BinPack);
+        let packed = self.state.pools.iter().filter(|(_, pool)| pool.strategy == PlacementStrategy::BinPack);
         packed.for_each(|(name, _)| drop(pools.remove(name.as_str())));
         pools.into_values().find_map(|mut nodes| {
             nodes.sort_unstable();

@@ -168,7 +168,7 @@ fn recent_orders(ingress: &Ingress, now: Timestamp) -> usize {
 pub fn is_challenge_served(state: &State, host: &str, now: Timestamp) -> bool {
     let Some(challenge) = state.ingress.orders.get(host).and_then(|order| order.challenge.as_ref()) else { return false };
     let proxies = state.routers.iter().filter(|(name, _)| name.starts_with(PROXY_ROUTER_PREFIX)).map(|(_, row)| row);
-    let live = proxies.filter(|row| now.since(zero_if_future(row.heard_at, now)) < ROUTER_TIMEOUT);
+    let live = proxies.filter(|row| now.since(zero_if_future(row.acked_at, now)) < ROUTER_TIMEOUT);
     live.map(|row| row.generation).min().is_some_and(|generation| generation >= challenge.index)
 }
 
@@ -317,8 +317,8 @@ mod tests {
     fn challenge_is_served_once_every_live_proxy_router_has_acknowledged_it() {
         let mut state = State::default();
         Arc::make_mut(&mut state.ingress).orders.insert(HOST.into(), with_challenge(10));
-        let mut acknowledge = |router: String, generation, heard_at| {
-            state.routers.insert(router, RouterRow { generation, heard_at });
+        let mut acknowledge = |router: String, generation, acked_at| {
+            state.routers.insert(router, RouterRow { generation, acked_at });
             is_challenge_served(&state, HOST, NOW)
         };
         assert!(!acknowledge("edge".into(), 1, NOW));

@@ -102,7 +102,7 @@ fn advance_active_run(state: &State, run: &Arc<JobRun>, rules: &RunPolicy, relea
         for failed in ended.iter().filter(|a| a.run && !a.migrate) {
             failures += 1;
             let retry_at = (failures <= rules.retries).then(|| now + retry_delay(release, failures));
-            decision.steps.push(RunStep::Tried { key: key.clone(), number, alloc: failed.id, retry_at });
+            decision.steps.push(RunStep::AttemptFailed { key: key.clone(), number, alloc: failed.id, retry_at });
         }
     }
     if run.attempts == 0

@@ -120,7 +120,7 @@ fn apply_missed_policy(missed: MissedRunPolicy, dues: &[ScheduledTime], now: Tim
         MissedRunPolicy::Skip => Err(SkipReason::Missed),
         MissedRunPolicy::RunAll => Ok(()),
         MissedRunPolicy::RunOnce if n == last => Ok(()),
-        MissedRunPolicy::RunOnce => Err(SkipReason::MadeUp),
+        MissedRunPolicy::RunOnce => Err(SkipReason::CaughtUp),
     };
     dues.iter().enumerate().map(choice).collect()
 }

@@ -72,8 +72,8 @@ impl Fixture {
 
     fn set(&mut self, settings: ReceiverSettings) {
         let sealed = Arc::new(SecretVersion { number: 1, sealed: vec![1], created_at: at(0) });
-        let vault = WrappedDataKey { id: vec![1], key_sealed: vec![1], root_key: vec![] };
-        self.apply(ReceiverChange::Set { name: name("chat"), sealed, host: "chat.example".into(), settings: Box::new(settings), vault });
+        let data_key = WrappedDataKey { id: vec![1], key_sealed: vec![1], root_key: vec![] };
+        self.apply(ReceiverChange::Set { name: name("chat"), sealed, host: "chat.example".into(), settings: Box::new(settings), data_key });
         self.queue = Queue::default();
     }
 

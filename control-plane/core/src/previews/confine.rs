@@ -78,7 +78,7 @@ fn confine_workload(workload: &mut WorkloadSpec, preview: &PreviewTarget, remove
         dir,
         user,
         network,
-        inside,
+        runtime,
         labels,
         placement,
         build,
@@ -89,7 +89,7 @@ fn confine_workload(workload: &mut WorkloadSpec, preview: &PreviewTarget, remove
         run: _,
         artifact: _,
         env: _,
-        copies: _,
+        replicas: _,
         ports: _,
         resources: _,
         health: _,
@@ -114,7 +114,7 @@ fn confine_workload(workload: &mut WorkloadSpec, preview: &PreviewTarget, remove
         }
     }
     confine_network(network, removed);
-    confine_runtime(inside, driver, removed);
+    confine_runtime(runtime, driver, removed);
     confine_placement(placement, driver, removed);
     // A backup policy names directories of the node, and destinations that other environments use.
     removed.note("`backup`", backup.take().is_some());
@@ -234,7 +234,7 @@ fn confine_placement(placement: &mut Placement, driver: &Driver, removed: &mut R
         exclusive: _,
         disk: _,
         devices: _,
-        given: _,
+        assigned_devices: _,
         volumes: _,
         shared: _,
         sizes: _,

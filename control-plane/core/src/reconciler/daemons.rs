@@ -47,7 +47,7 @@ pub(super) fn unplaced(state: &State, workload: &Workload, now: Timestamp, limit
             Some(replica) => Some(replacement_blocker(state, node, replica, release, now)?),
         };
         let index = slots.of_node.get(&node.id).copied().unwrap_or(u32::MAX);
-        Some((index, why.map_or(Reason::Starting, |why| Reason::NotForNode { node: node.facts.name.clone(), why })))
+        Some((index, why.map_or(Reason::Starting, |why| Reason::DaemonNodeMismatch { node: node.facts.name.clone(), why })))
     });
     missing.take(limit).collect()
 }
@@ -120,7 +120,7 @@ impl<'a> ReconcilePass<'a> {
                 self.wait_for_precondition(deployment, blocker, is_fatal);
             } else if deployment.paused.is_none() {
                 let Deployment { id, phase: from, step, weight, .. } = **deployment;
-                let begin = DeploymentStep::Enter { id, from, to: DeploymentPhase::Starting, step, weight, excused: false };
+                let begin = DeploymentStep::EnterPhase { id, from, to: DeploymentPhase::Starting, step, weight, excused: false };
                 self.outcome.plan.deployments.push(begin);
                 is_waiting = false;
             }
@@ -139,7 +139,7 @@ impl<'a> ReconcilePass<'a> {
                 if alloc.migrate {
                     self.stop(alloc, Reason::Drained { node: row.facts.name.clone() });
                 } else if let Some(why) = checked_release.and_then(|checked_release| check_constraints(row, &checked_release.spec).err()) {
-                    self.stop(alloc, Reason::NotForNode { node: row.facts.name.clone(), why });
+                    self.stop(alloc, Reason::DaemonNodeMismatch { node: row.facts.name.clone(), why });
                 }
             }
         }
@@ -300,7 +300,7 @@ impl<'a> ReconcilePass<'a> {
         };
         match last {
             Some(last) if is_fatal => last,
-            last => Reason::DeadlinePassed { deadline: deployment.deadline, copy: replica, last: last.map(Box::new) },
+            last => Reason::DeadlinePassed { deadline: deployment.deadline, replica, last: last.map(Box::new) },
         }
     }
 

@@ -36,13 +36,13 @@ fn spec_for(state: &State, alloc: &Alloc, spec: &WorkloadSpec) -> Blob {
 
 /// Returns whether the allocation's spec must be extended with its assigned devices.
 fn has_devices(alloc: &Alloc, spec: &WorkloadSpec) -> bool {
-    !alloc.devices.is_empty() || !spec.placement.given.is_empty()
+    !alloc.devices.is_empty() || !spec.placement.assigned_devices.is_empty()
 }
 
 /// Returns the spec with exactly this allocation's devices.
 fn with_devices(alloc: &Alloc, spec: &WorkloadSpec) -> WorkloadSpec {
-    let given = alloc.devices.iter().map(|(kind, id)| AssignedDevice { kind: kind.clone(), id: id.clone() }).collect();
-    WorkloadSpec { placement: Placement { given, ..spec.placement.clone() }, ..spec.clone() }
+    let assigned_devices = alloc.devices.iter().map(|(kind, id)| AssignedDevice { kind: kind.clone(), id: id.clone() }).collect();
+    WorkloadSpec { placement: Placement { assigned_devices, ..spec.placement.clone() }, ..spec.clone() }
 }
 
 /// Decrypts a secret. Returns `None` if it cannot be decrypted at the moment.

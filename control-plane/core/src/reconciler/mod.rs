@@ -191,7 +191,7 @@ pub fn reconcile_some(state: &State, keys: &[WorkloadKey], now: Timestamp, new_i
 
 /// Computes on demand why a slot has no allocation. Returns `None` if it has one or should have none.
 pub fn unplaced_reason(state: &State, workload: &Workload, index: u32, now: Timestamp) -> Option<Reason> {
-    if workload.stopped || index >= workload.copies || state.allocs_in_slot(&workload.key, index).any(|a| a.run) {
+    if workload.stopped || index >= workload.replicas || state.allocs_in_slot(&workload.key, index).any(|a| a.run) {
         return None;
     }
     let release = state.release(&workload.key, workload.release)?;
@@ -224,7 +224,7 @@ pub fn unplaced_slots(state: &State, workload: &Workload, now: Timestamp, limit:
         _ => {}
     }
     let occupied: BTreeSet<u32> = state.allocs_of(&workload.key).filter(|a| a.run).map(|a| a.index).collect();
-    let open = (0..workload.copies).filter(|index| !occupied.contains(index));
+    let open = (0..workload.replicas).filter(|index| !occupied.contains(index));
     open.filter_map(|index| Some((index, unplaced_reason(state, workload, index, now)?))).take(limit).collect()
 }
 
@@ -318,7 +318,7 @@ impl<'a> ReconcilePass<'a> {
         else {
             return;
         };
-        let (slots, beyond) = slot::group_by_slot(self.state, workload, workload.copies.max(rollout_target.previous_slots));
+        let (slots, beyond) = slot::group_by_slot(self.state, workload, workload.replicas.max(rollout_target.previous_slots));
         let min_ready = rollout_target.target.spec.update.min_ready;
         let slots: Vec<(Slot, SlotStage)> = slots
             .into_iter()
@@ -384,8 +384,8 @@ impl<'a> ReconcilePass<'a> {
         let PrefetchStatus { blocked_by: blocker, failed: is_fatal, requests: prefetches } =
             prefetch_status(self.state, deployment, release, self.observations);
         self.outcome.fetch.extend(prefetches);
-        if let Some(reason) = blocker.clone().filter(|reason| deployment.lacks.as_ref() != Some(reason)) {
-            self.outcome.plan.deployments.push(DeploymentStep::Lack { id: deployment.id, reason });
+        if let Some(reason) = blocker.clone().filter(|reason| deployment.prefetch_reason.as_ref() != Some(reason)) {
+            self.outcome.plan.deployments.push(DeploymentStep::AwaitPrefetch { id: deployment.id, reason });
         }
         match is_fatal {
             true => (blocker, true),
@@ -401,8 +401,11 @@ impl<'a> ReconcilePass<'a> {
             _ if deployment.paused.is_some() => {}
             until if self.now < until && !is_fatal => self.wake(until),
             _ => {
-                let reason =
-                    if is_fatal { blocked_by } else { Reason::DeadlinePassed { deadline, copy: None, last: Some(Box::new(blocked_by)) } };
+                let reason = if is_fatal {
+                    blocked_by
+                } else {
+                    Reason::DeadlinePassed { deadline, replica: None, last: Some(Box::new(blocked_by)) }
+                };
                 self.outcome.plan.deployments.push(DeploymentStep::Fail { id, reason });
             }
         }
@@ -455,7 +458,7 @@ impl<'a> ReconcilePass<'a> {
             ended.entry(alloc.index).or_default().push(alloc.id);
         }
         for (index, oldest_first) in ended {
-            let keep_count = if index < workload.copies || index == RELEASE_SLOT { ENDED_ALLOCS_KEPT } else { 0 };
+            let keep_count = if index < workload.replicas || index == RELEASE_SLOT { ENDED_ALLOCS_KEPT } else { 0 };
             self.outcome.plan.forget.extend(oldest_first.iter().rev().skip(keep_count));
         }
     }

@@ -96,7 +96,7 @@ impl Rollout<'_> {
             || self.slots.iter().any(|(slot, stage)| {
                 let mut allocs = slot.next.iter().chain(&slot.current).chain(&slot.draining);
                 let leaving = self.healthy_migrating(slot).map(|a| a.id);
-                allocs.any(|a| (!is_kept(stage, a) && !unknown(stage, a) && leaving != Some(a.id)) || slot.index >= self.workload.copies)
+                allocs.any(|a| (!is_kept(stage, a) && !unknown(stage, a) && leaving != Some(a.id)) || slot.index >= self.workload.replicas)
             })
     }
 

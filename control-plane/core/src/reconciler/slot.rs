@@ -112,7 +112,7 @@ impl Slot {
 
 /// Returns whether the allocation has failed on its node and only its `after_stop` hook is still running.
 pub(super) fn runs_after_stop_hook(alloc: &Alloc) -> bool {
-    matches!(alloc.status.as_ref().and_then(|s| s.reason.as_ref()), Some(Reason::AfterStopRuns { .. }))
+    matches!(alloc.status.as_ref().and_then(|s| s.reason.as_ref()), Some(Reason::AfterStopRunning { .. }))
 }
 
 /// Returns when a ready allocation will have been ready for `min_ready`.

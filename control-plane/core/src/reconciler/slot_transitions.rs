@@ -237,7 +237,7 @@ impl SlotReconciler<'_, '_> {
         if slot.index >= rollout.target_slots || unproven {
             // A slot's only serving replica stays until one of the previous release is serving.
             let is_only_replica =
-                slot.index < self.workload.copies && !old_allocs.iter().any(|a| a.is_ready() && is_node_reachable(state, a));
+                slot.index < self.workload.replicas && !old_allocs.iter().any(|a| a.is_ready() && is_node_reachable(state, a));
             for alloc in slot.next.iter().chain(&migrating).filter(|a| !(is_only_replica && a.is_ready())) {
                 self.stop_replaced(alloc);
             }
@@ -262,7 +262,7 @@ impl SlotReconciler<'_, '_> {
         }
         if slot.index >= rollout.previous_slots {
             // A replica left by an interrupted deployment keeps serving until the target has settled in the slot.
-            if slot.index >= self.workload.copies || matches!(stage, SlotStage::Settled { .. }) {
+            if slot.index >= self.workload.replicas || matches!(stage, SlotStage::Settled { .. }) {
                 for alloc in &old_allocs {
                     self.pass.stop(alloc, Reason::StopRequested);
                 }

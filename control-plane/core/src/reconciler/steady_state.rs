@@ -123,7 +123,7 @@ pub(super) fn is_steady(state: &State, workload: &Workload) -> bool {
     for alloc in state.allocs_of(&workload.key) {
         if alloc.has_ended() {
             ended = if ended.0 == alloc.index { (alloc.index, ended.1 + 1) } else { (alloc.index, 1) };
-            if ended.1 > super::ENDED_ALLOCS_KEPT || (alloc.index >= workload.copies && !alloc.is_release_step()) {
+            if ended.1 > super::ENDED_ALLOCS_KEPT || (alloc.index >= workload.replicas && !alloc.is_release_step()) {
                 return false;
             }
             continue;
@@ -141,5 +141,5 @@ pub(super) fn is_steady(state: &State, workload: &Workload) -> bool {
         }
         next_slot += 1;
     }
-    next_slot == workload.copies
+    next_slot == workload.replicas
 }

@@ -76,7 +76,7 @@ impl<'a> RolloutTarget<'a> {
     /// release is no longer stored.
     pub fn new(state: &'a State, workload: &Workload, newest: Option<&Deployment>, is_blocked: bool) -> Option<RolloutTarget<'a>> {
         let target = state.release(&workload.key, workload.release)?;
-        let replicas = workload.copies;
+        let replicas = workload.replicas;
         let mut rollout = RolloutTarget {
             target,
             previous: None,
@@ -109,7 +109,7 @@ impl<'a> RolloutTarget<'a> {
         rollout.keep_previous = rollout.side_by_side || rollout.hold;
         rollout.drop_unproven = failed && rollout.previous.is_some();
         if rollout.keep_previous {
-            rollout.previous_slots = if rollout.side_by_side { deployment.from_copies.unwrap_or(replicas) } else { replicas };
+            rollout.previous_slots = if rollout.side_by_side { deployment.from_replicas.unwrap_or(replicas) } else { replicas };
         }
         if forward {
             rollout.target_slots = replicas_for_step(state, workload, deployment);
@@ -120,11 +120,11 @@ impl<'a> RolloutTarget<'a> {
 
 /// Returns the larger desired count of the two releases, plus the extra replicas that the strategy allows.
 fn max_running_replicas(state: &State, spec: &WorkloadSpec, workload: &Workload, newest: Option<&Deployment>) -> u32 {
-    let copies = workload.copies;
+    let copies = workload.replicas;
     let surge = UpdateBudget::new(spec, copies).surge;
     // If a failed deployment is left in place, all earlier replicas stay too.
     let Some(deployment) = newest.filter(|d| !d.phase.is_final() || keeps_previous_release(workload, d)) else { return copies + surge };
-    let all = deployment.from_copies.unwrap_or(copies).max(copies);
+    let all = deployment.from_replicas.unwrap_or(copies).max(copies);
     if !deployment.phase.is_forward() || !deployment.keeps_old() {
         return all + surge;
     }
@@ -138,7 +138,7 @@ fn max_running_replicas(state: &State, spec: &WorkloadSpec, workload: &Workload,
 pub(crate) fn replicas_for_step(state: &State, workload: &Workload, deployment: &Deployment) -> u32 {
     let canary = deployment.strategy == Strategy::Canary && deployment.keeps_old();
     match state.release(&workload.key, deployment.release) {
-        Some(release) if canary => release.spec.update.canary.resolve_ceil(workload.copies).min(workload.copies),
-        _ => workload.copies,
+        Some(release) if canary => release.spec.update.canary.resolve_ceil(workload.replicas).min(workload.replicas),
+        _ => workload.replicas,
     }
 }

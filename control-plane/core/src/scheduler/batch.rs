@@ -72,7 +72,7 @@ impl PlacementBatch {
             layout: pool
                 .and_then(|p| state.pools.get(p))
                 .or_else(|| default_pool(state, spec))
-                .map_or(PlacementStrategy::default(), |p| p.layout),
+                .map_or(PlacementStrategy::default(), |p| p.strategy),
             class_results: vec![None; if by_node { rows.len() } else { classes }],
             by_node,
             staying: vec![0; rows.len()],

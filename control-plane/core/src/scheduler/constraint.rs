@@ -84,7 +84,7 @@ pub(super) fn report_constraints(node: &Node, spec: &WorkloadSpec, report: &mut 
     if !arch.is_empty() && !arch.iter().any(|a| a == found) {
         report(InfeasibleReason::Architecture { wanted: arch.join(" or "), found: found.into() })?;
     }
-    let built = spec.build.as_ref().and_then(|plan| plan.made.as_ref()).map_or(&[][..], |made| &made.needs);
+    let built = spec.build.as_ref().and_then(|plan| plan.provenance.as_ref()).map_or(&[][..], |made| &made.constraints);
     for rule in constraints.iter().chain(built).filter(|rule| !meets(node, rule)) {
         let required = toolchains::required_tool(rule).and_then(|tool| Requirement::for_run(spec).into_iter().find(|r| r.tool == tool));
         let (rule, found) = match required {

@@ -64,7 +64,7 @@ pub(super) fn select_or_report(
             .take(request.count as usize)
             .collect();
         if free.len() < request.count as usize {
-            report(InfeasibleReason::Devices { kind: request.kind.clone(), asked: request.count, free: free.len() as u32 })?;
+            report(InfeasibleReason::Devices { kind: request.kind.clone(), requested: request.count, free: free.len() as u32 })?;
         }
         chosen.extend(free);
     }

@@ -29,8 +29,8 @@ pub fn unschedulable_reason(state: &State, key: &WorkloadKey, spec: &WorkloadSpe
         return Some(Reason::NoNodes);
     }
     let mut view = SchedulerView::new(state, now);
-    if let Err(InfeasibleReason::Quota { scope, what, asked, left }) = view.check_quota_and_volumes(key, spec) {
-        return Some(Reason::OverQuota { scope, what, asked, left });
+    if let Err(InfeasibleReason::Quota { scope, resource: what, requested, remaining }) = view.check_quota_and_volumes(key, spec) {
+        return Some(Reason::OverQuota { scope, resource: what, requested, remaining });
     }
     view.batch(key, spec);
     let mut refusals = Vec::new();
@@ -39,18 +39,18 @@ pub fn unschedulable_reason(state: &State, key: &WorkloadKey, spec: &WorkloadSpe
     for (index, row) in view.rows.iter().enumerate() {
         let refusal = view.infeasible_reason(index)?;
         if lists_nodes {
-            refusals.push(InfeasibleNode { node: row.node.facts.name.clone(), refusal });
+            refusals.push(InfeasibleNode { node: row.node.facts.name.clone(), reason: refusal });
             continue;
         }
         match counts.get_mut(&group_key(&refusal)) {
             None => {
-                let nearest = InfeasibleNode { node: row.node.facts.name.clone(), refusal };
-                counts.insert(group_key(&nearest.refusal), InfeasibleNodeCount { nodes: 1, nearest });
+                let nearest = InfeasibleNode { node: row.node.facts.name.clone(), reason: refusal };
+                counts.insert(group_key(&nearest.reason), InfeasibleNodeCount { nodes: 1, nearest });
             }
             Some(count) => {
                 count.nodes += 1;
-                if shortfall(&refusal) < shortfall(&count.nearest.refusal) {
-                    count.nearest = InfeasibleNode { node: row.node.facts.name.clone(), refusal };
+                if shortfall(&refusal) < shortfall(&count.nearest.reason) {
+                    count.nearest = InfeasibleNode { node: row.node.facts.name.clone(), reason: refusal };
                 }
             }
         }
@@ -84,16 +84,16 @@ fn group_key(refusal: &InfeasibleReason) -> String {
             format!("volume {volume}")
         }
         InfeasibleReason::DistinctHosts => "distinct".into(),
-        InfeasibleReason::Quota { what, .. } => format!("quota {what}"),
+        InfeasibleReason::Quota { resource: what, .. } => format!("quota {what}"),
     }
 }
 
 /// Returns the amount of the resource that is missing, or 0 if the reason has no amount.
 fn shortfall(refusal: &InfeasibleReason) -> u64 {
     match refusal {
-        InfeasibleReason::Cpu { asked, free } => u64::from(asked.0.saturating_sub(free.0)),
-        InfeasibleReason::Memory { asked, free } | InfeasibleReason::Disk { asked, free } => asked.0.saturating_sub(free.0),
-        InfeasibleReason::Devices { asked, free, .. } => u64::from(asked.saturating_sub(*free)),
+        InfeasibleReason::Cpu { requested, free } => u64::from(requested.0.saturating_sub(free.0)),
+        InfeasibleReason::Memory { requested, free } | InfeasibleReason::Disk { requested, free } => requested.0.saturating_sub(free.0),
+        InfeasibleReason::Devices { requested, free, .. } => u64::from(requested.saturating_sub(*free)),
         _ => 0,
     }
 }

@@ -54,8 +54,8 @@ fn classify(failed: Vec<InfeasibleReason>, when_empty: &[InfeasibleReason]) -> V
         Memory { .. } => when_empty.iter().any(|other| matches!(other, Memory { .. })),
         Disk { .. } => when_empty.iter().any(|other| matches!(other, Disk { .. })),
         Devices { kind, .. } => when_empty.iter().any(|other| matches!(other, Devices { kind: k, .. } if k == kind)),
-        Quota { scope, what, .. } => {
-            when_empty.iter().any(|other| matches!(other, Quota { scope: s, what: w, .. } if s == scope && w == what))
+        Quota { scope, resource: what, .. } => {
+            when_empty.iter().any(|other| matches!(other, Quota { scope: s, resource: w, .. } if s == scope && w == what))
         }
     };
     failed.into_iter().map(|reason| FailedCheck { permanent: is_permanent(&reason), reason }).collect()

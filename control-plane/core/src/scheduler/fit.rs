@@ -174,15 +174,15 @@ pub(super) fn report_resources(
     let (cpu, memory, disk) = capacity(node);
     let free_cpu = cpu.saturating_sub(allocated.cpu);
     if u64::from(spec.resources.cpu.0) > free_cpu {
-        report(InfeasibleReason::Cpu { asked: spec.resources.cpu, free: Millicores(u32::try_from(free_cpu).unwrap_or(u32::MAX)) })?;
+        report(InfeasibleReason::Cpu { requested: spec.resources.cpu, free: Millicores(u32::try_from(free_cpu).unwrap_or(u32::MAX)) })?;
     }
     let free_memory = memory.saturating_sub(allocated.memory);
     if spec.resources.memory_request.0 > free_memory {
-        report(InfeasibleReason::Memory { asked: spec.resources.memory_request, free: Bytes(free_memory) })?;
+        report(InfeasibleReason::Memory { requested: spec.resources.memory_request, free: Bytes(free_memory) })?;
     }
     let free_disk = disk.saturating_sub(allocated.disk);
     if spec.placement.disk.0 > free_disk {
-        report(InfeasibleReason::Disk { asked: spec.placement.disk, free: Bytes(free_disk) })?;
+        report(InfeasibleReason::Disk { requested: spec.placement.disk, free: Bytes(free_disk) })?;
     }
     if !spec.placement.devices.is_empty() {
         device::select_or_report(node, &allocated.devices, &spec.placement.devices, report)?;

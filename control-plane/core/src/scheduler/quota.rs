@@ -56,14 +56,14 @@ pub(super) fn report_quotas(
             ("cpu", quota.cpu.map(|c| u64::from(c.0)), used.cpu, requested.cpu),
             ("memory", quota.memory.map(|b| b.0), used.memory, requested.memory),
             ("disk", quota.disk.map(|b| b.0), used.disk, requested.disk),
-            ("copies", quota.copies.map(u64::from), used.replicas, requested.replicas),
+            ("copies", quota.replicas.map(u64::from), used.replicas, requested.replicas),
             ("devices", quota.devices.map(u64::from), used.devices, requested.devices),
         ];
         for (what, limit, used, requested) in limits {
             let Some(limit) = limit else { continue };
-            let left = limit.saturating_sub(used);
-            if requested > left {
-                report(InfeasibleReason::Quota { scope: key.to_string(), what: what.into(), asked: requested, left })?;
+            let remaining = limit.saturating_sub(used);
+            if requested > remaining {
+                report(InfeasibleReason::Quota { scope: key.to_string(), resource: what.into(), requested, remaining })?;
             }
         }
     }

@@ -54,17 +54,19 @@ pub struct Access {
     pub keys: OrdMap<KeyId, Arc<ApiKey>>,
     pub sessions: OrdMap<SessionId, Arc<Session>>,
     /// Keys that sign access tokens, newest last.
-    pub signing: Vec<Arc<SigningKey>>,
+    #[serde(rename = "signing")]
+    pub signing_keys: Vec<Arc<SigningKey>>,
     /// Keys that sign workload identity tokens. Other systems fetch and cache their public parts.
-    #[serde(default)]
-    pub vouching: Vec<Arc<SigningKey>>,
+    #[serde(rename = "vouching", default)]
+    pub identity_keys: Vec<Arc<SigningKey>>,
     /// Issuer of workload identity tokens, as an `https://` URL. Defaults to `optimus:` followed by the cluster ID.
     #[serde(default)]
     pub issuer: Option<String>,
     /// External identity providers.
     pub providers: OrdMap<Name, Arc<IdentityProviderRow>>,
     /// Client logins that a user has approved, keyed by the hash of the secret that the client will present.
-    pub admissions: OrdMap<Vec<u8>, ApprovedLogin>,
+    #[serde(rename = "admissions")]
+    pub approved_logins: OrdMap<Vec<u8>, ApprovedLogin>,
     /// Index of the last change to any permission.
     pub changed: u64,
 }
@@ -161,8 +163,8 @@ pub struct ApiKey {
     #[serde(default)]
     pub permissions: Option<BTreeSet<String>>,
     /// Scopes that the key is restricted to. Empty means no restriction.
-    #[serde(default)]
-    pub places: Vec<Scope>,
+    #[serde(rename = "places", default)]
+    pub scopes: Vec<Scope>,
     /// Networks from which the key is accepted. Empty means any network.
     #[serde(default)]
     pub networks: Vec<Cidr>,
@@ -187,14 +189,14 @@ pub struct Session {
     /// SHA-256 of the currently valid secret.
     pub secret_hash: Vec<u8>,
     /// Hash of the previous secret, and when it was replaced.
-    #[serde(default)]
-    pub before: Option<(Vec<u8>, Timestamp)>,
+    #[serde(rename = "before", default)]
+    pub previous_secret: Option<(Vec<u8>, Timestamp)>,
     pub created_at: Timestamp,
     pub used_at: Timestamp,
     pub expires_at: Timestamp,
     /// Hard limit beyond which refreshing cannot extend the session.
-    #[serde(default)]
-    pub ends: Option<Timestamp>,
+    #[serde(rename = "ends", default)]
+    pub max_expires_at: Option<Timestamp>,
     /// Address from which the session was opened. `client` names the program.
     pub address: String,
     #[serde(default)]
@@ -245,7 +247,7 @@ impl IdentityProviderRow {
     /// Returns the key under which the client secret is encrypted. It cannot collide with a workload's secret, whose
     /// name has no spaces.
     pub fn secret_key(name: &Name) -> SecretKey {
-        SecretKey { vault: SecretScope::cluster(), name: format!("identity provider {name}") }
+        SecretKey { scope: SecretScope::cluster(), name: format!("identity provider {name}") }
     }
 }
 
@@ -315,11 +317,12 @@ pub enum AccessChange {
         key: SigningKey,
         after: Option<String>,
         /// The key signs workload identity tokens.
-        #[serde(default)]
-        vouches: bool,
+        #[serde(rename = "vouches", default)]
+        for_workload_identity: bool,
     },
     /// Creates or updates a user after a login through an identity provider.
-    Vouched {
+    #[serde(rename = "Vouched")]
+    SetFederatedUser {
         name: UserName,
         issuer: String,
         subject: String,
@@ -331,19 +334,22 @@ pub enum AccessChange {
         name: Name,
         provider: IdentityProviderRow,
         /// The data key that encrypts the secret.
-        vault: Option<WrappedDataKey>,
+        #[serde(rename = "vault")]
+        data_key: Option<WrappedDataKey>,
     },
     RemoveProvider {
         name: Name,
     },
     /// Approves a client login. The client that presents the secret with this hash gets one session as `user`, within a
     /// short time.
-    Admit {
+    #[serde(rename = "Admit")]
+    ApproveLogin {
         hash: Vec<u8>,
         user: UserName,
     },
     /// Claims an approved login and opens its session.
-    OpenAdmitted {
+    #[serde(rename = "OpenAdmitted")]
+    OpenApprovedSession {
         hash: Vec<u8>,
         id: SessionId,
         session: Session,
@@ -352,7 +358,8 @@ pub enum AccessChange {
     ReplaceSigningKeys {
         key: SigningKey,
         /// The key for workload identity tokens.
-        vouching: SigningKey,
+        #[serde(rename = "vouching")]
+        identity_key: SigningKey,
     },
     SetIssuer {
         url: Option<String>,
@@ -381,10 +388,12 @@ pub enum AccessChangeError {
     #[error("there is no identity provider {0}")]
     NoSuchProvider(Name),
     #[error("the login was not approved, or the approval has expired")]
-    NotAdmitted,
+    #[serde(rename = "NotAdmitted")]
+    LoginNotApproved,
     /// A federated login named a user that is local or linked to another identity.
     #[error("user {0} was created manually, or belongs to a different account at the identity provider")]
-    Another(UserName),
+    #[serde(rename = "Another")]
+    IdentityMismatch(UserName),
 }
 
 impl AccessChangeError {

@@ -33,8 +33,8 @@ pub struct Artifact {
     /// Time at which the artifact was last deployed or returned as a build result.
     pub used_at: Timestamp,
     /// The build that produced the artifact. `None` for a source archive uploaded by a client.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub made_of: Option<ArtifactProvenance>,
+    #[serde(rename = "made_of", default, skip_serializing_if = "Option::is_none")]
+    pub provenance: Option<ArtifactProvenance>,
 }
 
 /// The inputs from which a build produced an artifact.
@@ -52,7 +52,14 @@ pub struct ArtifactProvenance {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ArtifactChange {
     /// A server has flushed the complete file to disk.
-    Held { digest: Digest, size: Bytes, server: u64, made_of: Option<ArtifactProvenance> },
+    #[serde(rename = "Held")]
+    Stored {
+        digest: Digest,
+        size: Bytes,
+        server: u64,
+        #[serde(rename = "made_of")]
+        provenance: Option<ArtifactProvenance>,
+    },
     /// A server no longer has the file.
     Lost { digest: Digest, server: u64 },
     /// Removes unused artifacts. They are checked again when the change is applied.

@@ -30,13 +30,15 @@ pub struct Audit {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Actor {
     /// The principal, such as `user ana`, `root@host-1` or `admin token`.
-    pub who: String,
+    #[serde(rename = "who")]
+    pub principal: String,
     /// The API key or session that was used.
     #[serde(default)]
     pub by: Option<String>,
     pub address: String,
     /// The API operation, such as `scale_workload`.
-    pub verb: String,
+    #[serde(rename = "verb")]
+    pub operation: String,
     /// The request path.
     pub object: String,
     /// The request ID.
@@ -51,14 +53,15 @@ pub struct AuditEntry {
     pub at: Timestamp,
     pub actor: Actor,
     /// The subject of the action, if the path does not identify it.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub named: Option<AuditSubject>,
+    #[serde(rename = "named", default, skip_serializing_if = "Option::is_none")]
+    pub subject: Option<AuditSubject>,
     pub result: AuditResult,
     /// The object before and after the action.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub change: Option<(AuditSnapshot, AuditSnapshot)>,
     /// Number of consecutive occurrences. Denied attempts are counted together.
-    pub times: u32,
+    #[serde(rename = "times")]
+    pub count: u32,
 }
 
 /// The outcome of an audited action. It stores values rather than messages, so that all servers compute the same hash
@@ -72,7 +75,8 @@ pub enum AuditResult {
     /// The actor is not authenticated or lacks the permission.
     Denied(String),
     /// The request changed no replicated state, or was not committed. Holds the HTTP status.
-    Answered(u16),
+    #[serde(rename = "Answered")]
+    Responded(u16),
 }
 
 impl AuditResult {
@@ -83,7 +87,7 @@ impl AuditResult {
             (AuditResult::Refused(reason), Wording::Export) => format!("refused: {}", super::audit_export::refusal(reason)),
             (AuditResult::Refused(reason), Wording::Display) => format!("refused: {reason}"),
             (AuditResult::Denied(reason), _) => format!("denied: {reason}"),
-            (AuditResult::Answered(status), _) => format!("answered {status}"),
+            (AuditResult::Responded(status), _) => format!("answered {status}"),
         }
     }
 }
@@ -113,8 +117,8 @@ impl Audit {
     }
 
     pub(crate) fn push(&mut self, mut entry: AuditEntry) {
-        let Actor { who, by, address, verb, object, request, trace } = &mut entry.actor;
-        for text in [who, address, verb, object, request].into_iter().chain(by).chain(trace) {
+        let Actor { principal, by, address, operation, object, request, trace } = &mut entry.actor;
+        for text in [principal, address, operation, object, request].into_iter().chain(by).chain(trace) {
             truncate_utf8(text, TEXT_MAX);
         }
         if let AuditResult::Denied(reason) = &mut entry.result {
@@ -160,15 +164,15 @@ mod tests {
     fn entry(n: u64) -> AuditEntry {
         let text = |text: &str| text.to_owned();
         let actor = Actor {
-            who: text("user ana"),
+            principal: text("user ana"),
             by: None,
             address: text("::1"),
-            verb: text("scale"),
+            operation: text("scale"),
             object: n.to_string(),
             request: text("r"),
             trace: None,
         };
-        AuditEntry { at: Timestamp(n), actor, named: None, result: AuditResult::Done, change: None, times: 1 }
+        AuditEntry { at: Timestamp(n), actor, subject: None, result: AuditResult::Done, change: None, count: 1 }
     }
 
     #[test]
@@ -184,7 +188,7 @@ mod tests {
             tampered.broken_at()
         };
         assert_eq!(edit(&|a| drop(a.rows.remove(&100))), Some(101));
-        assert_eq!(edit(&|a| Arc::make_mut(a.rows.get_mut(&100).unwrap()).entry.actor.who = "user eve".into()), Some(100));
+        assert_eq!(edit(&|a| Arc::make_mut(a.rows.get_mut(&100).unwrap()).entry.actor.principal = "user eve".into()), Some(100));
         assert_eq!(edit(&|a| drop(a.rows.remove(&a.newest.clone()))), Some(audit.newest));
         let swapped = |a: &mut Audit| {
             let one = a.rows[&100].clone();

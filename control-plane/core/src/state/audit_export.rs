@@ -21,20 +21,22 @@ pub(super) fn refusal(error: &CommandError) -> String {
         TokenUsedUp => "the join token has been used up".into(),
         TooMany { what, limit } => format!("too many {what}: the limit is {limit}"),
         RequestReused => "the request id was used before with another body".into(),
-        NotAsSeen(value) => format!("{} has changed since", object(value)),
+        PreconditionFailed(value) => format!("{} has changed since", object(value)),
         ClusterExists => "the cluster exists already".into(),
         NoSuchServer(value) => format!("there is no server {value}"),
         TokenRole { is, wanted } => format!("the join token is for {is}s, not for {wanted}s"),
-        TooOld { cluster, server } => {
+        ServerTooOld { cluster, server } => {
             format!("the cluster is at version {cluster}, this server understands up to {server}; upgrade it first")
         }
         LastServer(value) => format!("server {value} is the last one; it cannot leave"),
-        CannotSteer { key, why } => format!("workload {key} has no deployment this could be done to: {}", deployment_action(why)),
+        InvalidDeploymentAction { key, why } => {
+            format!("workload {key} has no deployment this could be done to: {}", deployment_action(why))
+        }
         ChangedSince { key, expected, now } => format!("workload {key} changed at revision {now}, after revision {expected}; plan again"),
         NoSuchRelease { key, release } => format!("workload {key} has no release {release}; releases are kept for a while only"),
         NoSuchSecret(value) => format!("there is no secret {value}"),
         SecretInUse { key, by } => format!("secret {key} is used by {by}"),
-        OtherVault(value) => format!("the key of {value}'s secrets is another one; try again"),
+        DataKeyChanged(value) => format!("the key of {value}'s secrets is another one; try again"),
         NoSuchEnvironment(value) => format!("there is no environment {value}"),
         EnvironmentInUse { key, by } => format!("environment {key} is in use: {}", object(by)),
         EnvironmentChanged { key, expected, now } => {
@@ -44,11 +46,11 @@ pub(super) fn refusal(error: &CommandError) -> String {
         NoSuchQuota(value) => format!("there is no quota of {value}"),
         NoSuchPool(value) => format!("there is no pool {value}"),
         NoSuchVolume(value) => format!("there is no volume {value}"),
-        NotYet { cluster, needed } => {
+        ClusterVersionTooLow { cluster, needed } => {
             format!("the cluster is at version {cluster}; this needs {needed}: upgrade the remaining servers first")
         }
         NoCluster => "the cluster has not been created yet".into(),
-        RotationUnderWay => {
+        RotationInProgress => {
             "a CA rotation is under way already, or the CA or root key has just been replaced; see `optimus cluster status` and try again"
                 .into()
         }
@@ -58,12 +60,12 @@ pub(super) fn refusal(error: &CommandError) -> String {
         NotAJob(value) => format!("{value} is no job"),
         Stopped(value) => format!("{value} is stopped; deploy or restart it first"),
         NoSuchRun(first, second) => format!("there is no run {second} of {first}"),
-        RunOver(first, second) => format!("run {second} of {first} is over"),
-        RunsFull { key, waiting } => format!("{waiting} runs of {key} wait already, as many as may; try again when one has begun"),
+        RunFinished(first, second) => format!("run {second} of {first} is over"),
+        RunQueueFull { key, waiting } => format!("{waiting} runs of {key} wait already, as many as may; try again when one has begun"),
         RunInput(value) => run_input(value),
         KindChanged { key, is } => format!("{key} is a {}; remove it before another kind of workload takes its name", is.as_str()),
-        NoCopies(value) => format!("{value} runs on every matching node; it has no number of copies to set"),
-        AfterCircle { path } => format!("`after` goes in a circle, with what is deployed already: {}", path.join(" after ")),
+        NotScalable(value) => format!("{value} runs on every matching node; it has no number of copies to set"),
+        DependencyCycle { path } => format!("`after` goes in a circle, with what is deployed already: {}", path.join(" after ")),
         ArtifactNotStored(value) => format!("artifact {value} is not stored on most servers; upload it first"),
         VolumeInUse { volume, by, moving } => {
             format!("volume {volume} is used by {by}; {}", if *moving { "it cannot move" } else { "it is not removed" })
@@ -73,11 +75,11 @@ pub(super) fn refusal(error: &CommandError) -> String {
         VolumeMoving(value) => format!("volume {value} is being moved"),
         Autoscaled { key, min, max } => format!("{key} is autoscaled between {min} and {max} replicas"),
         NoBackups(value) => format!("there are no backups of {value}"),
-        BackupUnderWay { key, run } => format!("a run of {key}'s backups is under way: number {run}"),
+        BackupInProgress { key, run } => format!("a run of {key}'s backups is under way: number {run}"),
         Access(value) => access_change(value),
         NoSuchReceiver(value) => format!("there is no notification receiver {value}"),
         NoSuchWebhook(value) => format!("there is no webhook {value}"),
-        KeysUsedUp => "this is one Idempotency-Key too many for a day".into(),
+        TooManyIdempotencyKeys => "this is one Idempotency-Key too many for a day".into(),
         Ingress(value) => ingress(value),
     }
 }
@@ -104,18 +106,18 @@ fn deployment_action(error: &DeploymentActionError) -> String {
     match error {
         OwnApproval => "you asked for it; somebody else must approve it".into(),
         NeverDeployed => "it was never deployed".into(),
-        NoneHeld => "none waits for an approval".into(),
-        NotForward => "none is on its way forward".into(),
-        NoneUnderWay => "none is under way".into(),
+        NotAwaitingApproval => "none waits for an approval".into(),
+        NotRollingOut => "none is on its way forward".into(),
+        NotInProgress => "none is under way".into(),
         NotFailed => "the newest did not fail".into(),
         NoOtherRelease => "no other release was ever deployed with success, or it is no longer kept".into(),
-        RunsAlready(value) => format!("release {value} is what runs"),
+        AlreadyCurrent(value) => format!("release {value} is what runs"),
         NothingToPromote => "it has nothing to promote".into(),
-        PromotedAlready => "it is promoted already".into(),
-        Unproved(value) => format!("it is {}; its copies have not proved themselves", value.as_str()),
+        AlreadyPromoted => "it is promoted already".into(),
+        ChecksPending(value) => format!("it is {}; its copies have not proved themselves", value.as_str()),
         NotReady { ready, wanted } => format!("only {ready} of its {wanted} copies are ready"),
-        LimitsOfRuns => "each run of a job has the limits it began with; deploy it with others".into(),
-        UnderWay => "one is under way; when it has ended, or was aborted, its copies can be resized".into(),
+        JobNotResizable => "each run of a job has the limits it began with; deploy it with others".into(),
+        InProgress => "one is under way; when it has ended, or was aborted, its copies can be resized".into(),
     }
 }
 
@@ -124,10 +126,10 @@ fn run_input(error: &RunInputError) -> String {
     match error {
         Missing(value) => format!("the job needs the parameter {value}"),
         Unknown(value) => format!("the job has no parameter {value:?}"),
-        Unfit { name } => format!("the parameter {name} is longer than {PARAM_MAX} bytes or holds a NUL"),
-        NoPayload => "the job needs a payload".into(),
-        Payload => "the job takes no payload".into(),
-        LongPayload { bytes } => format!("the payload has {bytes} bytes; at most {PAYLOAD_MAX} are taken"),
+        InvalidValue { name } => format!("the parameter {name} is longer than {PARAM_MAX} bytes or holds a NUL"),
+        PayloadRequired => "the job needs a payload".into(),
+        PayloadForbidden => "the job takes no payload".into(),
+        PayloadTooLarge { bytes } => format!("the payload has {bytes} bytes; at most {PAYLOAD_MAX} are taken"),
     }
 }
 
@@ -143,16 +145,16 @@ fn access_change(error: &AccessChangeError) -> String {
         BuiltIn(value) => format!("the role {value} is built in and stays as it is"),
         RoleInUse(first, second) => format!("the role {first} is in use: {second}"),
         NoSuchProvider(value) => format!("there is no identity provider {value}"),
-        NotAdmitted => "nobody has let this program in, or too long ago".into(),
-        Another(value) => format!("the user {value} was made by hand, or belongs to somebody else at the identity provider"),
+        LoginNotApproved => "nobody has let this program in, or too long ago".into(),
+        IdentityMismatch(value) => format!("the user {value} was made by hand, or belongs to somebody else at the identity provider"),
     }
 }
 
 fn maximum(above: MaximumExceeded) -> String {
     match above {
-        MaximumExceeded::Cpu { asked, most } => format!("cpu: asks for {asked}, at most {most}"),
-        MaximumExceeded::Memory { asked, most } => format!("memory: asks for {}, at most {}", asked.human(), most.human()),
-        MaximumExceeded::Copies { asked, most } => format!("copies: asks for {asked}, at most {most}"),
+        MaximumExceeded::Cpu { requested, limit } => format!("cpu: asks for {requested}, at most {limit}"),
+        MaximumExceeded::Memory { requested, limit } => format!("memory: asks for {}, at most {}", requested.human(), limit.human()),
+        MaximumExceeded::Replicas { requested, limit } => format!("copies: asks for {requested}, at most {limit}"),
     }
 }
 

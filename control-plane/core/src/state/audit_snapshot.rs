@@ -56,7 +56,8 @@ pub enum AuditSnapshot {
     },
     Role(BTreeSet<String>),
     /// A role binding.
-    Has {
+    #[serde(rename = "Has")]
+    Binding {
         role: Name,
         scope: Scope,
     },
@@ -82,7 +83,8 @@ pub enum AuditSnapshot {
     },
     Webhook {
         host: String,
-        form: WebhookFormat,
+        #[serde(rename = "form")]
+        format: WebhookFormat,
         filter: String,
         address_set_at: Timestamp,
     },
@@ -123,7 +125,8 @@ pub enum AuditSnapshot {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AuditedWorkload {
     pub release: u64,
-    pub copies: u32,
+    #[serde(rename = "copies")]
+    pub replicas: u32,
     pub stopped: bool,
     pub cpu: Millicores,
     pub memory: Bytes,
@@ -134,7 +137,8 @@ pub struct AuditedApiKey {
     pub user: UserName,
     pub label: String,
     pub permissions: Option<BTreeSet<String>>,
-    pub places: Vec<Scope>,
+    #[serde(rename = "places")]
+    pub scopes: Vec<Scope>,
     pub networks: Vec<Cidr>,
     pub expires_at: Option<Timestamp>,
 }
@@ -179,11 +183,11 @@ impl AuditSnapshot {
                 joined(modes.chain([Some(format!("watch {}", policy.watch))]))
             }
             AuditSnapshot::SecretVersion(version) => format!("version {version}"),
-            AuditSnapshot::Quota(Quota { cpu, memory, disk, copies, devices }) => joined([
+            AuditSnapshot::Quota(Quota { cpu, memory, disk, replicas, devices }) => joined([
                 labelled("cpu", cpu),
                 labelled("memory", memory.map(Bytes::human)),
                 labelled("disk", disk.map(Bytes::human)),
-                labelled(wording.pick("copies", "replicas"), copies),
+                labelled(wording.pick("copies", "replicas"), replicas),
                 labelled("devices", devices),
             ]),
             AuditSnapshot::Node { cordoned, drained, pool, labels } => {
@@ -201,7 +205,7 @@ impl AuditSnapshot {
                 joined([Some(status.to_owned())].into_iter().chain(roles))
             }
             AuditSnapshot::Role(permissions) => joined(permissions.iter().cloned().map(Some)),
-            AuditSnapshot::Has { role, scope } => format!("has {role} in {scope}"),
+            AuditSnapshot::Binding { role, scope } => format!("has {role} in {scope}"),
             AuditSnapshot::Key(key) => format_api_key(key, wording),
             AuditSnapshot::Session { user, address } => format!("{} {user} from {address}", wording.pick("of", "session of")),
             AuditSnapshot::Provider(row) => format_provider(row, wording),
@@ -223,7 +227,7 @@ impl AuditSnapshot {
                 format!("{}: {} ({})", rule.0, optimus_common::model::alerts::describe_rule(&rule.1), rule.1.severity)
             }
             AuditSnapshot::Silence(silence) => format!("{} until {}", silence.describe(), silence.ends_at),
-            AuditSnapshot::Webhook { host, form, filter, address_set_at } => {
+            AuditSnapshot::Webhook { host, format: form, filter, address_set_at } => {
                 let form = match form {
                     WebhookFormat::Json => "JSON",
                     WebhookFormat::Text => "text",
@@ -279,21 +283,21 @@ fn format_workload(key: &WorkloadKey, row: Option<&AuditedWorkload>, wording: Wo
     match row {
         None => format!("{key} {}", AuditSnapshot::Absent.describe(wording)),
         Some(row) if row.stopped => format!("{key} stopped at release {}", row.release),
-        Some(AuditedWorkload { release, copies, stopped: _, cpu, memory }) => {
+        Some(AuditedWorkload { release, replicas, stopped: _, cpu, memory }) => {
             let memory = memory.human();
             wording.pick(
-                format!("{key} release {release} with {copies} copies of cpu {cpu} and {memory}"),
-                format!("{key} release {release}, replicas {copies}, cpu {cpu}, memory {memory}"),
+                format!("{key} release {release} with {replicas} copies of cpu {cpu} and {memory}"),
+                format!("{key} release {release}, replicas {replicas}, cpu {cpu}, memory {memory}"),
             )
         }
     }
 }
 
-fn format_api_key(AuditedApiKey { user, label, permissions, places, networks, expires_at }: &AuditedApiKey, wording: Wording) -> String {
+fn format_api_key(AuditedApiKey { user, label, permissions, scopes, networks, expires_at }: &AuditedApiKey, wording: Wording) -> String {
     joined([
         Some(format!("{label} of {user}")),
         permissions.as_ref().map(|names| labelled("may", names).unwrap_or_else(|| wording.pick("may nothing", "no permissions").into())),
-        labelled("in", places),
+        labelled("in", scopes),
         labelled("from", networks),
         labelled("until", expires_at),
     ])
@@ -335,7 +339,7 @@ fn format_ingress(settings: &IngressSettings) -> String {
 fn format_rules(rules: &EnvironmentRules, wording: Wording) -> String {
     let EnvironmentRules { description, defaults, maximum, protected, approve_within, windows, frozen } = rules;
     let ResourceDefaults { cpu, memory_request, memory_limit } = defaults;
-    let ResourceMaximum { cpu: max_cpu, memory, copies } = maximum;
+    let ResourceMaximum { cpu: max_cpu, memory, replicas } = maximum;
     let with_reason = |subject: String, why: &Option<String>| match why {
         Some(why) => format!("{subject} ({why})"),
         None => subject,
@@ -347,7 +351,7 @@ fn format_rules(rules: &EnvironmentRules, wording: Wording) -> String {
         labelled("default memory limit", memory_limit.map(Bytes::human)),
         labelled(wording.pick("at most cpu", "max cpu"), max_cpu),
         labelled(wording.pick("at most memory", "max memory"), memory.map(Bytes::human)),
-        labelled(wording.pick("at most copies", "max replicas"), copies),
+        labelled(wording.pick("at most copies", "max replicas"), replicas),
         Some(if *protected { "protected" } else { "open" }.to_owned()),
         labelled(wording.pick("approved within", "approval timeout"), [approve_within]),
         labelled(wording.pick("frozen at", "freeze windows"), windows.iter().map(|window| with_reason(window.to_string(), &window.why))),

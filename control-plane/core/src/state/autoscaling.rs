@@ -61,7 +61,7 @@ pub struct AutoscaleChange {
 
 impl AutoscaleChange {
     pub fn new(workload: &Workload, step: AutoscaleStep) -> Self {
-        AutoscaleChange { key: workload.key.clone(), revision: workload.revision, replicas: workload.copies, step }
+        AutoscaleChange { key: workload.key.clone(), revision: workload.revision, replicas: workload.replicas, step }
     }
 }
 

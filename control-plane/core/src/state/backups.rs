@@ -29,8 +29,8 @@ pub const BACKUP_MESSAGE_MAX: usize = 512;
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct BackupRow {
     /// Index at which the row was created. It distinguishes a new workload from a removed one with the same name.
-    #[serde(default)]
-    pub born: u64,
+    #[serde(rename = "born", default)]
+    pub created_index: u64,
     /// Number of the newest run.
     pub newest: u64,
     /// The release whose schedule `next` follows.
@@ -49,8 +49,8 @@ pub struct BackupRow {
     #[serde(default)]
     pub points: Vec<Arc<RecoveryPoint>>,
     /// Deleted backups whose data has not been freed yet; at most [`POINTS_MAX`].
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub let_go: Vec<DeletedBackup>,
+    #[serde(rename = "let_go", default, skip_serializing_if = "Vec::is_empty")]
+    pub deleted: Vec<DeletedBackup>,
     /// The last known usage of each repository; at most [`REPOSITORIES_MAX`].
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub repositories: Vec<Arc<RepositoryUsageRecord>>,
@@ -58,8 +58,8 @@ pub struct BackupRow {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub rewinds: Vec<Rewind>,
     /// The newest backup that passed a restore drill.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub proof: Option<DrillRecord>,
+    #[serde(rename = "proof", default, skip_serializing_if = "Option::is_none")]
+    pub last_successful_drill: Option<DrillRecord>,
     /// The last restore drill in each destination, whatever its result.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub drilled: Vec<VerificationRecord>,
@@ -67,11 +67,11 @@ pub struct BackupRow {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub checked: Vec<VerificationRecord>,
     /// The newest backup is older than the policy's RPO.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub late: bool,
+    #[serde(rename = "late", default, skip_serializing_if = "std::ops::Not::not")]
+    pub overdue: bool,
     /// Set while more of the WAL is unarchived than the policy allows.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub unsaved: Option<UnarchivedChanges>,
+    #[serde(rename = "unsaved", default, skip_serializing_if = "Option::is_none")]
+    pub unarchived: Option<UnarchivedChanges>,
     /// The status of the WAL at each destination that has a base backup.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub wal: Vec<super::WalStatus>,
@@ -111,7 +111,8 @@ pub struct Rewind {
 pub struct DrillRecord {
     pub snapshot: String,
     /// The point in time that the backup captured.
-    pub of: Timestamp,
+    #[serde(rename = "of")]
+    pub backup_at: Timestamp,
     /// Time at which the drill ended.
     pub at: Timestamp,
     /// How long the restore took.
@@ -124,8 +125,8 @@ pub struct DrillRecord {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VerificationRecord {
     /// The secondary destination, or `None` for the primary one.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub copies_in: Option<String>,
+    #[serde(rename = "copies_in", default, skip_serializing_if = "Option::is_none")]
+    pub secondary_destination: Option<String>,
     pub at: Timestamp,
     /// The part of the data that the check read. Always 0 for a drill.
     #[serde(default)]
@@ -140,7 +141,8 @@ pub struct RecoveryPoint {
     /// The point in time captured, by the node's clock.
     pub at: Timestamp,
     /// Time at which the backup was reported, by the leader's clock. Retention uses this time.
-    pub known_at: Timestamp,
+    #[serde(rename = "known_at")]
+    pub reported_at: Timestamp,
     pub node: NodeId,
     /// The destination from the policy. `None` means the agent's own directory.
     #[serde(default)]
@@ -157,8 +159,8 @@ pub struct RecoveryPoint {
     #[serde(default)]
     pub frozen: Option<Span>,
     /// Number of files that could not be read and may be missing.
-    #[serde(default, skip_serializing_if = "is_none")]
-    pub missed: u64,
+    #[serde(rename = "missed", default, skip_serializing_if = "is_none")]
+    pub skipped_files: u64,
     /// This is a base backup that the archived WAL continues from.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub continuous: bool,
@@ -211,16 +213,16 @@ pub struct BackupRun {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub undo: Option<String>,
     /// The run was cancelled, and its agent is asked to stop.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub called_off: bool,
+    #[serde(rename = "called_off", default, skip_serializing_if = "std::ops::Not::not")]
+    pub cancelled: bool,
     pub created_at: Timestamp,
     /// Start time of the current phase.
     pub since: Timestamp,
     #[serde(default)]
     pub ended_at: Option<Timestamp>,
     /// Human-readable result or error.
-    #[serde(default)]
-    pub said: String,
+    #[serde(rename = "said", default)]
+    pub message: String,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -228,7 +230,8 @@ pub struct BackupRun {
 pub enum BackupTask {
     Backup,
     /// Backs up directories of a node that belong to no workload.
-    Save {
+    #[serde(rename = "save")]
+    BackupDirectories {
         node: NodeId,
         directories: Vec<String>,
     },
@@ -252,15 +255,15 @@ pub enum BackupTask {
         #[serde(default)]
         part: Option<(u32, u32)>,
         /// The secondary destination to check, if any.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        copies_in: Option<String>,
+        #[serde(rename = "copies_in", default, skip_serializing_if = "Option::is_none")]
+        secondary_destination: Option<String>,
     },
     /// Removes snapshots from a repository.
     Forget {
         snapshots: Vec<String>,
         /// The secondary destination, if the snapshots are copies.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        copies_in: Option<String>,
+        #[serde(rename = "copies_in", default, skip_serializing_if = "Option::is_none")]
+        secondary_destination: Option<String>,
     },
     /// Replicates missing backups to a secondary destination.
     Copy {
@@ -286,7 +289,7 @@ impl BackupTask {
 
     pub fn kind(&self) -> model::BackupTask {
         match self {
-            BackupTask::Backup | BackupTask::Save { .. } | BackupTask::Transfer { .. } => model::BackupTask::Backup,
+            BackupTask::Backup | BackupTask::BackupDirectories { .. } | BackupTask::Transfer { .. } => model::BackupTask::Backup,
             BackupTask::Restore { .. } => model::BackupTask::Restore,
             BackupTask::Check { .. } => model::BackupTask::Check,
             BackupTask::Forget { .. } => model::BackupTask::Forget,
@@ -344,37 +347,49 @@ pub enum BackupStep {
     /// active.
     Due { at: Timestamp, id: RunId, start: bool, next: Option<Timestamp> },
     /// Queues a task requested by a user or by the policy.
-    Ask { id: RunId, task: BackupTask, trigger: Trigger },
+    #[serde(rename = "Ask")]
+    Request { id: RunId, task: BackupTask, trigger: Trigger },
     /// Moves a run to its next phase, when its turn has come or the replicas have stopped.
-    Enter { number: u64, phase: BackupPhase, node: NodeId },
+    #[serde(rename = "Enter")]
+    EnterPhase { number: u64, phase: BackupPhase, node: NodeId },
     /// Records a run's result. `start` is the ID for the deployment that restarts a stopped workload.
     End { number: u64, outcome: Result<BackupOutcome, String>, start: Option<DeploymentId> },
     /// Cancels a run. `start` is used as in `End` if the workload has been stopped.
     Cancel { number: u64, start: DeploymentId },
     /// Records whether the newest backup is older than the RPO.
-    Late { late: bool },
+    #[serde(rename = "Late")]
+    SetOverdue {
+        #[serde(rename = "late")]
+        overdue: bool,
+    },
     /// Records whether WAL archiving lags more than the policy allows.
-    Log { unsaved: Option<UnarchivedChanges> },
+    #[serde(rename = "Log")]
+    SetUnarchived {
+        #[serde(rename = "unsaved")]
+        unarchived: Option<UnarchivedChanges>,
+    },
     /// Records which destinations of the WAL are up to date.
     WalStatus { statuses: Vec<super::WalStatus> },
     /// Deletes these backups and their copies.
-    LetGo { snapshots: Vec<String> },
+    #[serde(rename = "LetGo")]
+    Delete { snapshots: Vec<String> },
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct BackupOutcome {
     /// Human-readable result.
-    pub said: String,
+    #[serde(rename = "said")]
+    pub message: String,
     #[serde(default)]
     pub point: Option<RecoveryPoint>,
-    /// The copies that were made. Each has the `known_at` of its original.
+    /// The copies that were made. Each has the `reported_at` of its original.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub copies: Vec<RecoveryPoint>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub repository: Option<RepositoryUsageRecord>,
     /// The result of a successful restore drill.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub proof: Option<DrillRecord>,
+    #[serde(rename = "proof", default, skip_serializing_if = "Option::is_none")]
+    pub drill: Option<DrillRecord>,
 }
 
 /// An encrypted repository password.
@@ -383,15 +398,15 @@ pub struct BackupKey {
     pub sealed: Vec<u8>,
     pub created_at: Timestamp,
     /// Previous passwords, newest first. A repository switches to the new password at its next write.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub former: Vec<Vec<u8>>,
+    #[serde(rename = "former", default, skip_serializing_if = "Vec::is_empty")]
+    pub previous_passwords: Vec<Vec<u8>>,
 }
 
 impl BackupRow {
     /// Returns the ID for the next automatic run. It is deterministic and cannot collide with the ID of a scheduled
     /// time. Agents identify runs by their ID.
     pub fn next_id(&self, key: &WorkloadKey) -> RunId {
-        scheduled_run_id(key, Timestamp(u64::MAX - self.born - self.newest))
+        scheduled_run_id(key, Timestamp(u64::MAX - self.created_index - self.newest))
     }
     pub fn run(&self, number: u64) -> Option<&Arc<BackupRun>> {
         self.runs.iter().rev().find(|run| run.number == number)
@@ -408,7 +423,7 @@ impl BackupRow {
     }
     /// Finds a point by its full ID, including deleted points.
     pub fn known_point(&self, snapshot: &str) -> Option<&Arc<RecoveryPoint>> {
-        let deleted_points = self.let_go.iter().map(|deleted| &deleted.point);
+        let deleted_points = self.deleted.iter().map(|deleted| &deleted.point);
         self.points.iter().chain(deleted_points).find(|point| point.snapshot == snapshot)
     }
     /// Returns the points that are not copies, oldest first.
@@ -418,7 +433,7 @@ impl BackupRow {
     /// Returns the newest point at or before `at` that is in the history of the data at that time. An original is
     /// preferred over its copies.
     pub fn point_before(&self, at: Timestamp) -> Option<&Arc<RecoveryPoint>> {
-        let is_rewound = |point: &RecoveryPoint| self.rewinds.iter().any(|r| r.at <= at && point.at > r.to && point.known_at <= r.at);
+        let is_rewound = |point: &RecoveryPoint| self.rewinds.iter().any(|r| r.at <= at && point.at > r.to && point.reported_at <= r.at);
         let before = self.points.iter().filter(|point| point.at <= at && !is_rewound(point));
         before.max_by_key(|point| (point.at, point.copy_of.is_none()))
     }

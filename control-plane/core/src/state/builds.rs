@@ -52,14 +52,14 @@ pub struct Build {
     #[serde(default)]
     pub step: u32,
     /// Nodes on which an attempt was lost for reasons outside the build.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub lost: Vec<NodeId>,
+    #[serde(rename = "lost", default, skip_serializing_if = "Vec::is_empty")]
+    pub lost_on: Vec<NodeId>,
     /// The reason why the build is waiting or has failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<Reason>,
     /// The output, once the build has succeeded.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub made: Option<BuildOutputRecord>,
+    #[serde(rename = "made", default, skip_serializing_if = "Option::is_none")]
+    pub output: Option<BuildOutputRecord>,
     /// Workloads whose newest deployment waits or waited for this build.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub wanted_by: BTreeSet<WorkloadKey>,
@@ -91,12 +91,14 @@ pub enum BuildStep {
         node: NodeId,
     },
     /// The node has reached this step.
-    Reach {
+    #[serde(rename = "Reach")]
+    Progress {
         node: NodeId,
         step: u32,
     },
     /// The attempt was lost for reasons outside the build, which now waits for another node.
-    Lose {
+    #[serde(rename = "Lose")]
+    Requeue {
         node: NodeId,
         why: String,
     },
@@ -120,7 +122,7 @@ pub enum BuildStep {
 
 /// Returns whether a spec still needs a build before it can run.
 pub fn is_unbuilt(spec: &WorkloadSpec) -> bool {
-    spec.build.as_ref().is_some_and(|plan| plan.made.is_none()) && spec.artifact.is_some()
+    spec.build.as_ref().is_some_and(|plan| plan.provenance.is_none()) && spec.artifact.is_some()
 }
 
 /// Computes the cache key of a build from its project, source directory and plan.
@@ -133,11 +135,14 @@ pub fn plan_digest(project: &Name, dir: Option<&str>, plan: &BuildPlan) -> Diges
 impl Build {
     /// Returns `spec` updated to run this build's output, or `None` if the build has no output.
     pub fn applied_to(&self, spec: &WorkloadSpec) -> Option<WorkloadSpec> {
-        let BuildOutputRecord { artifact, image, tools, arch } = self.made.as_ref()?;
+        let BuildOutputRecord { artifact, image, tools, arch } = self.output.as_ref()?;
         let mut spec = spec.clone();
         let plan = spec.build.as_mut()?;
-        plan.made =
-            Some(Box::new(BuildProvenance { source: self.source, tools: tools.clone(), needs: plan.runtime_constraints(tools, arch) }));
+        plan.provenance = Some(Box::new(BuildProvenance {
+            source: self.source,
+            tools: tools.clone(),
+            constraints: plan.runtime_constraints(tools, arch),
+        }));
         spec.artifact = Some(*artifact);
         if let (Driver::Container(container), Some(image)) = (&mut spec.driver, image) {
             container.image = image.clone();
@@ -150,7 +155,7 @@ impl State {
     /// Returns an earlier build of the same source and plan whose output is still stored.
     pub(crate) fn cached_build(&self, source: Digest, digest: Digest) -> Option<&Arc<Build>> {
         let stored =
-            |build: &Build| build.made.as_ref().and_then(|made| self.artifacts.get(&made.artifact)).is_some_and(|a| self.is_stored(a));
+            |build: &Build| build.output.as_ref().and_then(|made| self.artifacts.get(&made.artifact)).is_some_and(|a| self.is_stored(a));
         self.builds.values().rev().find(|build| build.source == source && build.digest == digest && stored(build))
     }
 
@@ -174,8 +179,8 @@ impl State {
         let release = Arc::make_mut(release);
         let spec: &mut WorkloadSpec = Arc::make_mut(&mut release.spec);
         if let (Some(plan), Some(source)) = (&mut spec.build, spec.artifact) {
-            let needs = plan.tools.iter().filter_map(|tool| tool.run_constraint("")).collect();
-            plan.made = Some(Box::new(BuildProvenance { source, tools: BTreeMap::new(), needs }));
+            let constraints = plan.tools.iter().filter_map(|tool| tool.run_constraint("")).collect();
+            plan.provenance = Some(Box::new(BuildProvenance { source, tools: BTreeMap::new(), constraints }));
         }
     }
 
@@ -185,8 +190,8 @@ impl State {
         let working = |node: Option<NodeId>| Reason::Building {
             node: node.map(|id| self.nodes.get(&id).map_or_else(|| id.to_string(), |node| node.facts.name.clone())),
             step: build.step,
-            of: steps.len() as u32,
-            what: steps.get((build.step as usize).wrapping_sub(1)).cloned().unwrap_or_default(),
+            total: steps.len() as u32,
+            command: steps.get((build.step as usize).wrapping_sub(1)).cloned().unwrap_or_default(),
         };
         match build.phase {
             BuildPhase::Waiting => Some(build.reason.clone().unwrap_or_else(|| working(None))),

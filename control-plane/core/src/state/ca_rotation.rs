@@ -37,7 +37,8 @@ pub struct CaRotationState {
     /// trusting it. Replacing the root key also uses up a number.
     pub newest: u32,
     /// Incremented whenever the trust bundle changes.
-    pub steps: u64,
+    #[serde(rename = "steps")]
+    pub revision: u64,
     /// The [`Rewrap::root_key`] of the root key that encrypts the CA's key. Empty for the first root key.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub root_key: Vec<u8>,
@@ -101,16 +102,17 @@ pub enum RotationPhase {
 /// A root key replacement: the CA's key and the data keys, encrypted with a new root key that servers already hold.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rewrap {
-    /// The value of [`CaRotationState::steps`] when the key was encrypted.
-    pub steps: u64,
+    /// The value of [`CaRotationState::revision`] when the key was encrypted.
+    #[serde(rename = "steps")]
+    pub revision: u64,
     /// Identifies the new root key without revealing it.
     pub root_key: Vec<u8>,
     pub ca_key_sealed: Vec<u8>,
     /// The servers that have stored the new root key on disk.
     pub holders: Vec<u64>,
     /// The data key of each environment with secrets: its scope, its ID, and the key encrypted with the new root key.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub vaults: Vec<(super::SecretScope, Vec<u8>, Vec<u8>)>,
+    #[serde(rename = "vaults", default, skip_serializing_if = "Vec::is_empty")]
+    pub data_keys: Vec<(super::SecretScope, Vec<u8>, Vec<u8>)>,
 }
 
 /// A server or node that reports its own status.
@@ -130,7 +132,7 @@ impl Cluster {
     /// Returns a counter that increases with each rotation step. It shows whether a state that is being replayed is
     /// behind what the server knew before.
     pub fn ca_progress(&self) -> u64 {
-        self.authorities.steps
+        self.authorities.revision
     }
 
     /// Returns the numbers of the oldest and the newest trusted CA.

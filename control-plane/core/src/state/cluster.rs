@@ -27,8 +27,8 @@ pub struct Cluster {
     #[serde(default)]
     pub authorities: CaRotationState,
     /// Set after a restore, until an operator resumes the cluster.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub rest: Option<RecoveryHold>,
+    #[serde(rename = "rest", default, skip_serializing_if = "Option::is_none")]
+    pub recovery_hold: Option<RecoveryHold>,
 }
 
 /// Hold after a cluster restore: scheduling and desired-set updates pause, and workloads keep running.
@@ -37,8 +37,8 @@ pub struct RecoveryHold {
     pub since: Timestamp,
     /// Running allocations that are not in the restored state, with their nodes; at most [`UNKNOWN_ALLOCS_MAX`]. They
     /// will be stopped.
-    #[serde(default)]
-    pub strangers: BTreeSet<(NodeId, AllocId)>,
+    #[serde(rename = "strangers", default)]
+    pub unknown_allocs: BTreeSet<(NodeId, AllocId)>,
 }
 
 pub const UNKNOWN_ALLOCS_MAX: usize = 10_000;
@@ -47,7 +47,7 @@ impl Cluster {
     /// Returns the row without its recovery hold, for each server's local record. The hold can list thousands of
     /// allocations, and the record must stay small.
     pub fn without_recovery_hold(&self) -> Cluster {
-        let Cluster { id, created_at, ca_certificate, ca_key_sealed, version, authorities, rest: _ } = self;
+        let Cluster { id, created_at, ca_certificate, ca_key_sealed, version, authorities, recovery_hold: _ } = self;
         Cluster {
             id: *id,
             created_at: *created_at,
@@ -55,14 +55,14 @@ impl Cluster {
             ca_key_sealed: ca_key_sealed.clone(),
             version: *version,
             authorities: authorities.clone(),
-            rest: None,
+            recovery_hold: None,
         }
     }
 }
 
 impl State {
     pub fn is_in_recovery_hold(&self) -> bool {
-        self.cluster.as_ref().is_some_and(|cluster| cluster.rest.is_some())
+        self.cluster.as_ref().is_some_and(|cluster| cluster.recovery_hold.is_some())
     }
 
     /// Checks that this build supports the state's cluster version.

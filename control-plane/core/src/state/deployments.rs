@@ -50,11 +50,11 @@ pub struct Deployment {
     #[serde(default)]
     pub promoted: bool,
     /// A user aborted the deployment. It ends as cancelled once the previous release runs again.
-    #[serde(default)]
-    pub called_off: bool,
+    #[serde(rename = "called_off", default)]
+    pub aborted: bool,
     /// The replica count before the deployment, which a rollback restores.
-    #[serde(default)]
-    pub from_copies: Option<u32>,
+    #[serde(rename = "from_copies", default)]
+    pub from_replicas: Option<u32>,
     /// Number of times that healthy replicas became unready again.
     #[serde(default)]
     pub relapses: u32,
@@ -62,8 +62,8 @@ pub struct Deployment {
     #[serde(default)]
     pub prepared: bool,
     /// The reason why nodes do not have the image or artifact yet.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub lacks: Option<Reason>,
+    #[serde(rename = "lacks", default, skip_serializing_if = "Option::is_none")]
+    pub prefetch_reason: Option<Reason>,
     /// The allocation that runs or ran the release command. Set only once.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub release_step: Option<AllocId>,
@@ -74,11 +74,11 @@ pub struct Deployment {
     #[serde(default, skip_serializing_if = "is_nothing")]
     pub traffic: Traffic,
     /// History of phases and traffic weights. Empty if the deployment began before all servers supported it.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub way: Vec<PhaseHistoryEntry>,
+    #[serde(rename = "way", default, skip_serializing_if = "Vec::is_empty")]
+    pub phase_history: Vec<PhaseHistoryEntry>,
     /// The requester, as named in the audit log.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub asked_by: Option<String>,
+    #[serde(rename = "asked_by", default, skip_serializing_if = "Option::is_none")]
+    pub triggered_by: Option<String>,
     /// The build that the deployment waits or waited for before starting.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub build: Option<optimus_common::BuildId>,
@@ -94,8 +94,8 @@ pub struct PhaseHistoryEntry {
     pub phase: DeploymentPhase,
     pub weight: Option<u32>,
     /// Requests per 1000 that went to the new release at this weight, as counted by routers.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub counted: Option<u32>,
+    #[serde(rename = "counted", default, skip_serializing_if = "Option::is_none")]
+    pub observed_permille: Option<u32>,
 }
 
 /// Maximum number of history entries per deployment. Later entries are dropped.
@@ -105,8 +105,9 @@ impl Deployment {
     /// Appends the current phase and weight to the history if they have changed.
     pub(crate) fn record_phase(&mut self, at: Timestamp) {
         let current = (self.phase, self.weight);
-        if self.way.len() < PHASE_HISTORY_MAX && self.way.last().is_none_or(|last| (last.phase, last.weight) != current) {
-            self.way.push(PhaseHistoryEntry { at, phase: current.0, weight: current.1, counted: None });
+        if self.phase_history.len() < PHASE_HISTORY_MAX && self.phase_history.last().is_none_or(|last| (last.phase, last.weight) != current)
+        {
+            self.phase_history.push(PhaseHistoryEntry { at, phase: current.0, weight: current.1, observed_permille: None });
         }
     }
 
@@ -115,8 +116,8 @@ impl Deployment {
         let new = u128::from(self.traffic.new.requests);
         let old = u128::from(self.traffic.old.requests);
         let weight = self.weight;
-        if let Some(last) = self.way.last_mut().filter(|last| last.weight == weight && new + old > 0) {
-            last.counted = Some((new * 1000 / (new + old)) as u32);
+        if let Some(last) = self.phase_history.last_mut().filter(|last| last.weight == weight && new + old > 0) {
+            last.observed_permille = Some((new * 1000 / (new + old)) as u32);
         }
         self.traffic = Traffic::default();
     }
@@ -136,7 +137,8 @@ pub struct RouterRow {
     /// The router has acknowledged all endpoints up to this index.
     pub generation: u64,
     /// Time of the router's last recorded acknowledgement.
-    pub heard_at: Timestamp,
+    #[serde(rename = "heard_at")]
+    pub acked_at: Timestamp,
 }
 
 /// A user's pause of a deployment.

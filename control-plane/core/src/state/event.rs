@@ -28,8 +28,8 @@ pub struct Event {
     #[serde(default)]
     pub reason: Option<Reason>,
     /// The structured details, from which the message is rendered.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub what: Option<EventDetail>,
+    #[serde(rename = "what", default, skip_serializing_if = "Option::is_none")]
+    pub detail: Option<EventDetail>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -53,17 +53,25 @@ pub enum EventKind {
     WorkloadScaled,
     WorkloadStopped,
     WorkloadRemoved,
-    CopyPlaced,
-    CopyStarted,
-    CopyReady,
-    CopyNotReady,
-    CopyExited,
-    CopyStopped,
-    CopyFailed,
+    #[serde(rename = "copy_placed")]
+    ReplicaPlaced,
+    #[serde(rename = "copy_started")]
+    ReplicaStarted,
+    #[serde(rename = "copy_ready")]
+    ReplicaReady,
+    #[serde(rename = "copy_not_ready")]
+    ReplicaNotReady,
+    #[serde(rename = "copy_exited")]
+    ReplicaExited,
+    #[serde(rename = "copy_stopped")]
+    ReplicaStopped,
+    #[serde(rename = "copy_failed")]
+    ReplicaFailed,
     DeploymentShifted,
     DeploymentPromoted,
     DeploymentPaused,
-    CopyUpdated,
+    #[serde(rename = "copy_updated")]
+    ReplicaUpdated,
     RunStarted,
     RunEnded,
     RunSkipped,
@@ -73,7 +81,8 @@ pub enum EventKind {
     Rebalanced,
     SecretSet,
     /// A user attached to a replica.
-    CopyEntered,
+    #[serde(rename = "copy_entered")]
+    ReplicaAttached,
     Backup,
     EnvironmentChanged,
     DeploymentHeld,
@@ -83,7 +92,8 @@ pub enum EventKind {
     CertificateIssued,
     CertificateFailed,
     /// A process of a replica was OOM-killed, and the replica keeps running.
-    CopyOomKill,
+    #[serde(rename = "copy_oom_kill")]
+    ReplicaOomKill,
     /// A recommendation was applied or has an outcome, or automatic actions were paused or resumed.
     Council,
     /// An autoscaled service needs more replicas than it can get.
@@ -98,7 +108,8 @@ pub enum EventKind {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum EventDetail {
     /// Free text from a user or node, or for an event too rare to have its own variant.
-    Words(String),
+    #[serde(rename = "Words")]
+    Text(String),
 
     ClusterCreated,
     /// A restored cluster was resumed.
@@ -118,7 +129,8 @@ pub enum EventDetail {
     CaForced,
     RootKeyReplaced,
     /// Milliseconds by which the member's clock is ahead. `None` means that it is back in sync.
-    Clock(Option<i64>),
+    #[serde(rename = "Clock")]
+    ClockSkew(Option<i64>),
 
     TokenCreated {
         uses: u32,
@@ -130,19 +142,23 @@ pub enum EventDetail {
     NodeUp,
     NodeDown,
     NodeRemoved {
-        copies: u32,
+        #[serde(rename = "copies")]
+        replicas: u32,
     },
     /// A condition that a node had reported has cleared.
-    NoLonger(String),
+    #[serde(rename = "NoLonger")]
+    NodeConditionCleared(String),
     NodeLabelled,
-    NodePooled(String),
+    #[serde(rename = "NodePooled")]
+    NodePoolChanged(String),
     NodeCordoned,
     NodeUncordoned,
     NodeSet,
     Draining {
         until: Option<Timestamp>,
     },
-    DrainingAtOnce,
+    #[serde(rename = "DrainingAtOnce")]
+    DrainingImmediately,
     DrainCancelled,
     Drained(Span),
     RebalanceSet {
@@ -180,23 +196,32 @@ pub enum EventDetail {
         release: u64,
     },
 
-    CopyPlaced {
+    #[serde(rename = "CopyPlaced")]
+    ReplicaPlaced {
         release: u64,
         node: String,
     },
     /// The replica was updated in place to this release.
-    CopyUpdated(u64),
-    CopyStarted {
+    #[serde(rename = "CopyUpdated")]
+    ReplicaUpdated(u64),
+    #[serde(rename = "CopyStarted")]
+    ReplicaStarted {
         pid: u32,
     },
-    CopyReady,
-    CopyNotReady,
-    CopyStopped,
+    #[serde(rename = "CopyReady")]
+    ReplicaReady,
+    #[serde(rename = "CopyNotReady")]
+    ReplicaNotReady,
+    #[serde(rename = "CopyStopped")]
+    ReplicaStopped,
     /// The event's reason says how the replica exited.
-    CopyExited,
-    CopyFailed,
+    #[serde(rename = "CopyExited")]
+    ReplicaExited,
+    #[serde(rename = "CopyFailed")]
+    ReplicaFailed,
     /// The replica is in backoff. The event's reason says why it must restart.
-    CopyWaits,
+    #[serde(rename = "CopyWaits")]
+    ReplicaBackoff,
 
     RunDue {
         number: u64,
@@ -207,7 +232,8 @@ pub enum EventDetail {
         number: u64,
         release: u64,
     },
-    RunAsked(u64),
+    #[serde(rename = "RunAsked")]
+    RunRequested(u64),
     RunEnded {
         number: u64,
         phase: RunPhase,
@@ -240,16 +266,22 @@ pub enum EventDetail {
         task: BackupTask,
         failed: bool,
         /// The run's result or error message.
-        said: String,
+        #[serde(rename = "said")]
+        message: String,
     },
-    BackupCalledOff {
+    #[serde(rename = "BackupCalledOff")]
+    BackupCancelled {
         /// The cancelled run's final message.
-        said: String,
+        #[serde(rename = "said")]
+        message: String,
     },
     /// WAL archiving is lagging. `None` means that it has caught up.
-    BackupUnsaved(Option<UnarchivedChanges>),
-    BackupLate(Span),
-    BackupInTime,
+    #[serde(rename = "BackupUnsaved")]
+    WalUnarchived(Option<UnarchivedChanges>),
+    #[serde(rename = "BackupLate")]
+    BackupOverdue(Span),
+    #[serde(rename = "BackupInTime")]
+    BackupUpToDate,
     RestoreSlow {
         took: Span,
         target: Span,
@@ -259,7 +291,8 @@ pub enum EventDetail {
 
     UserAdded,
     UserRemoved,
-    UserRegrouped,
+    #[serde(rename = "UserRegrouped")]
+    UserGroupsChanged,
     UserSet {
         password: bool,
         disabled: Option<bool>,
@@ -268,7 +301,8 @@ pub enum EventDetail {
     RoleRemoved,
     Bound(Binding),
     Unbound(Binding),
-    KeyMade {
+    #[serde(rename = "KeyMade")]
+    KeyCreated {
         id: KeyId,
         label: String,
     },
@@ -280,12 +314,14 @@ pub enum EventDetail {
     ProviderRemoved,
     SigningKeysReplaced,
     /// A refresh token was used twice.
-    TokenCopied {
+    #[serde(rename = "TokenCopied")]
+    RefreshTokenReused {
         address: String,
     },
 
     /// Backups were deleted, together with their copies.
-    BackupsLetGo {
+    #[serde(rename = "BackupsLetGo")]
+    BackupsDeleted {
         backups: u32,
         newest: Timestamp,
     },
@@ -319,7 +355,7 @@ pub enum EventDetail {
 
 impl<S: AsRef<str> + ?Sized> From<&S> for EventDetail {
     fn from(text: &S) -> Self {
-        EventDetail::Words(text.as_ref().to_owned())
+        EventDetail::Text(text.as_ref().to_owned())
     }
 }
 
@@ -328,27 +364,27 @@ impl EventDetail {
         match (self, reason) {
             (EventDetail::Repeated { count: 1, last_at, last }, _) => format!("{} (at {last_at})", last.render(reason)),
             (EventDetail::Repeated { count, last_at, last }, _) => format!("{} ({count} times, last at {last_at})", last.render(reason)),
-            (EventDetail::CopyExited | EventDetail::CopyFailed, Some(reason)) => reason.to_string(),
-            (EventDetail::CopyWaits, Some(reason)) => reason.root_cause().to_string(),
+            (EventDetail::ReplicaExited | EventDetail::ReplicaFailed, Some(reason)) => reason.to_string(),
+            (EventDetail::ReplicaBackoff, Some(reason)) => reason.root_cause().to_string(),
             _ => self.to_string(),
         }
     }
 
     /// Builds the detail for a rejected second host with a node's identity.
     pub fn duplicate_node(name: &str, address: &str) -> Self {
-        EventDetail::Words(format!("rejected another host with this node's identity: {name} at {address}"))
+        EventDetail::Text(format!("rejected another host with this node's identity: {name} at {address}"))
     }
 }
 
 impl Event {
     /// Returns the event's human-readable message.
     pub fn render_message(&self) -> String {
-        self.what.as_ref().map_or_else(|| self.message.clone(), |detail| detail.render(self.reason.as_ref()))
+        self.detail.as_ref().map_or_else(|| self.message.clone(), |detail| detail.render(self.reason.as_ref()))
     }
 
     /// Returns the number of occurrences, if the event stands for coalesced events.
     pub fn count(&self) -> Option<u32> {
-        match self.what {
+        match self.detail {
             Some(EventDetail::Repeated { count, .. }) => Some(count),
             _ => None,
         }
@@ -359,7 +395,7 @@ impl fmt::Display for EventDetail {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         use EventDetail::*;
         let fixed: &str = match self {
-            Words(text) => text,
+            Text(text) => text,
             ClusterCreated => "cluster created",
             ClusterResumed => "restored cluster resumed",
             ClusterUpgraded(version) => return write!(f, "cluster upgraded to version {version}"),
@@ -371,8 +407,8 @@ impl fmt::Display for EventDetail {
             }
             CaForced => "the CA rotation no longer waits for nodes in this phase",
             RootKeyReplaced => "root key rotated",
-            Clock(Some(ms)) => return write!(f, "clock is {}", clock_skew::format_skew(*ms)),
-            Clock(None) => "clock is back in sync",
+            ClockSkew(Some(ms)) => return write!(f, "clock is {}", clock_skew::format_skew(*ms)),
+            ClockSkew(None) => "clock is back in sync",
 
             TokenCreated { uses, role, until } => {
                 let s = if *uses == 1 { "" } else { "s" };
@@ -382,16 +418,16 @@ impl fmt::Display for EventDetail {
             NodeJoined => "node joined the cluster",
             NodeUp => "node is up",
             NodeDown => "node is not responding",
-            NodeRemoved { copies } => return write!(f, "node removed; {copies} of its replicas are considered lost"),
-            NoLonger(description) => return write!(f, "resolved: {description}"),
+            NodeRemoved { replicas: copies } => return write!(f, "node removed; {copies} of its replicas are considered lost"),
+            NodeConditionCleared(description) => return write!(f, "resolved: {description}"),
             NodeLabelled => "node labels set",
-            NodePooled(pool) => return write!(f, "node assigned to pool {pool}"),
+            NodePoolChanged(pool) => return write!(f, "node assigned to pool {pool}"),
             NodeCordoned => "cordoned: no new replicas will be scheduled",
             NodeUncordoned => "uncordoned: accepting replicas again",
             NodeSet => "node settings changed",
             Draining { until: Some(until) } => return write!(f, "draining; replicas that remain at {until} will be stopped"),
             Draining { until: None } => "draining",
-            DrainingAtOnce => "draining immediately: stopping its replicas",
+            DrainingImmediately => "draining immediately: stopping its replicas",
             DrainCancelled => "drain cancelled",
             Drained(took) => return write!(f, "drained in {took}"),
             RebalanceSet { automatic, moves, every } => {
@@ -423,15 +459,15 @@ impl fmt::Display for EventDetail {
             DeploymentHeld(release) => return write!(f, "deployment of release {release} is on hold"),
             DeploymentApproved { by, release } => return write!(f, "{by} approved the deployment of release {release}"),
 
-            CopyPlaced { release, node } => return write!(f, "release {release} placed on {node}"),
-            CopyUpdated(release) => return write!(f, "updated in place to release {release}"),
-            CopyStarted { pid } => return write!(f, "started, pid {pid}"),
-            CopyReady => "ready",
-            CopyNotReady => "no longer ready",
-            CopyStopped => "stopped",
-            CopyExited => "ended",
-            CopyFailed => "failed",
-            CopyWaits => "waiting to restart",
+            ReplicaPlaced { release, node } => return write!(f, "release {release} placed on {node}"),
+            ReplicaUpdated(release) => return write!(f, "updated in place to release {release}"),
+            ReplicaStarted { pid } => return write!(f, "started, pid {pid}"),
+            ReplicaReady => "ready",
+            ReplicaNotReady => "no longer ready",
+            ReplicaStopped => "stopped",
+            ReplicaExited => "ended",
+            ReplicaFailed => "failed",
+            ReplicaBackoff => "waiting to restart",
             ChildOomKill { kills, limit } => {
                 match kills {
                     1 => f.write_str("out of memory: a child process was killed")?,
@@ -446,7 +482,7 @@ impl fmt::Display for EventDetail {
 
             RunDue { number, at } => return write!(f, "run {number}, due at {at}"),
             RunDeployed { number, release } => return write!(f, "run {number} of release {release}"),
-            RunAsked(number) => return write!(f, "run {number} on request"),
+            RunRequested(number) => return write!(f, "run {number} on request"),
             RunEnded { number, phase } => {
                 let how = match phase {
                     RunPhase::Succeeded => "succeeded",
@@ -460,7 +496,7 @@ impl fmt::Display for EventDetail {
                 match why {
                     SkipReason::Overlap { run } => return write!(f, "run {run} is still active"),
                     SkipReason::Missed => "it was missed",
-                    SkipReason::MadeUp => "it was missed; a later run replaces it",
+                    SkipReason::CaughtUp => "it was missed; a later run replaces it",
                     SkipReason::Full => "the run queue was full",
                 }
             }
@@ -478,7 +514,7 @@ impl fmt::Display for EventDetail {
 
             BackupSkipped { another: true } => "scheduled backup skipped: another backup run is in progress",
             BackupSkipped { another: false } => "scheduled backup skipped: it could not start in time",
-            BackupEnded { task, failed, said } => {
+            BackupEnded { task, failed, message } => {
                 let description = match (task, failed) {
                     (BackupTask::Backup, true) => "a backup failed",
                     (BackupTask::Backup, false) => "backed up",
@@ -493,18 +529,18 @@ impl fmt::Display for EventDetail {
                     (BackupTask::Drill, true) => "restore test failed",
                     (BackupTask::Drill, false) => "restore test passed",
                 };
-                return write!(f, "{description}: {said}");
+                return write!(f, "{description}: {message}");
             }
-            BackupCalledOff { said } => return write!(f, "backup operation cancelled: {said}"),
-            BackupUnsaved(Some(UnarchivedChanges { since, why })) => {
+            BackupCancelled { message } => return write!(f, "backup operation cancelled: {message}"),
+            WalUnarchived(Some(UnarchivedChanges { since, why })) => {
                 return write!(f, "database changes since {since} may be lost: {why}");
             }
-            BackupUnsaved(None) => "WAL archiving has caught up",
-            BackupLate(target) => return write!(f, "the latest backup is older than the RPO of {target}"),
-            BackupInTime => "the latest backup meets the RPO again",
+            WalUnarchived(None) => "WAL archiving has caught up",
+            BackupOverdue(target) => return write!(f, "the latest backup is older than the RPO of {target}"),
+            BackupUpToDate => "the latest backup meets the RPO again",
             RestoreSlow { took, target } => return write!(f, "a restore takes {took}, longer than the RTO of {target}"),
-            BackupsLetGo { backups: 1, newest } => return write!(f, "the backup from {newest} is no longer retained"),
-            BackupsLetGo { backups, newest } => {
+            BackupsDeleted { backups: 1, newest } => return write!(f, "the backup from {newest} is no longer retained"),
+            BackupsDeleted { backups, newest } => {
                 return write!(f, "{backups} backups are no longer retained, the latest from {newest}");
             }
             BackupPassword => "backup password changed",
@@ -512,7 +548,7 @@ impl fmt::Display for EventDetail {
 
             UserAdded => "the user was added",
             UserRemoved => "the user was removed",
-            UserRegrouped => "the user's groups have changed",
+            UserGroupsChanged => "the user's groups have changed",
             UserSet { password, disabled } => {
                 let comma = if *password && disabled.is_some() { ", " } else { "" };
                 let password = if *password { "the password was changed" } else { "" };
@@ -527,12 +563,12 @@ impl fmt::Display for EventDetail {
             RoleRemoved => "the role was removed",
             Bound(binding) => return write!(f, "{binding}"),
             Unbound(binding) => return write!(f, "role binding removed: {binding}"),
-            KeyMade { id, label } => return write!(f, "API key {} `{label}` was created", id.short()),
+            KeyCreated { id, label } => return write!(f, "API key {} `{label}` was created", id.short()),
             KeyRevoked { id, label } => return write!(f, "API key {} `{label}` was revoked", id.short()),
             ProviderSet => "identity provider configured",
             ProviderRemoved => "identity provider removed",
             SigningKeysReplaced => "signing keys rotated: previously issued access tokens are rejected",
-            TokenCopied { address } => {
+            RefreshTokenReused { address } => {
                 let description = "was reused, which means it was copied; the session was revoked";
                 return write!(f, "a refresh token of the session from {address} {description}");
             }

@@ -20,7 +20,8 @@ pub struct IdempotencyRecord {
     /// Digest of the request body, to detect a different body under the same key.
     pub digest: Vec<u8>,
     /// The result of the first attempt.
-    pub answer: ApplyResult,
+    #[serde(rename = "answer")]
+    pub result: ApplyResult,
 }
 
 /// Number of results kept for requests without an idempotency key.

@@ -52,7 +52,7 @@ impl Indexes {
         match idempotency::sender(id) {
             Some(sender) => {
                 self.keyed.insert((row.index, id));
-                *self.keyed_weight.entry(sender).or_default() += idempotency::weight(&row.answer);
+                *self.keyed_weight.entry(sender).or_default() += idempotency::weight(&row.result);
             }
             None => {
                 self.requests.insert((row.index, id));
@@ -67,7 +67,7 @@ impl Indexes {
         };
         self.keyed.remove(&at);
         if let (Some(row), Some(total_weight)) = (row, self.keyed_weight.get_mut(&sender)) {
-            *total_weight = total_weight.saturating_sub(idempotency::weight(&row.answer));
+            *total_weight = total_weight.saturating_sub(idempotency::weight(&row.result));
             if *total_weight == 0 {
                 self.keyed_weight.remove(&sender);
             }

@@ -2,7 +2,7 @@
 //!
 //! Private keys are encrypted with the data key of [`SecretScope::cluster`](super::SecretScope::cluster), like webhook
 //! URLs, so a root key rotation does not touch them. `Identity::seal_ingress_key(state, label, plain)` returns the
-//! ciphertext and that data key, which the change carries as `vault`. `Identity::open_ingress_key(state, label,
+//! ciphertext and that data key, which the change carries as `data_key`. `Identity::open_ingress_key(state, label,
 //! sealed)` reverses it. The label is a supplied certificate's name, [`acme_certificate_name`] or
 //! [`ACME_ACCOUNT_LABEL`].
 
@@ -170,7 +170,8 @@ pub enum IngressChange {
     SetCertificate {
         name: Name,
         certificate: StoredCertificate,
-        vault: WrappedDataKey,
+        #[serde(rename = "vault")]
+        data_key: WrappedDataKey,
     },
     RemoveCertificate {
         name: Name,
@@ -181,7 +182,8 @@ pub enum IngressChange {
     },
     SetAccount {
         account: AcmeAccount,
-        vault: WrappedDataKey,
+        #[serde(rename = "vault")]
+        data_key: WrappedDataKey,
     },
     /// Removes the account, so that a new one is registered.
     ClearAccount,
@@ -199,7 +201,8 @@ pub enum IngressChange {
     Issued {
         host: String,
         certificate: StoredCertificate,
-        vault: WrappedDataKey,
+        #[serde(rename = "vault")]
+        data_key: WrappedDataKey,
     },
     /// Counts a failed attempt, and clears the challenge and the renewal request.
     OrderFailed {

@@ -65,7 +65,8 @@ pub enum SkipReason {
     /// The time was missed, and the schedule does not catch up.
     Missed,
     /// The time was missed, and a newer run caught up for it.
-    MadeUp,
+    #[serde(rename = "made_up")]
+    CaughtUp,
     /// The queue of waiting runs was full.
     Full,
 }
@@ -87,7 +88,8 @@ pub struct JobRun {
     pub phase: RunPhase,
     /// The run's replicas use the slots `first_index .. first_index + copies`.
     pub first_index: u32,
-    pub copies: u32,
+    #[serde(rename = "copies")]
+    pub replicas: u32,
     /// Slots whose replica has succeeded and never runs again.
     #[serde(default)]
     pub done: OrdSet<u32>,
@@ -152,7 +154,7 @@ impl RunPhase {
 
 impl JobRun {
     pub fn slots(&self) -> std::ops::Range<u32> {
-        self.first_index..self.first_index.saturating_add(self.copies)
+        self.first_index..self.first_index.saturating_add(self.replicas)
     }
     /// Returns the slots that have not succeeded yet.
     pub fn open_slots(&self) -> impl Iterator<Item = u32> + '_ {

@@ -32,7 +32,7 @@ impl Receiver {
     /// Returns the key under which the URL is encrypted. It cannot collide with a workload's secret, whose name has no
     /// spaces.
     pub fn secret_key(name: &Name) -> SecretKey {
-        SecretKey { vault: SecretScope::cluster(), name: format!("notification receiver {name}") }
+        SecretKey { scope: SecretScope::cluster(), name: format!("notification receiver {name}") }
     }
 }
 
@@ -66,7 +66,8 @@ pub enum ReceiverChange {
         host: String,
         settings: Box<ReceiverSettings>,
         /// The data key that encrypts the URL.
-        vault: WrappedDataKey,
+        #[serde(rename = "vault")]
+        data_key: WrappedDataKey,
     },
     Remove {
         name: Name,

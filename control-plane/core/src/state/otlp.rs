@@ -19,7 +19,7 @@ pub struct OtlpRow {
 impl OtlpRow {
     /// Returns the key under which the headers are encrypted.
     pub fn secret_key() -> SecretKey {
-        SecretKey { vault: SecretScope::cluster(), name: "otlp headers".to_owned() }
+        SecretKey { scope: SecretScope::cluster(), name: "otlp headers".to_owned() }
     }
 }
 
@@ -30,7 +30,8 @@ pub enum OtlpChange {
         export: OtlpExport,
         headers: Option<Arc<SecretVersion>>,
         /// The data key that encrypts new headers.
-        vault: Option<WrappedDataKey>,
+        #[serde(rename = "vault")]
+        data_key: Option<WrappedDataKey>,
     },
     Remove,
 }

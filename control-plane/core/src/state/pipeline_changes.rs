@@ -21,7 +21,8 @@ pub enum PipelineChange {
         settings: RepositorySettings,
         credentials: RepositoryCredentials,
         /// The data key that encrypts the credentials.
-        vault: Option<WrappedDataKey>,
+        #[serde(rename = "vault")]
+        data_key: Option<WrappedDataKey>,
         hook_id: Option<u64>,
         by: String,
     },

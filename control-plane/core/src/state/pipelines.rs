@@ -141,7 +141,7 @@ impl Repository {
             RepositorySecret::DeployKey => "deploy key",
             RepositorySecret::WebhookSecret => "webhook secret",
         };
-        SecretKey { vault: SecretScope::cluster(), name: format!("repository {project} {kind}") }
+        SecretKey { scope: SecretScope::cluster(), name: format!("repository {project} {kind}") }
     }
 
     /// Returns one of the encrypted values, with the key under which it is encrypted.

@@ -21,6 +21,6 @@ pub enum PlacementStrategy {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Pool {
     pub name: Name,
-    #[serde(default)]
-    pub layout: PlacementStrategy,
+    #[serde(rename = "layout", default)]
+    pub strategy: PlacementStrategy,
 }

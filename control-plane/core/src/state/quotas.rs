@@ -36,8 +36,8 @@ pub struct Quota {
     #[serde(default)]
     pub disk: Option<Bytes>,
     /// Maximum number of replicas.
-    #[serde(default)]
-    pub copies: Option<u32>,
+    #[serde(rename = "copies", default)]
+    pub replicas: Option<u32>,
     #[serde(default)]
     pub devices: Option<u32>,
 }

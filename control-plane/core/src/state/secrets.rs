@@ -63,20 +63,21 @@ pub struct WrappedDataKey {
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct SecretKey {
     /// The environment that owns the secret.
-    pub vault: SecretScope,
+    #[serde(rename = "vault")]
+    pub scope: SecretScope,
     pub name: String,
 }
 
 impl fmt::Display for SecretKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} of {}", self.name, self.vault)
+        write!(f, "{} of {}", self.name, self.scope)
     }
 }
 
 impl SecretKey {
     /// Returns the key of the secret that a workload's spec calls `name`.
     pub fn for_workload(workload: &WorkloadKey, name: &str) -> Self {
-        SecretKey { vault: SecretScope::for_workload(workload), name: name.to_owned() }
+        SecretKey { scope: SecretScope::for_workload(workload), name: name.to_owned() }
     }
 }
 
@@ -105,8 +106,8 @@ impl State {
 
     /// Returns an environment's secrets in name order, without scanning other secrets.
     pub fn secrets_in<'s>(&'s self, vault: &'s SecretScope) -> impl Iterator<Item = (&'s String, &'s Arc<Secret>)> + 's {
-        let first = SecretKey { vault: vault.clone(), name: String::new() };
-        self.secrets.range(first..).take_while(move |(key, _)| key.vault == *vault).map(|(key, row)| (&key.name, row))
+        let first = SecretKey { scope: vault.clone(), name: String::new() };
+        self.secrets.range(first..).take_while(move |(key, _)| key.scope == *vault).map(|(key, row)| (&key.name, row))
     }
 
     /// Expands `secrets = "all"` to the secrets that the spec names and all others in the environment. Excluded are
@@ -132,7 +133,7 @@ impl State {
 
     /// Returns the workloads whose current release uses the secret.
     pub fn secret_readers<'s>(&'s self, key: &'s SecretKey) -> impl Iterator<Item = &'s Arc<Workload>> + 's {
-        let workloads = self.workloads_in(&key.vault.project, &key.vault.environment);
+        let workloads = self.workloads_in(&key.scope.project, &key.scope.environment);
         workloads.filter(move |row| !row.removing && self.release_uses_secret(key, row, row.release))
     }
 
@@ -143,7 +144,7 @@ impl State {
     /// Returns the kept releases that need the secret, by workload. A rollback may return to any of them.
     pub fn secret_releases(&self, key: &SecretKey) -> BTreeMap<Name, Vec<u64>> {
         let mut found: BTreeMap<Name, Vec<u64>> = BTreeMap::new();
-        for row in self.workloads_in(&key.vault.project, &key.vault.environment).filter(|row| !row.removing) {
+        for row in self.workloads_in(&key.scope.project, &key.scope.environment).filter(|row| !row.removing) {
             for release in self.releases_of(&row.key).filter(|release| release.spec.all_secrets().contains(&key.name)) {
                 found.entry(row.key.workload.clone()).or_default().push(release.number);
             }
@@ -153,7 +154,7 @@ impl State {
 
     /// Returns a workload that may need the secret, through its target, stable, rollback or held release.
     pub fn secret_user<'s>(&'s self, key: &'s SecretKey) -> Option<&'s Arc<Workload>> {
-        self.workloads_in(&key.vault.project, &key.vault.environment).filter(|row| !row.removing).find(|row| {
+        self.workloads_in(&key.scope.project, &key.scope.environment).filter(|row| !row.removing).find(|row| {
             let deployment = row.deployment.and_then(|id| self.deployments.get(&id)).filter(|d| d.phase != DeploymentPhase::Succeeded);
             let held = self.held_deployment(row).map(|d| d.release);
             let releases = [Some(row.release), row.stable, deployment.and_then(|d| d.from_release), held];
@@ -164,7 +165,7 @@ impl State {
 
 /// Returns the names of the secrets that hold the credentials of a workload's backup buckets.
 fn backup_credential_names(spec: &WorkloadSpec) -> BTreeSet<String> {
-    let destinations = spec.backup.iter().flat_map(|policy| policy.to.iter().chain(&policy.copies_to));
+    let destinations = spec.backup.iter().flat_map(|policy| policy.to.iter().chain(&policy.secondary_destinations));
     let keys = destinations.filter_map(|to| match BackupDestination::parse(to) {
         Ok(BackupDestination::S3(bucket)) => Some(bucket.secret_names()),
         _ => None,

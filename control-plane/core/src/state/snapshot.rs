@@ -36,8 +36,8 @@ impl State {
     /// result is therefore comparable across versions.
     pub fn without_messages(&self) -> State {
         let without_message = |event: &Arc<Event>| {
-            let detail = event.what.clone().filter(|detail| !matches!(detail, EventDetail::Words(_)));
-            Arc::new(Event { message: String::new(), what: detail, ..Event::clone(event) })
+            let detail = event.detail.clone().filter(|detail| !matches!(detail, EventDetail::Text(_)));
+            Arc::new(Event { message: String::new(), detail, ..Event::clone(event) })
         };
         let events = self.events.iter().map(|(key, event)| (*key, without_message(event))).collect();
         let without_revert_reasons = |row: &BackupRow| {

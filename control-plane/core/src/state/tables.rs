@@ -69,8 +69,8 @@ pub struct State {
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub secrets: OrdMap<SecretKey, Arc<Secret>>,
     /// The data key of each environment that has secrets.
-    #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
-    pub vaults: OrdMap<SecretScope, Arc<WrappedDataKey>>,
+    #[serde(rename = "vaults", default, skip_serializing_if = "OrdMap::is_empty")]
+    pub data_keys: OrdMap<SecretScope, Arc<WrappedDataKey>>,
     /// Environments and their rules.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub environments: OrdMap<EnvironmentKey, Arc<Environment>>,

@@ -21,7 +21,8 @@ pub struct Webhook {
     pub sealed: Arc<SecretVersion>,
     /// Host of the webhook URL, for display. The full URL is secret.
     pub host: String,
-    pub form: WebhookFormat,
+    #[serde(rename = "form")]
+    pub format: WebhookFormat,
     /// Event filter, in the syntax of list filters.
     pub filter: String,
     /// Index at which the webhook was configured. Delivery results for an earlier revision are ignored.
@@ -29,11 +30,11 @@ pub struct Webhook {
     pub revision: u64,
     pub changed_at: Timestamp,
     /// Delivery cursor: all matching events up to this one have been delivered.
-    #[serde(default)]
-    pub told: (u64, u32),
+    #[serde(rename = "told", default)]
+    pub cursor: (u64, u32),
     /// Time of the last successful delivery.
-    #[serde(default)]
-    pub last_told_at: Option<Timestamp>,
+    #[serde(rename = "last_told_at", default)]
+    pub last_delivered_at: Option<Timestamp>,
     /// Time since which all deliveries have failed, and the last error.
     #[serde(default)]
     pub failing: Option<(Timestamp, String)>,
@@ -45,7 +46,7 @@ impl Webhook {
     /// Returns the key under which the URL is encrypted. It cannot collide with a workload's secret, whose name has no
     /// spaces.
     pub fn secret_key(name: &Name) -> SecretKey {
-        SecretKey { vault: SecretScope::cluster(), name: format!("webhook {name}") }
+        SecretKey { scope: SecretScope::cluster(), name: format!("webhook {name}") }
     }
 }
 
@@ -58,21 +59,25 @@ pub enum WebhookChange {
         name: Name,
         hook: Webhook,
         /// The data key that encrypts the URL.
-        vault: Option<WrappedDataKey>,
+        #[serde(rename = "vault")]
+        data_key: Option<WrappedDataKey>,
     },
     Remove {
         name: Name,
     },
     /// Records a delivery attempt by the leader, or advances the cursor after a long time without matching events.
-    Told {
+    #[serde(rename = "Told")]
+    Progress {
         name: Name,
         revision: u64,
         /// The new delivery cursor.
-        told: (u64, u32),
+        #[serde(rename = "told")]
+        cursor: (u64, u32),
         /// The error, if the delivery failed.
         failed: Option<String>,
         /// Whether there was anything to deliver.
-        tried: bool,
+        #[serde(rename = "tried")]
+        attempted: bool,
     },
     /// Moves the cursor past an event that the endpoint rejected.
     Dropped {

@@ -28,7 +28,8 @@ pub struct Workload {
     #[serde(default)]
     pub stable: Option<u64>,
     /// The desired number of replicas.
-    pub copies: u32,
+    #[serde(rename = "copies")]
+    pub replicas: u32,
     pub stopped: bool,
     /// The workload is removed once its last replica is gone.
     pub removing: bool,
@@ -69,8 +70,8 @@ pub struct Release {
     pub source: Option<Arc<str>>,
     pub created_at: Timestamp,
     /// Replicas must restart for this release, even if the spec would allow an in-place update.
-    #[serde(default, skip_serializing_if = "is_false")]
-    pub fresh: bool,
+    #[serde(rename = "fresh", default, skip_serializing_if = "is_false")]
+    pub force_restart: bool,
     /// Pinned versions of the release's secrets, so that a rollback restores them too.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub secrets: BTreeMap<String, u64>,
@@ -125,7 +126,7 @@ impl State {
 
 /// Returns whether a replica of release `from` can be updated in place to `to`, without a restart.
 pub fn can_update_in_place(state: &State, from: &Release, to: &Release) -> bool {
-    let forces_restart = |number: u64| state.release(&to.key, number).is_none_or(|r| r.fresh);
+    let forces_restart = |number: u64| state.release(&to.key, number).is_none_or(|r| r.force_restart);
     from.number != to.number
         && !from.secrets_require_restart(&to.spec, &to.secrets)
         && !(from.number + 1..=to.number).any(forces_restart)

@@ -32,7 +32,7 @@ fn normal_operation_writes_nothing() {
     let ports = vec![Port { name: Name::new("http").unwrap(), fixed: Some(80) }];
     for version in [1, 2] {
         world.behaviour.insert(version.into(), Behaviour::NeverReady);
-        world.deploy("db", WorkloadSpec { copies: Some(1), ports: ports.clone(), update: update.clone(), ..spec_version(version) });
+        world.deploy("db", WorkloadSpec { replicas: Some(1), ports: ports.clone(), update: update.clone(), ..spec_version(version) });
         world.apply(Command::StopWorkload { key: key("web") });
         world.run(30);
         assert_eq!(world.ready("db"), 0);
@@ -43,7 +43,7 @@ fn normal_operation_writes_nothing() {
     }
 
     let deployment = DeploymentId(world.next_id());
-    world.apply(Command::Scale { key: key("db"), copies: 0, deployment });
+    world.apply(Command::Scale { key: key("db"), replicas: 0, deployment });
     world.run(30);
     monitor.assert_quiet(&mut world, 3600);
 }
@@ -137,7 +137,8 @@ fn summary_of_repeated_oom_kills_counts_from_the_last_kill() {
         let what = Some(EventDetail::Repeated { count: 2, last_at, last });
         let index = world.state.index;
         let subject = "shop/dev/web-0".to_owned();
-        let event = Event { index, n, at: world.now, kind: EventKind::CopyOomKill, subject, message: String::new(), reason: None, what };
+        let event =
+            Event { index, n, at: world.now, kind: EventKind::ReplicaOomKill, subject, message: String::new(), reason: None, detail: what };
         world.state.events.insert((index, n), Arc::new(event));
     };
     let released_at = world.state.release(&key("web"), 1).unwrap().created_at;
@@ -207,7 +208,7 @@ fn backup_is_overdue_after_its_rpo_or_a_failed_scheduled_run() {
 #[test]
 fn failed_restore_test_fires_until_one_passes() {
     let drill = DrillPolicy { every: Span::secs(48 * 3600), ..DrillPolicy::default() };
-    let mut harness = BackupHarness::new(BackupPolicy { drill: Some(drill), ..policy() });
+    let mut harness = BackupHarness::new(BackupPolicy { restore_test: Some(drill), ..policy() });
     let mut monitor = Monitor::new();
     harness.request(BackupTask::Backup);
     monitor.assert_quiet(&mut harness.world, 60);
@@ -235,8 +236,8 @@ fn certificate_in_use_fires_two_weeks_before_it_expires() {
         let issuer = "Test CA".to_owned();
         let certificate =
             StoredCertificate { chain: vec![vec![1]], key_sealed: vec![2], hosts, issuer, not_before, not_after, directory: None };
-        let vault = WrappedDataKey { id: vec![1], key_sealed: vec![2], root_key: vec![] };
-        world.apply(Command::Ingress(IngressChange::SetCertificate { name: Name::new(name).unwrap(), certificate, vault }));
+        let data_key = WrappedDataKey { id: vec![1], key_sealed: vec![2], root_key: vec![] };
+        world.apply(Command::Ingress(IngressChange::SetCertificate { name: Name::new(name).unwrap(), certificate, data_key }));
     };
     supply(&mut world, "old", "shop.test");
     supply(&mut world, "unused", "blog.test");

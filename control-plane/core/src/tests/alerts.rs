@@ -67,7 +67,7 @@ impl Monitor {
 /// Returns a cluster that runs one replica of `web`.
 pub(super) fn running(nodes: usize) -> (World, Monitor) {
     let mut world = World::new(nodes);
-    world.deploy("web", WorkloadSpec { copies: Some(1), ..spec() });
+    world.deploy("web", WorkloadSpec { replicas: Some(1), ..spec() });
     world.run(20);
     (world, Monitor::new())
 }
@@ -165,7 +165,7 @@ fn new_leader_neither_repeats_nor_loses_a_transition() {
 #[test]
 fn narrowest_rule_of_a_name_wins() {
     let (mut world, mut monitor) = busy();
-    let mut from_file = WorkloadSpec { copies: Some(1), ..spec() };
+    let mut from_file = WorkloadSpec { replicas: Some(1), ..spec() };
     from_file.monitoring.alerts.insert(name("busy"), AlertRuleSpec { severity: Severity::Critical, ..cpu_above(90.0) });
     world.deploy("api", from_file);
     world.run(20);
@@ -231,6 +231,6 @@ fn alerts_need_cluster_version_6() {
     world.apply(Command::NodeDown { node: NodeId(id(100)) });
     monitor.assert_quiet(&mut world, 300);
     let refused = set_rule(&mut world, AlertScope::NODES, "busy", cpu_above(80.0));
-    assert_eq!(refused, ApplyResult::Refused(CommandError::NotYet { cluster: 5, needed: 6 }));
+    assert_eq!(refused, ApplyResult::Refused(CommandError::ClusterVersionTooLow { cluster: 5, needed: 6 }));
     assert!(world.state.alerts.is_default());
 }

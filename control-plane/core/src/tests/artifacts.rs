@@ -10,7 +10,7 @@ use crate::state::{
 };
 
 fn register_holder(n: u8, server: u64, size: Bytes) -> Command {
-    Command::Artifact(ArtifactChange::Held { digest: Digest([n; 32]), size, server, made_of: None })
+    Command::Artifact(ArtifactChange::Stored { digest: Digest([n; 32]), size, server, provenance: None })
 }
 
 #[test]

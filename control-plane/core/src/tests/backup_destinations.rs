@@ -31,12 +31,12 @@ fn world_with(to: Option<&str>, copies_to: &[&str], customize: impl Fn(&mut Back
     let mut world = World::new(3);
     let volume = VolumeKey { project: name("shop"), environment: name("dev"), name: name("data") };
     world.apply(Command::SetVolume { volume: Volume { key: volume, node: host(0) } });
-    let mut spec = WorkloadSpec { copies: Some(1), ..spec() };
+    let mut spec = WorkloadSpec { replicas: Some(1), ..spec() };
     spec.placement.volumes = vec![name("data")];
     let mut policy = BackupPolicy {
         keep: RetentionPolicy { last: 2, hourly: 0, daily: 0, weekly: 0, monthly: 0, yearly: 0, within: None },
         to: to.map(str::to_owned),
-        copies_to: copies_to.iter().map(|to| (*to).to_owned()).collect(),
+        secondary_destinations: copies_to.iter().map(|to| (*to).to_owned()).collect(),
         ..crate::tests::backups::policy()
     };
     customize(&mut policy);
@@ -53,7 +53,7 @@ impl World {
 
     fn request_backup(&mut self) {
         let run = RunId(self.next_id());
-        let step = BackupStep::Ask { id: run, task: BackupTask::Backup, trigger: Trigger::Request };
+        let step = BackupStep::Request { id: run, task: BackupTask::Backup, trigger: Trigger::Request };
         self.apply(Command::Backup { key: key("db"), step });
     }
 
@@ -98,7 +98,7 @@ impl World {
                 let point = RecoveryPoint {
                     snapshot,
                     at: self.now,
-                    known_at: Timestamp(0),
+                    reported_at: Timestamp(0),
                     node,
                     to: to.clone(),
                     volumes: vec![name("data")],
@@ -107,7 +107,7 @@ impl World {
                     bytes: 1,
                     stored_bytes: 1,
                     frozen: None,
-                    missed: 0,
+                    skipped_files: 0,
                     continuous: policy.continuous.is_some(),
                     copy_of: None,
                 };
@@ -146,8 +146,8 @@ fn each_destination_gets_copies_and_applies_retention() {
     assert!(world.row().points.last().unwrap().copy_of.is_none(), "the newest is an original");
     // Retention in a repository runs on the node that hosts it.
     for (task, node) in done {
-        if let BackupTask::Forget { copies_in, .. } = task {
-            assert_eq!(node, if copies_in.as_deref() == Some("node:host-1") { host(1) } else { host(0) });
+        if let BackupTask::Forget { secondary_destination, .. } = task {
+            assert_eq!(node, if secondary_destination.as_deref() == Some("node:host-1") { host(1) } else { host(0) });
         }
     }
     assert_eq!(view::repositories(&world.state).len(), 1);
@@ -164,7 +164,7 @@ fn oldest_backups_are_removed_above_high_water_mark() {
     let oldest: Vec<String> = row.points[..100].iter().map(|point| point.snapshot.clone()).collect();
     world.state.backups.insert(key("db"), Arc::new(row));
     let done = world.settle_backups(|_| false);
-    assert_eq!(done, [(BackupTask::Forget { snapshots: oldest, copies_in: None }, host(0))]);
+    assert_eq!(done, [(BackupTask::Forget { snapshots: oldest, secondary_destination: None }, host(0))]);
     assert_eq!(world.row().points.len(), 4500);
 }
 
@@ -250,14 +250,14 @@ fn wal_follows_base_backups_and_lag_is_reported_once() {
         let messages = world.state.events.values().map(|event| event.render_message());
         messages.filter(|message| message.contains("database changes since") || message.contains("WAL archiving has caught up")).count()
     };
-    let mut report_lag = |unsaved| world.apply(Command::Backup { key: key("db"), step: BackupStep::Log { unsaved } });
-    let unsaved = UnarchivedChanges { since: began, why: "the disk is full".into() };
-    report_lag(Some(unsaved.clone()));
-    report_lag(Some(UnarchivedChanges { why: "still".into(), ..unsaved }));
+    let mut report_lag = |unarchived| world.apply(Command::Backup { key: key("db"), step: BackupStep::SetUnarchived { unarchived } });
+    let unarchived = UnarchivedChanges { since: began, why: "the disk is full".into() };
+    report_lag(Some(unarchived.clone()));
+    report_lag(Some(UnarchivedChanges { why: "still".into(), ..unarchived }));
     assert_eq!(wal_events(&world), 1);
     let concern = backups::backup_problem(&world.state, &key("db")).unwrap().to_string();
     assert!(concern.contains("may be lost: the disk is full"), "{concern}");
-    world.apply(Command::Backup { key: key("db"), step: BackupStep::Log { unsaved: None } });
+    world.apply(Command::Backup { key: key("db"), step: BackupStep::SetUnarchived { unarchived: None } });
     assert_eq!((wal_events(&world), backups::backup_problem(&world.state, &key("db"))), (2, None));
 }
 
@@ -340,7 +340,7 @@ fn future_dated_run_on_lost_node_times_out() {
 }
 
 fn delete_backups(world: &mut World, snapshots: Vec<String>) -> ApplyResult {
-    world.apply(Command::Backup { key: key("db"), step: BackupStep::LetGo { snapshots } })
+    world.apply(Command::Backup { key: key("db"), step: BackupStep::Delete { snapshots } })
 }
 
 fn removals(done: &[(BackupTask, NodeId)]) -> usize {
@@ -360,7 +360,7 @@ fn deleting_backup_removes_copies_and_frees_data_after_a_week() {
     assert!(matches!(delete_backups(&mut world, vec![first]), ApplyResult::Unchanged { .. }));
     assert_eq!((world.row().points.len(), replication_status(&world.row(), BUCKET).missing), (2, 0));
     assert_eq!(world.state.events.values().filter(|event| event.render_message().starts_with("the backup from ")).count(), 1);
-    let done = world.settle_backups(|task| matches!(task, BackupTask::Forget { copies_in: Some(_), .. }));
+    let done = world.settle_backups(|task| matches!(task, BackupTask::Forget { secondary_destination: Some(_), .. }));
     assert_eq!(removals(&done), 2, "expected one removal per destination, without an immediate retry: {done:?}");
     world.now = world.now + DAY;
     assert_eq!(removals(&world.settle_backups(|_| false)), 1);
@@ -368,7 +368,7 @@ fn deleting_backup_removes_copies_and_frees_data_after_a_week() {
     assert_eq!(removals(&world.settle_backups(|_| false)), 0, "the data of deleted backups must be kept for a week");
     world.now = world.now + Span(2 * DAY.0);
     assert_eq!(removals(&world.settle_backups(|_| false)), 2);
-    assert_eq!((world.row().let_go.len(), world.row().points.len()), (0, 2));
+    assert_eq!((world.row().deleted.len(), world.row().points.len()), (0, 2));
 }
 
 #[test]
@@ -477,15 +477,15 @@ fn deletion_warns_about_lost_recovery_options() {
     // A queued restore protects its backup from deletion.
     let task = BackupTask::Restore { snapshot: snapshots[1].clone(), paths: vec![], in_place: false, until: None, into: None, on: None };
     let run = RunId(world.next_id());
-    world.apply(Command::Backup { key: key("db"), step: BackupStep::Ask { id: run, task, trigger: Trigger::Request } });
+    world.apply(Command::Backup { key: key("db"), step: BackupStep::Request { id: run, task, trigger: Trigger::Request } });
     let refused = delete_backups(&mut world, vec![snapshots[1].clone()]);
-    assert!(matches!(refused, ApplyResult::Refused(CommandError::BackupUnderWay { run: 4, .. })), "{refused:?}");
+    assert!(matches!(refused, ApplyResult::Refused(CommandError::BackupInProgress { run: 4, .. })), "{refused:?}");
     assert!(matches!(delete_backups(&mut world, vec![snapshots[0].clone()]), ApplyResult::Done { .. }));
 }
 
 #[test]
 fn drills_rotate_through_destinations() {
-    let mut world = world_with(None, &[BUCKET], |policy| policy.drill = Some(DrillPolicy { every: DAY, ..DrillPolicy::default() }));
+    let mut world = world_with(None, &[BUCKET], |policy| policy.restore_test = Some(DrillPolicy { every: DAY, ..DrillPolicy::default() }));
     world.request_backup();
     let mut used_copy = Vec::new();
     for _ in 0..4 {

@@ -30,7 +30,7 @@ impl BackupHarness {
         let volume = VolumeKey { project: key("db").project, environment: key("db").environment, name: Name::new("data").unwrap() };
         let node = *world.state.nodes.keys().next().unwrap();
         world.apply(Command::SetVolume { volume: Volume { key: volume, node } });
-        let mut spec = WorkloadSpec { copies: Some(1), backup: Some(Box::new(policy)), ..spec() };
+        let mut spec = WorkloadSpec { replicas: Some(1), backup: Some(Box::new(policy)), ..spec() };
         spec.placement.volumes = vec![Name::new("data").unwrap()];
         world.deploy("db", spec);
         world.run(3);
@@ -43,7 +43,7 @@ impl BackupHarness {
 
     pub(super) fn request(&mut self, task: BackupTask) {
         let id = optimus_common::RunId(self.world.next_id());
-        self.world.apply(Command::Backup { key: key("db"), step: BackupStep::Ask { id, task, trigger: Trigger::Request } });
+        self.world.apply(Command::Backup { key: key("db"), step: BackupStep::Request { id, task, trigger: Trigger::Request } });
         self.settle();
     }
 
@@ -81,7 +81,7 @@ impl BackupHarness {
         let point = RecoveryPoint {
             snapshot: format!("{:064x}", run.number),
             at,
-            known_at: at,
+            reported_at: at,
             node,
             to: None,
             volumes: vec![],
@@ -90,15 +90,15 @@ impl BackupHarness {
             bytes: 1,
             stored_bytes: 1,
             frozen: None,
-            missed: 0,
+            skipped_files: 0,
             continuous: true,
             copy_of: None,
         };
         let drill_record =
-            |snapshot: &String| DrillRecord { snapshot: snapshot.clone(), of: at, at, took: self.restore_duration, checked: true };
+            |snapshot: &String| DrillRecord { snapshot: snapshot.clone(), backup_at: at, at, took: self.restore_duration, checked: true };
         Ok(match &run.task {
             BackupTask::Backup => BackupOutcome { point: Some(point), ..BackupOutcome::default() },
-            BackupTask::Drill { snapshot } => BackupOutcome { proof: Some(drill_record(snapshot)), ..BackupOutcome::default() },
+            BackupTask::Drill { snapshot } => BackupOutcome { drill: Some(drill_record(snapshot)), ..BackupOutcome::default() },
             _ => BackupOutcome::default(),
         })
     }
@@ -127,7 +127,7 @@ fn whole_repository_is_checked_in_four_weeks() {
     assert_eq!(harness.done.len(), 1, "a new backup must not be checked on its first day");
     harness.advance_hours(28 * 24);
     let parts: Vec<BackupTask> = harness.done.iter().map(|(_, task)| task.clone()).skip(1).collect();
-    assert_eq!(parts, (0..28).map(|part| BackupTask::Check { part: Some((part, 28)), copies_in: None }).collect::<Vec<_>>());
+    assert_eq!(parts, (0..28).map(|part| BackupTask::Check { part: Some((part, 28)), secondary_destination: None }).collect::<Vec<_>>());
     assert_eq!(harness.problem(), None);
     harness.fails = true;
     harness.advance_hours(25);
@@ -137,7 +137,7 @@ fn whole_repository_is_checked_in_four_weeks() {
 #[test]
 fn drills_follow_interval_and_retry_sooner_after_failure() {
     let drill = DrillPolicy { every: Span::secs(48 * 3600), ..DrillPolicy::default() };
-    let mut harness = BackupHarness::new(BackupPolicy { drill: Some(drill), rto: Some(Span::secs(600)), ..policy() });
+    let mut harness = BackupHarness::new(BackupPolicy { restore_test: Some(drill), rto: Some(Span::secs(600)), ..policy() });
     let is_drill = |task: &BackupTask| matches!(task, BackupTask::Drill { .. });
     harness.advance_hours(10);
     assert_eq!(harness.done.len(), 0, "no drill must run without a backup");
@@ -145,7 +145,7 @@ fn drills_follow_interval_and_retry_sooner_after_failure() {
     assert_eq!(harness.count_tasks(is_drill), 1, "the first backup must be drilled immediately");
     harness.advance_hours(49);
     assert_eq!(harness.count_tasks(is_drill), 2);
-    assert_eq!((harness.row().proof.as_ref().unwrap().checked, harness.problem()), (true, None));
+    assert_eq!((harness.row().last_successful_drill.as_ref().unwrap().checked, harness.problem()), (true, None));
     harness.fails = true;
     harness.advance_hours(48);
     assert!(harness.problem().unwrap().contains("failed"));
@@ -164,12 +164,12 @@ fn rpo_violation_and_recovery_are_each_reported_once() {
         harness.world.state.events.values().filter(|event| event.render_message().contains("the latest backup")).count()
     };
     harness.advance_hours(24);
-    assert_eq!((rpo_events(&harness), harness.row().late), (0, false));
+    assert_eq!((rpo_events(&harness), harness.row().overdue), (0, false));
     harness.advance_hours(5);
-    assert_eq!((rpo_events(&harness), harness.row().late), (1, true));
+    assert_eq!((rpo_events(&harness), harness.row().overdue), (1, true));
     assert!(harness.problem().unwrap().contains("there is no backup"));
     harness.request(BackupTask::Backup);
-    assert_eq!((rpo_events(&harness), harness.row().late, harness.problem()), (2, false, None));
+    assert_eq!((rpo_events(&harness), harness.row().overdue, harness.problem()), (2, false, None));
 }
 
 #[test]
@@ -186,13 +186,13 @@ fn scheduled_tasks_start_only_in_backup_window() {
     assert!(harness.done.len() > 24, "checks, too");
     // A scheduled run that missed the window waits for the evening and does not block manual requests.
     harness.advance_hours(12);
-    let step = BackupStep::Ask { id: optimus_common::RunId(id(7)), task: BackupTask::Backup, trigger: Trigger::Schedule };
+    let step = BackupStep::Request { id: optimus_common::RunId(id(7)), task: BackupTask::Backup, trigger: Trigger::Schedule };
     harness.world.apply(Command::Backup { key: key("db"), step });
     harness.settle();
     assert_eq!(harness.count_tasks(is_backup), 24 + 5, "expected five more backups, from 01:00 to 05:00");
-    harness.request(BackupTask::Check { part: None, copies_in: None });
+    harness.request(BackupTask::Check { part: None, secondary_destination: None });
     let (at, task) = harness.done.last().unwrap();
-    assert_eq!((hour(*at), task), (12, &BackupTask::Check { part: None, copies_in: None }));
+    assert_eq!((hour(*at), task), (12, &BackupTask::Check { part: None, secondary_destination: None }));
     harness.advance_hours(9);
     assert_eq!(harness.row().live().count(), 1);
     harness.advance_hours(1);
@@ -271,7 +271,7 @@ fn leader_clock_ten_years_ahead_blocks_nothing() {
     let drill = DrillPolicy { every: Span::secs(48 * 3600), ..DrillPolicy::default() };
     let rpo = Some(Span::secs(2 * 3600));
     let mut harness =
-        BackupHarness::new(BackupPolicy { schedule: Some(Schedule::from_cron("0 * * * *")), drill: Some(drill), rpo, ..policy() });
+        BackupHarness::new(BackupPolicy { schedule: Some(Schedule::from_cron("0 * * * *")), restore_test: Some(drill), rpo, ..policy() });
     harness.settle();
     harness.advance_hours(5);
     let correct_time = harness.world.now;
@@ -286,7 +286,7 @@ fn leader_clock_ten_years_ahead_blocks_nothing() {
     assert_eq!(count(|task| matches!(task, BackupTask::Check { .. })), 2);
     harness.fails = true;
     harness.advance_hours(3);
-    assert!(harness.row().late, "a future-dated backup must not count toward the RPO");
+    assert!(harness.row().overdue, "a future-dated backup must not count toward the RPO");
 }
 
 #[test]
@@ -339,7 +339,7 @@ fn restore_is_undone_if_workload_does_not_start() {
                 (BackupPhase::Failed, 2, 0),
                 "the restore must be reverted: {phases:?}"
             );
-            assert!(run.said.contains("did not start: ") && run.said.contains("status 1"), "{}", run.said);
+            assert!(run.message.contains("did not start: ") && run.message.contains("status 1"), "{}", run.message);
         }
         assert_eq!(harness.world.ready("db"), 1);
         assert_eq!(harness.world.replicas("db")[0].release, if starts { 2 } else { 3 });
@@ -385,7 +385,7 @@ fn future_dated_drill_record_is_replaced() {
         harness.request(BackupTask::Backup);
         let snapshot = harness.row().points.last().unwrap().snapshot.clone();
         harness.request(BackupTask::Drill { snapshot: snapshot.clone() });
-        assert_eq!(harness.row().proof.as_ref().unwrap().snapshot, snapshot);
+        assert_eq!(harness.row().last_successful_drill.as_ref().unwrap().snapshot, snapshot);
         harness.world.now = harness.world.now + HOUR;
     }
 }
@@ -413,23 +413,23 @@ fn slow_starting_database_keeps_restored_data() {
 fn directory_backups_run_on_the_owning_node() {
     let mut world = World::new(2);
     let policy = BackupPolicy { directories: vec!["/srv/site".into()], ..policy() };
-    let spec_of = |copies| WorkloadSpec { copies: Some(copies), backup: Some(Box::new(policy.clone())), ..spec() };
+    let spec_of = |copies| WorkloadSpec { replicas: Some(copies), backup: Some(Box::new(policy.clone())), ..spec() };
     world.deploy("db", spec_of(1));
     world.run(3);
     let request = |world: &mut World, task: BackupTask, name: &str| {
         let run = optimus_common::RunId(world.next_id());
-        world.apply(Command::Backup { key: key(name), step: BackupStep::Ask { id: run, task, trigger: Trigger::Request } });
+        world.apply(Command::Backup { key: key(name), step: BackupStep::Request { id: run, task, trigger: Trigger::Request } });
         let decision = backups::decide(&world.state, world.now, &mut || DeploymentId(id(9)));
         let is_for_workload =
             |(step_key, step): &(WorkloadKey, BackupStep)| *step_key == key(name) && !matches!(step, BackupStep::Arm { .. });
         decision.steps.into_iter().find(is_for_workload).unwrap().1
     };
     let node = world.replicas("db")[0].node;
-    assert_eq!(request(&mut world, BackupTask::Backup, "db"), BackupStep::Enter { number: 1, phase: BackupPhase::Working, node });
+    assert_eq!(request(&mut world, BackupTask::Backup, "db"), BackupStep::EnterPhase { number: 1, phase: BackupPhase::Working, node });
     let other = *world.state.nodes.keys().find(|other| **other != node).unwrap();
-    let save = BackupTask::Save { node: other, directories: vec!["/srv/old".into()] };
+    let save = BackupTask::BackupDirectories { node: other, directories: vec!["/srv/old".into()] };
     assert_eq!(backups::backup_sources(&world.state, &key("old"), &save), (vec![], vec!["/srv/old".to_owned()]));
-    assert_eq!(request(&mut world, save, "old"), BackupStep::Enter { number: 1, phase: BackupPhase::Working, node: other });
+    assert_eq!(request(&mut world, save, "old"), BackupStep::EnterPhase { number: 1, phase: BackupPhase::Working, node: other });
     // Replicas on several nodes each have different directories.
     let mut world = World::new(2);
     world.deploy("db", spec_of(2));
@@ -460,9 +460,9 @@ fn cancelled_backup_ends_and_restarts_workload() {
     for (key, step) in decide(&harness).steps {
         harness.world.apply(Command::Backup { key, step });
     }
-    assert!(!decide(&harness).work[0].1.called_off);
+    assert!(!decide(&harness).work[0].1.cancelled);
     cancel(&mut harness, 2);
-    assert!(decide(&harness).work[0].1.called_off && phase(&harness, 2) == BackupPhase::Working);
+    assert!(decide(&harness).work[0].1.cancelled && phase(&harness, 2) == BackupPhase::Working);
     harness.fails = true;
     harness.settle();
     harness.world.run(5);

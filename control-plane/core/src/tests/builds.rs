@@ -24,7 +24,7 @@ fn world(nodes: usize) -> World {
     let mut world = World::new(nodes);
     let server = *world.state.servers.keys().next().unwrap();
     for digest in [SOURCE, BUILD_OUTPUT, Digest([3; 32])] {
-        world.apply(Command::Artifact(ArtifactChange::Held { digest, size: Bytes(5), server, made_of: None }));
+        world.apply(Command::Artifact(ArtifactChange::Stored { digest, size: Bytes(5), server, provenance: None }));
     }
     for n in 0..nodes {
         let attributes = BTreeMap::from([("toolchain.node".to_owned(), "20.11.1".to_owned())]);
@@ -88,7 +88,8 @@ fn deployment_waits_for_build_and_reuses_its_output() {
     }
     let running = world.state.release(&key("web"), 2).unwrap().clone();
     assert_eq!(running.spec.artifact, Some(BUILD_OUTPUT));
-    let needs: Vec<String> = running.spec.build.as_ref().unwrap().made.as_ref().unwrap().needs.iter().map(ToString::to_string).collect();
+    let needs: Vec<String> =
+        running.spec.build.as_ref().unwrap().provenance.as_ref().unwrap().constraints.iter().map(ToString::to_string).collect();
     assert_eq!(needs, ["toolchain.node version >= 20, < 21", "arch = amd64"]);
 
     let unchanged = world.deploy("web", unbuilt_spec(SOURCE));
@@ -119,7 +120,7 @@ fn lost_build_is_retried_a_limited_number_of_times() {
     });
     assert_eq!(world.newest_build().phase, BuildPhase::Working);
     for _ in 1..TRIES_MAX {
-        world.apply(Command::Build { id, step: BuildStep::Lose { node: second, why: "the disk is full".into() } });
+        world.apply(Command::Build { id, step: BuildStep::Requeue { node: second, why: "the disk is full".into() } });
         world.schedule_builds();
     }
     world.run(2);
@@ -241,7 +242,7 @@ fn node_with_a_side_by_side_version_is_preferred_and_the_version_is_recorded() {
     let tools = BTreeMap::from([("node".to_owned(), "22.3.0".to_owned())]);
     let step = success_step(&world.state, node, BuildProduct { artifact: BUILD_OUTPUT, image: None, tools: tools.clone() });
     world.apply(Command::Build { id: build.id, step });
-    assert_eq!(world.newest_build().made.unwrap().tools, tools);
+    assert_eq!(world.newest_build().output.unwrap().tools, tools);
     let spec = &world.state.release(&key("web"), 1).unwrap().spec;
     let fits = [100, 101, 102].map(|n| crate::scheduler::check_constraints(&world.state.nodes[&NodeId(id(n))], spec).is_ok());
     assert_eq!(fits, [false, true, true]);

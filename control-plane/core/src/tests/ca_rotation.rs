@@ -254,7 +254,7 @@ fn each_phase_waits_for_members_and_names_them() {
     assert_eq!(world.apply(Command::ForceRotation), ApplyResult::Refused(CommandError::NoRotation));
     assert_eq!(
         world.apply(rotate(5, 0)),
-        ApplyResult::Refused(CommandError::RotationUnderWay),
+        ApplyResult::Refused(CommandError::RotationInProgress),
         "a rotation built from a stale state must be rejected"
     );
     assert!(matches!(world.apply(rotate(1, 0)), ApplyResult::Done { .. }));
@@ -327,7 +327,7 @@ fn rotation_can_be_aborted_until_new_ca_signs() {
     (0..SERVERS).for_each(|n| world.sync_server(n, true));
     assert!(world.servers.iter().all(|(_, c)| c.roots() == [ca(0)]), "servers must drop an aborted CA");
     // The aborted number is not reused, because a report about it may still be in flight.
-    assert_eq!(world.apply(rotate(1, 0)), ApplyResult::Refused(CommandError::RotationUnderWay));
+    assert_eq!(world.apply(rotate(1, 0)), ApplyResult::Refused(CommandError::RotationInProgress));
     assert!(matches!(world.apply(rotate(2, 0)), ApplyResult::Done { .. }));
     let member = ClusterMember::Server(world.servers[0].0);
     world.apply(Command::MemberCa { member, trusted: 1, signer: 0 });
@@ -375,33 +375,39 @@ fn announcement_times_out_and_overlap_ends() {
 fn root_key_is_replaced_once_every_server_holds_it() {
     let mut world = World::new();
     let authorities = |world: &World| world.state.cluster.as_ref().unwrap().authorities.clone();
-    let steps = authorities(&world).steps;
+    let revision = authorities(&world).revision;
     let servers: Vec<u64> = world.state.servers.keys().copied().collect();
-    let rewrap = |steps, holders: &[u64]| {
-        Command::Rewrap(Rewrap { steps, root_key: vec![7; 16], ca_key_sealed: vec![8; 40], holders: holders.to_vec(), vaults: vec![] })
+    let rewrap = |revision, holders: &[u64]| {
+        Command::Rewrap(Rewrap {
+            revision,
+            root_key: vec![7; 16],
+            ca_key_sealed: vec![8; 40],
+            holders: holders.to_vec(),
+            data_keys: vec![],
+        })
     };
-    assert_eq!(world.apply(rewrap(steps, &servers[1..])), ApplyResult::Refused(CommandError::RootKeyNotHeld(servers[0])));
+    assert_eq!(world.apply(rewrap(revision, &servers[1..])), ApplyResult::Refused(CommandError::RootKeyNotHeld(servers[0])));
     assert_eq!(
-        world.apply(rewrap(steps + 1, &servers)),
-        ApplyResult::Refused(CommandError::RotationUnderWay),
+        world.apply(rewrap(revision + 1, &servers)),
+        ApplyResult::Refused(CommandError::RotationInProgress),
         "a rewrap built from a stale state must be rejected"
     );
     assert!(matches!(world.apply(rotate(1, 0)), ApplyResult::Done { .. }));
-    let announced = authorities(&world).steps;
+    let announced = authorities(&world).revision;
     assert_eq!(
         world.apply(rewrap(announced, &servers)),
-        ApplyResult::Refused(CommandError::RotationUnderWay),
+        ApplyResult::Refused(CommandError::RotationInProgress),
         "a rewrap must be rejected while the announced CA's key is encrypted with the old root key"
     );
     world.apply(Command::AbortRotation { number: 1 });
-    let steps = authorities(&world).steps;
-    assert!(matches!(world.apply(rewrap(steps, &servers)), ApplyResult::Done { .. }));
-    assert_eq!((authorities(&world).steps, authorities(&world).root_key), (steps + 1, vec![7; 16]));
+    let revision = authorities(&world).revision;
+    assert!(matches!(world.apply(rewrap(revision, &servers)), ApplyResult::Done { .. }));
+    assert_eq!((authorities(&world).revision, authorities(&world).root_key), (revision + 1, vec![7; 16]));
     assert_eq!(world.state.cluster.as_ref().unwrap().ca_key_sealed, [8; 40]);
-    assert!(matches!(world.apply(rewrap(steps, &servers)), ApplyResult::Unchanged { .. }), "proposed twice");
+    assert!(matches!(world.apply(rewrap(revision, &servers)), ApplyResult::Unchanged { .. }), "proposed twice");
     assert_eq!(
         world.apply(rotate(2, 0)),
-        ApplyResult::Refused(CommandError::RotationUnderWay),
+        ApplyResult::Refused(CommandError::RotationInProgress),
         "a CA key encrypted with the old root key must be rejected"
     );
     assert!(matches!(world.apply(rotate(3, 0)), ApplyResult::Done { .. }));
@@ -409,9 +415,9 @@ fn root_key_is_replaced_once_every_server_holds_it() {
 
 /// Replaces the first root key with key 7.
 fn replace_root_key(world: &mut World) {
-    let steps = world.state.cluster.as_ref().unwrap().authorities.steps;
+    let revision = world.state.cluster.as_ref().unwrap().authorities.revision;
     let holders = world.state.servers.keys().copied().collect();
-    let rewrap = Rewrap { steps, root_key: vec![7; 16], ca_key_sealed: vec![8; 40], holders, vaults: vec![] };
+    let rewrap = Rewrap { revision, root_key: vec![7; 16], ca_key_sealed: vec![8; 40], holders, data_keys: vec![] };
     assert!(matches!(world.apply(Command::Rewrap(rewrap)), ApplyResult::Done { .. }));
 }
 
@@ -429,12 +435,12 @@ fn data_key_under_replaced_root_key_is_rejected() {
     let mut world = World::new();
     let scope = SecretScope::cluster();
     let set = |root_key: &[u8]| {
-        let vault = WrappedDataKey { id: vec![1; 16], key_sealed: vec![2; 73], root_key: root_key.to_vec() };
-        Command::SetSecret { key: SecretKey { vault: scope.clone(), name: "URL".into() }, sealed: vec![3; 60], vault }
+        let data_key = WrappedDataKey { id: vec![1; 16], key_sealed: vec![2; 73], root_key: root_key.to_vec() };
+        Command::SetSecret { key: SecretKey { scope: scope.clone(), name: "URL".into() }, sealed: vec![3; 60], data_key }
     };
     replace_root_key(&mut world);
-    assert_eq!(world.apply(set(&[])), ApplyResult::Refused(CommandError::OtherVault(scope.clone())));
+    assert_eq!(world.apply(set(&[])), ApplyResult::Refused(CommandError::DataKeyChanged(scope.clone())));
     assert!(matches!(world.apply(set(&[7; 16])), ApplyResult::Done { .. }));
-    assert!(world.state.vaults[&scope].root_key.is_empty(), "the stored data key must not record its root key");
+    assert!(world.state.data_keys[&scope].root_key.is_empty(), "the stored data key must not record its root key");
     assert!(matches!(world.apply(set(&[])), ApplyResult::Done { .. }), "the secret must be accepted once the environment has a data key");
 }

@@ -131,7 +131,7 @@ fn future_dated_idempotency_record_is_evicted() {
         send(&mut world, key);
     }
     world.now = CORRECT_TIME + REQUEST_KEPT_FOR;
-    assert_ne!(send(&mut world, IDEMPOTENCY_KEYS_PER_SENDER_MAX), ApplyResult::Refused(CommandError::KeysUsedUp));
+    assert_ne!(send(&mut world, IDEMPOTENCY_KEYS_PER_SENDER_MAX), ApplyResult::Refused(CommandError::TooManyIdempotencyKeys));
 }
 
 #[test]
@@ -140,12 +140,12 @@ fn future_dated_subscribers_and_logins_are_evicted() {
     let ana = UserName::new("ana").unwrap();
     world.apply(Command::Access(AccessChange::AddUser { name: ana.clone(), password: None }));
     let subscribe = |world: &mut World, n: usize| world.apply(Command::AckEvents { subscriber: format!("root/{n}"), seq: 0 });
-    let admit = |world: &mut World, n: u8| world.apply(Command::Access(AccessChange::Admit { hash: vec![n], user: ana.clone() }));
+    let admit = |world: &mut World, n: u8| world.apply(Command::Access(AccessChange::ApproveLogin { hash: vec![n], user: ana.clone() }));
     world.now = CORRECT_TIME + YEARS;
     (0..SUBSCRIBERS_MAX).for_each(|n| drop(subscribe(&mut world, n)));
     admit(&mut world, 1);
     world.now = CORRECT_TIME;
     assert!(matches!(subscribe(&mut world, SUBSCRIBERS_MAX), ApplyResult::Done { .. }));
     admit(&mut world, 2);
-    assert_eq!((world.state.subscribers.len(), world.state.access.admissions.len()), (1, 1));
+    assert_eq!((world.state.subscribers.len(), world.state.access.approved_logins.len()), (1, 1));
 }

@@ -75,20 +75,20 @@ fn unready_daemon_rolls_back() {
 fn full_node_does_not_block_daemon_deployment() {
     let mut fleet = Fleet::new(3);
     let full = Resources { cpu: Millicores(4000), ..spec().resources };
-    fleet.deploy("big", WorkloadSpec { copies: Some(1), resources: full, ..spec() });
+    fleet.deploy("big", WorkloadSpec { replicas: Some(1), resources: full, ..spec() });
     fleet.advance(1);
     fleet.deploy("logger", daemon());
     fleet.advance(3);
     assert_eq!(fleet.ready("logger"), 2);
     assert_eq!(fleet.state.deployments_of(&key("logger")).last().unwrap().phase, DeploymentPhase::Succeeded);
     let missing = reconciler::unplaced_slots(&fleet.state, fleet.state.workload(&key("logger")).unwrap(), fleet.now, 9);
-    assert!(matches!(missing.as_slice(), [(_, Reason::NotForNode { .. })]), "{missing:?}");
+    assert!(matches!(missing.as_slice(), [(_, Reason::DaemonNodeMismatch { .. })]), "{missing:?}");
 }
 
 #[test]
 fn completed_job_reruns_only_for_new_release_or_request() {
     let mut fleet = Fleet::new(2);
-    let ten = WorkloadSpec { copies: Some(10), resources: Resources { cpu: Millicores(100), ..spec().resources }, ..job() };
+    let ten = WorkloadSpec { replicas: Some(10), resources: Resources { cpu: Millicores(100), ..spec().resources }, ..job() };
     fleet.deploy("batch", ten.clone());
     fleet.advance(15);
     assert_eq!(fleet.phases("batch"), [RunPhase::Succeeded]);
@@ -148,7 +148,7 @@ fn runs_queue_up_to_limit_then_are_rejected() {
         assert!(matches!(fleet.run_job("encode"), ApplyResult::Done { .. }));
         fleet.advance(1);
     }
-    assert!(matches!(fleet.run_job("encode"), ApplyResult::Refused(CommandError::RunsFull { waiting: 2, .. })));
+    assert!(matches!(fleet.run_job("encode"), ApplyResult::Refused(CommandError::RunQueueFull { waiting: 2, .. })));
     assert_eq!(fleet.phases("encode"), [RunPhase::Active, RunPhase::Waiting, RunPhase::Waiting]);
     fleet.apply(Command::CancelRun { key: key("encode"), number: 1 });
     fleet.advance(40);
@@ -300,7 +300,7 @@ proptest! {
                 0..=2 => drop(fleet.deploy("logger", release(version))),
                 3 => {
                     let deployment = DeploymentId(id(99));
-                    fleet.apply(Command::Steer { key: key("logger"), act: DeploymentAction::Abort, why: None, deployment });
+                    fleet.apply(Command::ControlDeployment { key: key("logger"), action: DeploymentAction::Abort, reason: None, deployment });
                 }
                 how => operate_node(&mut fleet, n, how - 4),
             }
@@ -337,7 +337,7 @@ proptest! {
     ) {
         let release = |n| {
             let runs = Some(RunPolicy { active, retries, ..RunPolicy::default_for(None) });
-            WorkloadSpec { copies: Some(copies), runs, ..with_version(job(), n) }
+            WorkloadSpec { replicas: Some(copies), runs, ..with_version(job(), n) }
         };
         let mut fleet = Fleet::new(3);
         fleet.set_script("batch", Script { takes: Span::secs(3), exits, ..Script::default() });

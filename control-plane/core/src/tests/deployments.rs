@@ -5,9 +5,9 @@ use crate::deployments::RELAPSES_MAX;
 use optimus_common::spec::{CanaryStep, CountOrPercent};
 
 impl World {
-    pub(super) fn deployment_action(&mut self, name: &str, act: DeploymentAction) -> ApplyResult {
+    pub(super) fn deployment_action(&mut self, name: &str, action: DeploymentAction) -> ApplyResult {
         let deployment = DeploymentId(self.next_id());
-        self.apply(Command::Steer { key: key(name), act, why: Some("because".into()), deployment })
+        self.apply(Command::ControlDeployment { key: key(name), action, reason: Some("because".into()), deployment })
     }
 
     /// Returns the replicas of a release that should run.
@@ -35,7 +35,8 @@ impl World {
 }
 
 pub(super) fn versioned_spec(n: u32, replicas: u32, update: UpdatePolicy) -> WorkloadSpec {
-    let mut spec = WorkloadSpec { copies: Some(replicas), update: UpdatePolicy { deadline: Span::secs(30), ..update }, ..spec_version(n) };
+    let mut spec =
+        WorkloadSpec { replicas: Some(replicas), update: UpdatePolicy { deadline: Span::secs(30), ..update }, ..spec_version(n) };
     spec.resources.cpu = Millicores(50);
     spec
 }
@@ -212,7 +213,7 @@ fn abort_in_any_phase_restores_old_release() {
             world.run(40);
             assert_eq!(world.phase("web"), DeploymentPhase::Cancelled, "{update:?} after {looks} looks");
             assert_eq!((world.ready_of("web", 1), world.replicas("web").len()), (4, 4), "{update:?} after {looks} looks");
-            assert!(matches!(world.deployment("web").reason, Some(Reason::CalledOff { .. })));
+            assert!(matches!(world.deployment("web").reason, Some(Reason::Aborted { .. })));
         }
     }
 }
@@ -343,7 +344,7 @@ fn manual_rollback_skips_canary() {
     ));
     assert!(matches!(
         world.deployment_action("web", DeploymentAction::RollBack { to: Some(2) }),
-        ApplyResult::Refused(CommandError::CannotSteer { .. })
+        ApplyResult::Refused(CommandError::InvalidDeploymentAction { .. })
     ));
     assert!(matches!(world.deployment_action("web", DeploymentAction::RollBack { to: None }), ApplyResult::Done { .. }));
     world.run(5);
@@ -368,7 +369,10 @@ fn a_failed_release_can_be_tried_again() {
     assert!(matches!(world.deployment_action("web", DeploymentAction::Retry), ApplyResult::Done { .. }));
     world.run(5);
     assert_eq!((world.phase("web"), world.ready_of("web", 2)), (DeploymentPhase::Succeeded, 2));
-    assert!(matches!(world.deployment_action("web", DeploymentAction::Retry), ApplyResult::Refused(CommandError::CannotSteer { .. })));
+    assert!(matches!(
+        world.deployment_action("web", DeploymentAction::Retry),
+        ApplyResult::Refused(CommandError::InvalidDeploymentAction { .. })
+    ));
 }
 
 #[test]
@@ -399,7 +403,7 @@ fn unschedulable_update_leaves_replicas_untouched() {
     let deployment = world.deployment("web");
     assert_eq!((deployment.phase, world.replicas_of("web", 1)), (DeploymentPhase::RolledBack, before));
     assert!(deployment.reason.unwrap().to_string().contains("unschedulable"));
-    assert_eq!(world.state.events.values().filter(|e| e.kind == EventKind::CopyPlaced).count(), 2);
+    assert_eq!(world.state.events.values().filter(|e| e.kind == EventKind::ReplicaPlaced).count(), 2);
 }
 
 #[test]
@@ -437,7 +441,10 @@ fn an_automatic_promotion_needs_every_canary() {
     world.apply(Command::Report { node: alloc.node, statuses: vec![status], gone: vec![] });
     world.reconcile();
     assert_eq!((world.phase("web"), world.deployment("web").relapses), (DeploymentPhase::Health, 1));
-    assert!(matches!(world.deployment_action("web", DeploymentAction::Promote), ApplyResult::Refused(CommandError::CannotSteer { .. })));
+    assert!(matches!(
+        world.deployment_action("web", DeploymentAction::Promote),
+        ApplyResult::Refused(CommandError::InvalidDeploymentAction { .. })
+    ));
     world.run(30);
     assert_eq!(world.phase("web"), DeploymentPhase::Succeeded);
 }
@@ -464,7 +471,7 @@ fn canary_steps_and_node_flaps_are_not_relapses() {
 fn downgraded_plan_keeps_step_without_excused_flag() {
     let from = DeploymentPhase::Baking;
     let to = DeploymentPhase::Health;
-    let step_back = |excused| DeploymentStep::Enter { id: DeploymentId(id(1)), from, to, step: 0, weight: Some(10), excused };
+    let step_back = |excused| DeploymentStep::EnterPhase { id: DeploymentId(id(1)), from, to, step: 0, weight: Some(10), excused };
     let mut plan = Plan { deployments: vec![step_back(true)], ..Plan::default() };
     plan.downgrade_to(4);
     assert_eq!(plan.deployments, [step_back(true)]);
@@ -480,7 +487,7 @@ fn a_canary_on_a_lost_node_is_not_promoted() {
     let node = world.state.allocs[&world.replicas_of("web", 2)[0]].node;
     world.apply(Command::NodeDown { node });
     let answer = world.deployment_action("web", DeploymentAction::Promote); // The leader has not reconciled yet.
-    assert!(matches!(answer, ApplyResult::Refused(CommandError::CannotSteer { .. })), "{answer:?}");
+    assert!(matches!(answer, ApplyResult::Refused(CommandError::InvalidDeploymentAction { .. })), "{answer:?}");
 }
 
 #[test]
@@ -492,7 +499,7 @@ fn scaling_during_canary_uses_old_release() {
     world.run(2);
     assert_eq!((world.replicas_of("web", 1).len(), world.replicas_of("web", 2).len()), (4, 2));
     let deployment = DeploymentId(world.next_id());
-    world.apply(Command::Scale { key: key("web"), copies: 5, deployment });
+    world.apply(Command::Scale { key: key("web"), replicas: 5, deployment });
     world.run(2);
     assert_eq!((world.replicas_of("web", 1).len(), world.replicas_of("web", 2).len()), (5, 2));
     world.run(20);
@@ -544,13 +551,13 @@ fn resize_applies_in_place_once_agents_confirm() {
     report_limits(&mut world, |_| (old, None));
     let resize = |world: &mut World, limits: NewLimits| {
         let deployment = DeploymentId(world.next_id());
-        world.apply(Command::Resize { key: key("web"), limits, copies: None, deployment })
+        world.apply(Command::Resize { key: key("web"), limits, replicas: None, deployment })
     };
     let more = NewLimits { cpu: Some(Millicores(700)), memory_limit: Some(Bytes::mib(256)), ..NewLimits::default() };
     assert!(matches!(resize(&mut world, more), ApplyResult::Done { .. }));
     assert!(matches!(
         resize(&mut world, NewLimits { cpu: Some(Millicores(1)), ..more }),
-        ApplyResult::Refused(CommandError::CannotSteer { .. })
+        ApplyResult::Refused(CommandError::InvalidDeploymentAction { .. })
     ));
     world.run(2);
     assert_eq!(world.phase("web"), DeploymentPhase::Health, "the deployment must wait until agents confirm the new limits");

@@ -18,7 +18,7 @@ fn web() -> WorkloadSpec {
     let timeout = Span::secs(1);
     let grace = Span::secs(10);
     let probe = Probe { check: Check::Tcp, port: None, host: None, interval, timeout, grace, healthy_after: 1, unhealthy_after: 3 };
-    WorkloadSpec { copies: Some(1), health: Health { readiness: Some(probe.clone()), liveness: Some(probe) }, ..spec() }
+    WorkloadSpec { replicas: Some(1), health: Health { readiness: Some(probe.clone()), liveness: Some(probe) }, ..spec() }
 }
 
 /// Returns a cluster in which `web` has been ready for two minutes.
@@ -87,7 +87,7 @@ fn oom_killed(peak_mib: u64) -> World {
 }
 
 fn raise_condition(world: &mut World, kind: &str) {
-    let conditions = vec![NodeCondition { kind: kind.into(), what: kind.into() }];
+    let conditions = vec![NodeCondition { kind: kind.into(), message: kind.into() }];
     world.apply(Command::NodeUp { node: NodeId(id(100)), facts: NodeFingerprint { conditions, ..facts("host-0") } });
 }
 
@@ -284,7 +284,7 @@ fn rolled_back_release_is_reported_without_a_remedy() {
 fn node_is_blamed_if_several_workloads_fail_only_there() {
     let mut world = World::new(2);
     for name in ["web", "api"] {
-        world.deploy(name, WorkloadSpec { kind: Kind::Daemon, copies: None, ..web() });
+        world.deploy(name, WorkloadSpec { kind: Kind::Daemon, replicas: None, ..web() });
     }
     world.run(5);
     let node = NodeId(id(100));

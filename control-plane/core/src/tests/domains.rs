@@ -13,7 +13,7 @@ fn key_in(project: &str, name: &str) -> WorkloadKey {
 
 fn web(domains: &[&str]) -> WorkloadSpec {
     let domains = domains.iter().map(|route| route.parse().unwrap()).collect();
-    WorkloadSpec { copies: Some(1), network: NetworkSpec { domains, ..NetworkSpec::default() }, ..spec() }
+    WorkloadSpec { replicas: Some(1), network: NetworkSpec { domains, ..NetworkSpec::default() }, ..spec() }
 }
 
 fn publishing(port: u16) -> WorkloadSpec {
@@ -71,7 +71,7 @@ fn vault() -> WrappedDataKey {
 fn network_features_need_cluster_version_5() {
     let mut world = World::new(1);
     world.state.cluster.as_mut().unwrap().version = 4;
-    let not_yet = ApplyResult::Refused(CommandError::NotYet { cluster: 4, needed: 5 });
+    let not_yet = ApplyResult::Refused(CommandError::ClusterVersionTooLow { cluster: 4, needed: 5 });
     assert_eq!(world.deploy("web", web(&["shop.test"])), not_yet);
     assert_eq!(world.apply(Command::Ingress(IngressChange::ClearAccount)), not_yet);
     let item = DeployItem { key: key("web"), spec: Arc::new(publishing(8000)), source: None, file: None, deployment: DeploymentId(id(9)) };
@@ -119,8 +119,8 @@ fn old_domain_is_kept_until_the_deployment_succeeds_and_rollback_is_checked() {
     assert_eq!(routes(&world, "web"), ["new.test"]);
 
     deploy(&mut world, "blog", "site", web(&["old.test"])).unwrap();
-    let act = DeploymentAction::RollBack { to: Some(1) };
-    let rollback = Command::Steer { key: key("web"), act, why: None, deployment: DeploymentId(world.next_id()) };
+    let action = DeploymentAction::RollBack { to: Some(1) };
+    let rollback = Command::ControlDeployment { key: key("web"), action, reason: None, deployment: DeploymentId(world.next_id()) };
     assert!(refusal(world.apply(rollback)).unwrap_err().contains("another project"));
 }
 
@@ -185,7 +185,7 @@ fn urls_follow_certificates_and_ingress_ports() {
     configure(&mut world, serde_json::json!({"acme": false, "base_domain": ""})).unwrap();
     assert_eq!(urls(&world), ["http://shop.test:7680/api"]);
     let certificate = certificate(&world, "shop.test", 60);
-    change(&mut world, IngressChange::SetCertificate { name: Name::new("own").unwrap(), certificate, vault: vault() }).unwrap();
+    change(&mut world, IngressChange::SetCertificate { name: Name::new("own").unwrap(), certificate, data_key: vault() }).unwrap();
     assert_eq!(urls(&world), ["https://shop.test:7643/api"]);
 }
 
@@ -217,12 +217,13 @@ fn certificate_state_follows_orders_and_supplied_certificates() {
     assert_eq!(status(&world, &host()).state, CertificateState::Pending);
 
     let issued = certificate(&world, &host(), 100);
-    change(&mut world, IngressChange::Issued { host: host(), certificate: issued, vault: vault() }).unwrap();
+    change(&mut world, IngressChange::Issued { host: host(), certificate: issued, data_key: vault() }).unwrap();
     assert_eq!(status(&world, &host()).state, CertificateState::Issued);
     assert!(world.state.ingress.orders.is_empty());
 
     let wildcard = certificate(&world, "*.shop.test", 50);
-    change(&mut world, IngressChange::SetCertificate { name: Name::new("own").unwrap(), certificate: wildcard, vault: vault() }).unwrap();
+    change(&mut world, IngressChange::SetCertificate { name: Name::new("own").unwrap(), certificate: wildcard, data_key: vault() })
+        .unwrap();
     assert_eq!((status(&world, &host()).state, serving(&world).as_str()), (CertificateState::Custom, "own"));
     world.now = world.now + Span::secs(50);
     assert_eq!((status(&world, &host()).state, serving(&world).as_str()), (CertificateState::Issued, "acme:www.shop.test"));

@@ -178,12 +178,12 @@ fn preview_predicts_each_replica() {
     fleet.advance(2);
     fleet.change(1, NodeChange::Cordon);
     fleet.change(2, NodeChange::Cordon);
-    fleet.deploy("big", WorkloadSpec { copies: Some(1), resources: Resources { cpu: Millicores(3000), ..fits_nowhere }, ..spec() });
+    fleet.deploy("big", WorkloadSpec { replicas: Some(1), resources: Resources { cpu: Millicores(3000), ..fits_nowhere }, ..spec() });
     fleet.set_script("batch", Script { takes: Span::secs(1000), ..Script::default() });
     fleet.deploy("batch", WorkloadSpec { resources: Resources { cpu: Millicores(100), ..fits_nowhere }, ..job() });
     fleet.advance(3);
     fleet.change(1, NodeChange::Uncordon);
-    fleet.deploy("other", WorkloadSpec { copies: Some(1), resources: Resources { cpu: Millicores(1500), ..fits_nowhere }, ..spec() });
+    fleet.deploy("other", WorkloadSpec { replicas: Some(1), resources: Resources { cpu: Millicores(1500), ..fits_nowhere }, ..spec() });
     fleet.advance(3);
     let before = fleet.state.clone();
     let preview = drain::preview(&fleet.state, node(0), false, fleet.now);
@@ -199,7 +199,7 @@ fn preview_predicts_each_replica() {
 fn migration_works_with_full_quota() {
     let mut fleet = Fleet::new(2);
     let scope = QuotaKey { project: key("web").project, environment: None };
-    fleet.apply(Command::SetQuota { key: scope, quota: Quota { copies: Some(2), ..Quota::default() } });
+    fleet.apply(Command::SetQuota { key: scope, quota: Quota { replicas: Some(2), ..Quota::default() } });
     fleet.deploy("web", service(2));
     fleet.advance(2);
     let preview = drain::preview(&fleet.state, node(0), false, fleet.now);
@@ -248,7 +248,7 @@ fn pools_rebalance_separately_and_bin_packed_pool_is_skipped() {
     fleet.change(1, NodeChange::Pool(Some(Name::new("batch").unwrap()))); // This node is the least used, but in another pool.
     let moves = drain::rebalance(&fleet.state, fleet.now, 100);
     assert!(!moves.is_empty() && moves.iter().all(|m| m.to == node(2)), "{moves:#?}");
-    let pool = Pool { name: Name::new(DEFAULT_POOL).unwrap(), layout: PlacementStrategy::BinPack };
+    let pool = Pool { name: Name::new(DEFAULT_POOL).unwrap(), strategy: PlacementStrategy::BinPack };
     fleet.apply(Command::SetPool { pool });
     assert!(drain::rebalance(&fleet.state, fleet.now, 100).is_empty());
 }

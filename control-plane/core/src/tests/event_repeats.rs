@@ -76,7 +76,7 @@ fn pending_repeats_are_recorded_before_the_replica_stops() {
         status.ready = false;
     });
     assert_eq!(occurrences(&events(&world, "copy_exited")), EVENT_BURST);
-    assert_eq!(world.state.events.get_max().unwrap().1.kind, EventKind::CopyStopped);
+    assert_eq!(world.state.events.get_max().unwrap().1.kind, EventKind::ReplicaStopped);
     assert!(world.state.event_series.is_empty());
 }
 

@@ -19,7 +19,7 @@ fn cluster(nodes: usize) -> World {
 fn requesting(replicas: u32, millicores: u32, gib: u64) -> WorkloadSpec {
     let memory = Bytes(gib * GIB);
     let resources = Resources { cpu: Millicores(millicores), memory_request: memory, memory_limit: memory, ..spec().resources };
-    WorkloadSpec { copies: Some(replicas), resources, ..spec() }
+    WorkloadSpec { replicas: Some(replicas), resources, ..spec() }
 }
 
 fn deploy_and_explain(world: &mut World, name: &str, spec: WorkloadSpec) -> Option<PlacementFailures> {
@@ -55,7 +55,7 @@ fn memory_above_node_capacity_is_listed_before_a_cpu_shortage() {
 fn every_unmet_constraint_and_quota_is_listed() {
     let mut world = cluster(1);
     let scope = QuotaKey { project: key("web").project, environment: None };
-    world.apply(Command::SetQuota { key: scope, quota: Quota { memory: Some(Bytes(2 * GIB)), copies: Some(1), ..Quota::default() } });
+    world.apply(Command::SetQuota { key: scope, quota: Quota { memory: Some(Bytes(2 * GIB)), replicas: Some(1), ..Quota::default() } });
     assert_eq!(deploy_and_explain(&mut world, "web", requesting(1, 100, 1)), None);
     let mut picky = requesting(1, 100, 4);
     picky.placement.pool = Some(Name::new("gpu").unwrap());
@@ -88,6 +88,6 @@ fn daemon_lists_only_the_nodes_that_lack_a_replica() {
     let mut web = requesting(1, 1500, 1);
     web.placement.constraints = vec!["node.name = host-1".parse().unwrap()];
     assert_eq!(deploy_and_explain(&mut world, "web", web), None);
-    let daemon = WorkloadSpec { kind: Kind::Daemon, copies: None, ..requesting(1, 1500, 1) };
+    let daemon = WorkloadSpec { kind: Kind::Daemon, replicas: None, ..requesting(1, 1500, 1) };
     assert_eq!(rows(deploy_and_explain(&mut world, "logs", daemon)), ["host-1 | cpu | 1.5 cores | 0.5 cores | 1 core | temporary"]);
 }

@@ -261,11 +261,11 @@ pub fn node(n: usize) -> NodeId {
 }
 
 pub fn daemon() -> WorkloadSpec {
-    WorkloadSpec { kind: Kind::Daemon, copies: None, ..spec() }
+    WorkloadSpec { kind: Kind::Daemon, replicas: None, ..spec() }
 }
 
 pub fn job() -> WorkloadSpec {
-    WorkloadSpec { kind: Kind::Job, copies: None, ports: vec![], runs: Some(RunPolicy::default_for(None)), ..spec() }
+    WorkloadSpec { kind: Kind::Job, replicas: None, ports: vec![], runs: Some(RunPolicy::default_for(None)), ..spec() }
 }
 
 pub fn cron(line: &str) -> WorkloadSpec {
@@ -274,7 +274,7 @@ pub fn cron(line: &str) -> WorkloadSpec {
 }
 
 pub fn service(replicas: u32) -> WorkloadSpec {
-    WorkloadSpec { copies: Some(replicas), resources: Resources { cpu: Millicores(100), ..spec().resources }, ..spec() }
+    WorkloadSpec { replicas: Some(replicas), resources: Resources { cpu: Millicores(100), ..spec().resources }, ..spec() }
 }
 
 /// Returns the spec with a different command, so that it becomes another release.

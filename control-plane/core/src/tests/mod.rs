@@ -63,7 +63,7 @@ fn spec() -> WorkloadSpec {
         artifact: None,
         env: BTreeMap::new(),
         user: None,
-        copies: Some(3),
+        replicas: Some(3),
         ports: vec![Port { name: Name::new("http").unwrap(), fixed: None }],
         resources: Resources {
             cpu: Millicores(500),
@@ -86,7 +86,7 @@ fn spec() -> WorkloadSpec {
         disconnect: None,
         runs: None,
         build: None,
-        inside: Default::default(),
+        runtime: Default::default(),
         backup: None,
         monitoring: Default::default(),
         autoscale: None,
@@ -346,7 +346,7 @@ fn idle_workloads_are_skipped_until_they_change() {
     let mut world = World::new(1);
     world.behaviour.insert(1, Behaviour::NeverReady);
     for name in ["api", "db", "web"] {
-        world.deploy(name, WorkloadSpec { copies: Some(1), ..spec() });
+        world.deploy(name, WorkloadSpec { replicas: Some(1), ..spec() });
     }
     world.run(2);
     while world.reconcile() {}
@@ -357,7 +357,7 @@ fn idle_workloads_are_skipped_until_they_change() {
     };
     assert_eq!((due(&world, world.now), world.tracker.waiting().count()), (vec![], 3));
     let deployment = DeploymentId(world.next_id());
-    world.apply(Command::Scale { key: key("db"), copies: 2, deployment });
+    world.apply(Command::Scale { key: key("db"), replicas: 2, deployment });
     assert_eq!(due(&world, world.now), ["db"]);
     assert_eq!(due(&world, world.now + Span::secs(1)), ["api", "db", "web"], "waiting workloads must be rechecked after a second");
     world.apply(Command::NodeDown { node: NodeId(id(100)) });
@@ -449,9 +449,9 @@ fn scaling_adds_and_removes_highest_slots() {
     let mut world = World::new(1);
     world.deploy("web", spec());
     world.run(2);
-    for (copies, slots) in [(5, vec![0, 1, 2, 3, 4]), (2, vec![0, 1]), (0, vec![])] {
+    for (replicas, slots) in [(5, vec![0, 1, 2, 3, 4]), (2, vec![0, 1]), (0, vec![])] {
         let deployment = DeploymentId(world.next_id());
-        world.apply(Command::Scale { key: key("web"), copies, deployment });
+        world.apply(Command::Scale { key: key("web"), replicas, deployment });
         world.run(2);
         assert_eq!(world.replicas("web").iter().map(|a| a.index).collect::<Vec<_>>(), slots);
         assert_eq!(world.deployment("web").phase, DeploymentPhase::Succeeded);
@@ -485,7 +485,7 @@ fn update_starts_new_replica_before_stopping_old() {
 fn fixed_port_stops_old_replica_first() {
     let mut world = World::new(1);
     let fixed =
-        |n| WorkloadSpec { copies: Some(1), ports: vec![Port { name: Name::new("http").unwrap(), fixed: Some(80) }], ..spec_version(n) };
+        |n| WorkloadSpec { replicas: Some(1), ports: vec![Port { name: Name::new("http").unwrap(), fixed: Some(80) }], ..spec_version(n) };
     world.deploy("web", fixed(1));
     world.run(2);
     world.deploy("web", fixed(2));
@@ -535,7 +535,7 @@ fn failed_first_deployment_keeps_replicas_for_inspection() {
 #[test]
 fn port_conflict_reschedules_replica_and_blocks_port() {
     let mut world = World::new(1);
-    let one = WorkloadSpec { copies: Some(1), ..spec() };
+    let one = WorkloadSpec { replicas: Some(1), ..spec() };
     world.behaviour.insert(1, Behaviour::PortTaken);
     world.deploy("web", one);
     world.reconcile();
@@ -551,15 +551,15 @@ fn port_conflict_reschedules_replica_and_blocks_port() {
 #[test]
 fn identical_deploy_is_noop_and_keeps_scaled_count() {
     let mut world = World::new(1);
-    let unset = WorkloadSpec { copies: None, ..spec() };
+    let unset = WorkloadSpec { replicas: None, ..spec() };
     world.deploy("web", unset.clone());
     world.run(2);
     assert_eq!(world.ready("web"), 1);
     let deployment = DeploymentId(world.next_id());
-    world.apply(Command::Scale { key: key("web"), copies: 4, deployment });
+    world.apply(Command::Scale { key: key("web"), replicas: 4, deployment });
     world.run(2);
     assert!(matches!(world.deploy("web", unset.clone()), ApplyResult::Deployed { ref unchanged, .. } if unchanged.len() == 1));
-    world.deploy("web", WorkloadSpec { copies: None, ..spec_version(9) });
+    world.deploy("web", WorkloadSpec { replicas: None, ..spec_version(9) });
     world.run(9);
     assert_eq!(world.ready("web"), 4, "the scaled replica count must be kept if the file sets none");
 }
@@ -590,7 +590,7 @@ fn restart_stop_and_remove_take_effect() {
 #[test]
 fn replicas_of_lost_node_are_replaced() {
     let mut world = World::new(2);
-    world.deploy("web", WorkloadSpec { copies: Some(2), ..spec() });
+    world.deploy("web", WorkloadSpec { replicas: Some(2), ..spec() });
     world.run(2);
     let lost = world.replicas("web")[0].node;
     world.apply(Command::NodeDown { node: lost });
@@ -676,13 +676,17 @@ fn idempotency_keys_last_a_day_and_are_limited_per_sender() {
     for n in 1..IDEMPOTENCY_KEYS_PER_SENDER_MAX {
         send(&mut world, "busy", &n.to_string());
     }
-    assert_eq!(send(&mut world, "busy", "one more"), ApplyResult::Refused(CommandError::KeysUsedUp));
+    assert_eq!(send(&mut world, "busy", "one more"), ApplyResult::Refused(CommandError::TooManyIdempotencyKeys));
     assert_eq!(send(&mut world, "busy", "0"), first, "the oldest key must still return its result");
-    assert_ne!(send(&mut world, "other", "0"), ApplyResult::Refused(CommandError::KeysUsedUp));
+    assert_ne!(send(&mut world, "other", "0"), ApplyResult::Refused(CommandError::TooManyIdempotencyKeys));
     world.state = State::from_bytes(&world.state.to_bytes()).unwrap();
-    assert_eq!(send(&mut world, "busy", "one more"), ApplyResult::Refused(CommandError::KeysUsedUp), "the limit must survive a snapshot");
+    assert_eq!(
+        send(&mut world, "busy", "one more"),
+        ApplyResult::Refused(CommandError::TooManyIdempotencyKeys),
+        "the limit must survive a snapshot"
+    );
     world.now = world.now + REQUEST_KEPT_FOR;
-    assert_ne!(send(&mut world, "busy", "one more"), ApplyResult::Refused(CommandError::KeysUsedUp));
+    assert_ne!(send(&mut world, "busy", "one more"), ApplyResult::Refused(CommandError::TooManyIdempotencyKeys));
 }
 
 #[test]
@@ -719,7 +723,7 @@ fn tokens_expire_and_are_used_up() {
 #[test]
 fn old_and_foreign_reports_are_ignored() {
     let mut world = World::new(2);
-    world.deploy("web", WorkloadSpec { copies: Some(1), ..spec() });
+    world.deploy("web", WorkloadSpec { replicas: Some(1), ..spec() });
     world.run(2);
     let replica = world.replicas("web")[0].clone();
     let mut old = AllocStatus::clone(replica.status.as_ref().unwrap());
@@ -753,7 +757,7 @@ fn events_of_one_index_are_numbered() {
 #[test]
 fn oom_kill_is_reported_despite_immediate_restart() {
     let mut world = World::new(1);
-    world.deploy("web", WorkloadSpec { copies: Some(1), ..spec() });
+    world.deploy("web", WorkloadSpec { replicas: Some(1), ..spec() });
     world.run(2);
     let replica = world.replicas("web")[0].clone();
     let oom = Some(optimus_common::reason::Oom { limit: Bytes::mib(64), peak: Bytes::mib(64), kills: 1 });
@@ -762,7 +766,8 @@ fn oom_kill_is_reported_despite_immediate_restart() {
     // One report covers both the exit and the restart.
     let status = AllocStatus { seq: old.seq + 1, last_exit: Some(exit), ready: false, reason: Some(Reason::Starting), restarts: 1, ..old };
     world.apply(Command::Report { node: replica.node, statuses: vec![status], gone: vec![] });
-    let events: Vec<String> = world.state.events.values().filter(|e| e.kind == EventKind::CopyExited).map(|e| e.render_message()).collect();
+    let events: Vec<String> =
+        world.state.events.values().filter(|e| e.kind == EventKind::ReplicaExited).map(|e| e.render_message()).collect();
     assert_eq!(events, ["out of memory: killed at its limit of 64 MiB (peak 64 MiB) after 3s"]);
     // The explanation also shows it until the replica is ready again.
     let summary = view::explain_allocation(&world.state, &world.replicas("web")[0], world.now).summary;
@@ -827,10 +832,16 @@ fn server_joins_once_per_token_and_ids_are_not_reused() {
     let second = *state.servers.keys().max().unwrap();
 
     // The version is raised only to what all servers support, and newer commands are rejected until then.
-    assert!(matches!(apply(&mut state, Command::RemoveServer { id: second }), ApplyResult::Refused(CommandError::NotYet { .. })));
+    assert!(matches!(
+        apply(&mut state, Command::RemoveServer { id: second }),
+        ApplyResult::Refused(CommandError::ClusterVersionTooLow { .. })
+    ));
     assert!(matches!(apply(&mut state, Command::RaiseVersion { to: 3 }), ApplyResult::Unchanged { .. }));
     assert!(matches!(apply(&mut state, Command::RaiseVersion { to: 2 }), ApplyResult::Done { .. }));
-    assert!(matches!(apply(&mut state, admit(Some(servers), 3, 1)), ApplyResult::Refused(CommandError::TooOld { cluster: 2, server: 1 })));
+    assert!(matches!(
+        apply(&mut state, admit(Some(servers), 3, 1)),
+        ApplyResult::Refused(CommandError::ServerTooOld { cluster: 2, server: 1 })
+    ));
 
     assert!(
         matches!(apply(&mut state, Command::ForgetServer { id: second }), ApplyResult::Unchanged { .. }),
@@ -848,7 +859,7 @@ fn server_joins_once_per_token_and_ids_are_not_reused() {
 fn returned_node_does_not_block_another_slot() {
     let mut world = World::new(2);
     let fixed = |n, replicas| WorkloadSpec {
-        copies: Some(replicas),
+        replicas: Some(replicas),
         ports: vec![Port { name: Name::new("http").unwrap(), fixed: Some(80) }],
         ..spec_version(n)
     };
@@ -879,8 +890,8 @@ fn restored_cluster_tracks_unknown_allocs_until_resumed() {
         Command::Report { node, statuses: vec![status], gone: vec![] }
     };
     assert!(matches!(world.apply(report(Phase::Running)), ApplyResult::Unchanged { .. }));
-    world.state.cluster.as_mut().unwrap().rest = Some(RecoveryHold::default());
-    let unknown_allocs = |world: &World| world.state.cluster.as_ref().unwrap().rest.as_ref().map(|hold| hold.strangers.len());
+    world.state.cluster.as_mut().unwrap().recovery_hold = Some(RecoveryHold::default());
+    let unknown_allocs = |world: &World| world.state.cluster.as_ref().unwrap().recovery_hold.as_ref().map(|hold| hold.unknown_allocs.len());
     for (phase, count) in [(Phase::Running, 1), (Phase::Running, 1), (Phase::Stopped, 0)] {
         world.apply(report(phase));
         assert_eq!(unknown_allocs(&world), Some(count));

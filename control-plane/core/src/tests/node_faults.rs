@@ -10,12 +10,12 @@ fn host(n: usize) -> NodeId {
 }
 
 fn report_conditions(world: &mut World, n: usize, kinds: &[&str]) {
-    let conditions = kinds.iter().map(|kind| NodeCondition { kind: (*kind).to_owned(), what: (*kind).to_owned() }).collect();
+    let conditions = kinds.iter().map(|kind| NodeCondition { kind: (*kind).to_owned(), message: (*kind).to_owned() }).collect();
     world.apply(Command::NodeUp { node: host(n), facts: NodeFingerprint { conditions, ..facts(&format!("host-{n}")) } });
 }
 
 fn one_replica() -> WorkloadSpec {
-    WorkloadSpec { copies: Some(1), ports: vec![Port { name: Name::new("http").unwrap(), fixed: Some(8080) }], ..spec() }
+    WorkloadSpec { replicas: Some(1), ports: vec![Port { name: Name::new("http").unwrap(), fixed: Some(8080) }], ..spec() }
 }
 
 fn port_taken() -> Reason {
@@ -51,7 +51,7 @@ fn node_with_a_full_disk_gets_no_replicas_until_space_returns() {
     let mut world = World::new(2);
     report_conditions(&mut world, 0, &["disk_low", "engine_down"]);
     report_conditions(&mut world, 1, &["disk_full"]);
-    world.deploy("web", WorkloadSpec { copies: Some(2), ..one_replica() });
+    world.deploy("web", WorkloadSpec { replicas: Some(2), ..one_replica() });
     world.run(3);
     let nodes = |world: &World| world.replicas("web").iter().map(|a| a.node).collect::<Vec<_>>();
     assert_eq!(nodes(&world), [host(0)]);

@@ -13,12 +13,12 @@ fn spec_with_artifact(n: u8) -> WorkloadSpec {
 
 /// Deploys a second release while the first runs on both nodes.
 fn updating(kind: Kind) -> World {
-    let release_spec = |n| WorkloadSpec { kind, copies: (kind == Kind::Service).then_some(2), ..spec_with_artifact(n) };
+    let release_spec = |n| WorkloadSpec { kind, replicas: (kind == Kind::Service).then_some(2), ..spec_with_artifact(n) };
     let mut world = World::new(2);
     let server = *world.state.servers.keys().next().unwrap();
     for n in 1..=2 {
         let digest = Digest([n; 32]);
-        world.apply(Command::Artifact(ArtifactChange::Held { digest, size: Bytes(1), server, made_of: None }));
+        world.apply(Command::Artifact(ArtifactChange::Stored { digest, size: Bytes(1), server, provenance: None }));
     }
     world.observations.fetched = Some(BTreeMap::new());
     world.deploy("web", release_spec(1));

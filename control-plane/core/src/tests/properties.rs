@@ -79,12 +79,12 @@ pub(super) fn act() -> impl Generates<Value = Act> {
     ]
 }
 
-pub(super) fn perform(world: &mut World, act: &Act) {
+pub(super) fn perform(world: &mut World, action: &Act) {
     let name = |n: &u8| format!("w{n}");
-    match act {
+    match action {
         Act::Deploy { workload, copies, cpu, version, fixed, way } => {
             let mut spec = spec_version(u32::from(*version));
-            spec.copies = Some(u32::from(*copies));
+            spec.replicas = Some(u32::from(*copies));
             spec.resources.cpu = Millicores(u32::from(*cpu));
             spec.update.deadline = Span::secs(8);
             spec.update.parallel = 1 + u32::from(*version);
@@ -100,7 +100,7 @@ pub(super) fn perform(world: &mut World, act: &Act) {
         }
         Act::Steer { workload, how } => {
             let deployment = DeploymentId(world.next_id());
-            let act = match how {
+            let action = match how {
                 0 => DeploymentAction::Promote,
                 1 => DeploymentAction::Pause,
                 2 => DeploymentAction::Resume,
@@ -109,11 +109,11 @@ pub(super) fn perform(world: &mut World, act: &Act) {
                 5 => DeploymentAction::RollBack { to: None },
                 _ => DeploymentAction::RollBack { to: Some(1) },
             };
-            world.apply(Command::Steer { key: key(&name(workload)), act, why: None, deployment });
+            world.apply(Command::ControlDeployment { key: key(&name(workload)), action, reason: None, deployment });
         }
         Act::Scale { workload, copies } => {
             let deployment = DeploymentId(world.next_id());
-            world.apply(Command::Scale { key: key(&name(workload)), copies: u32::from(*copies), deployment });
+            world.apply(Command::Scale { key: key(&name(workload)), replicas: u32::from(*copies), deployment });
         }
         Act::Restart(workload) => {
             let deployment = DeploymentId(world.next_id());
@@ -148,7 +148,7 @@ pub(super) fn perform(world: &mut World, act: &Act) {
         Act::Resize { workload, cpu } => {
             let deployment = DeploymentId(world.next_id());
             let limits = NewLimits { cpu: Some(Millicores(u32::from(*cpu))), ..NewLimits::default() };
-            world.apply(Command::Resize { key: key(&name(workload)), limits, copies: None, deployment });
+            world.apply(Command::Resize { key: key(&name(workload)), limits, replicas: None, deployment });
         }
     }
 }
@@ -175,9 +175,9 @@ fn resume_and_promote_all(world: &mut World) {
     for _ in 0..4 {
         let keys: Vec<_> = world.state.workloads.keys().cloned().collect();
         for key in keys {
-            for act in [DeploymentAction::Resume, DeploymentAction::Promote] {
+            for action in [DeploymentAction::Resume, DeploymentAction::Promote] {
                 let deployment = DeploymentId(world.next_id());
-                world.apply(Command::Steer { key: key.clone(), act, why: None, deployment });
+                world.apply(Command::ControlDeployment { key: key.clone(), action, reason: None, deployment });
             }
         }
         world.run(20);
@@ -200,7 +200,7 @@ pub(super) fn assert_converges(world: &mut World) {
     }
     assert!(!world.reconcile(), "the reconciler must be idle");
     for workload in world.state.workloads.values().filter(|w| !w.stopped) {
-        for index in 0..workload.copies {
+        for index in 0..workload.replicas {
             let replicas = world.state.allocs_of(&workload.key).filter(|a| a.run && a.index == index).count();
             let unplaced = reconciler::unplaced_reason(&world.state, workload, index, world.now);
             assert!(replicas == 1 || unplaced.is_some(), "{}-{index} has {replicas} copies", workload.key);
@@ -325,7 +325,7 @@ proptest! {
         let copies = if fixed { copies.min(nodes as u32) } else { copies };
         let spec = |version| {
             let mut spec = spec_version(version);
-            spec.copies = Some(copies);
+            spec.replicas = Some(copies);
             spec.update.parallel = parallel;
             spec.resources.cpu = Millicores(300);
             spec.ports[0].fixed = fixed.then_some(80);

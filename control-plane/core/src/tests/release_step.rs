@@ -8,7 +8,7 @@ use optimus_common::protocol::RELEASE_SLOT;
 fn migrating(n: u32) -> WorkloadSpec {
     let release = ReleaseStep { run: CommandLine::Argv(vec!["migrate".into()]), timeout: Span::secs(30) };
     let update = UpdatePolicy { deadline: Span::secs(8), release: Some(release), ..UpdatePolicy::default() };
-    WorkloadSpec { run: CommandLine::Argv(vec!["app".into(), n.to_string()]), copies: Some(2), update, ..spec() }
+    WorkloadSpec { run: CommandLine::Argv(vec!["app".into(), n.to_string()]), replicas: Some(2), update, ..spec() }
 }
 
 impl World {
@@ -53,7 +53,7 @@ fn replicas_start_after_command_succeeds() {
     world.apply(Command::Restart { key: key("web"), deployment });
     world.run(5);
     let deployment = DeploymentId(world.next_id());
-    world.apply(Command::Scale { key: key("web"), copies: 3, deployment });
+    world.apply(Command::Scale { key: key("web"), replicas: 3, deployment });
     world.run(5);
     assert_eq!((world.deployment("web").phase, world.ready("web"), world.commands().len()), (DeploymentPhase::Succeeded, 3, 2));
 }
@@ -90,7 +90,7 @@ fn failed_command_fails_deployment_with_reason() {
     // A retry is a new deployment and runs the command again.
     world.release_command_exit = Some(0);
     let deployment = DeploymentId(world.next_id());
-    world.apply(Command::Steer { key: key("web"), act: DeploymentAction::Retry, why: None, deployment });
+    world.apply(Command::ControlDeployment { key: key("web"), action: DeploymentAction::Retry, reason: None, deployment });
     world.run(5);
     assert_eq!((world.deployment("web").phase, world.replicas("web")[0].release), (DeploymentPhase::Succeeded, 2));
 }
@@ -105,7 +105,7 @@ fn lost_replica_is_replaced_after_command_only_retry() {
     world.behaviour.clear();
     world.run(1);
     let deployment = DeploymentId(world.next_id());
-    world.apply(Command::Steer { key: key("web"), act: DeploymentAction::Retry, why: None, deployment });
+    world.apply(Command::ControlDeployment { key: key("web"), action: DeploymentAction::Retry, reason: None, deployment });
     world.run(3);
     assert_eq!((world.deployment("web").phase, world.commands().len()), (DeploymentPhase::Succeeded, 2));
     let node = world.replicas("web")[0].node;
@@ -124,7 +124,7 @@ fn first_release_with_failed_command_starts_no_replica() {
     let why = view::explain_workload(&world.state, world.state.workload(&key("web")).unwrap(), world.now).summary;
     assert!(why.contains("release command") && why.contains("exited with status 1"), "{why}");
     let deployment = DeploymentId(world.next_id());
-    world.apply(Command::Scale { key: key("web"), copies: 3, deployment });
+    world.apply(Command::Scale { key: key("web"), replicas: 3, deployment });
     world.run(5);
     assert_eq!((world.deployment("web").phase, world.replicas("web").len()), (DeploymentPhase::Failed, 0));
     world.release_command_exit = Some(0);
@@ -182,7 +182,7 @@ fn newer_deployment_waits_for_previous_command() {
     assert_eq!((commands.len(), commands[1].release, commands[1].run), (2, 2, true));
     // An abort also stops the command, and no replica has run.
     let deployment = DeploymentId(world.next_id());
-    world.apply(Command::Steer { key: key("web"), act: DeploymentAction::Abort, why: None, deployment });
+    world.apply(Command::ControlDeployment { key: key("web"), action: DeploymentAction::Abort, reason: None, deployment });
     world.run(3);
     assert_eq!((world.deployment("web").phase, world.replicas("web").len()), (DeploymentPhase::Cancelled, 0));
     assert!(world.commands().iter().all(|a| a.has_ended()));
@@ -197,7 +197,7 @@ fn aborted_deployment_ends_after_command_stops() {
     world.deploy("web", migrating(2));
     world.run(2);
     let deployment = DeploymentId(world.next_id());
-    world.apply(Command::Steer { key: key("web"), act: DeploymentAction::Abort, why: None, deployment });
+    world.apply(Command::ControlDeployment { key: key("web"), action: DeploymentAction::Abort, reason: None, deployment });
     for _ in 0..3 {
         world.reconcile();
     }

@@ -42,8 +42,8 @@ fn bounds(state: &State, workload: &Workload) -> (u32, u32, u32) {
     let newest = workload.deployment.and_then(|id| state.deployments.get(&id));
     let deployment = newest.filter(|d| !d.phase.is_final() || crate::state::keeps_previous_release(workload, d));
     let update = update_of(state, &workload.key, workload.release);
-    let replicas = workload.copies;
-    let slots = deployment.and_then(|d| d.from_copies).unwrap_or(replicas).max(replicas);
+    let replicas = workload.replicas;
+    let slots = deployment.and_then(|d| d.from_replicas).unwrap_or(replicas).max(replicas);
     let surge = update.max_surge.map_or(update.parallel, |a| a.resolve_ceil(replicas));
     let is_migrating = state.allocs_of(&workload.key).any(|a| a.run && a.migrate);
     let extra = match deployment {
@@ -76,15 +76,15 @@ fn check_plan(before: &State, after: &State, workload: &Workload, lost: &BTreeSe
         "{key}: {count_after} replicas run, but the limit is {slots} slots + {max_extra} extra + {returned} returned; {count_before} ran before"
     );
 
-    let count_before = serving(before, key, workload.copies);
-    let count_after = serving(after, key, workload.copies);
+    let count_before = serving(before, key, workload.replicas);
+    let count_after = serving(after, key, workload.replicas);
     let update = update_of(before, key, workload.release);
     // Without `max_unavailable`, one replica may stop even if too few are serving, or the rollout would never finish.
     let min_serving = if update.max_unavailable.is_some() { min_serving } else { min_serving.min(count_before.saturating_sub(1)) };
     assert!(
         count_after >= count_before.min(min_serving),
         "{key}: {count_after} of {} serve, {min_serving} must; {count_before} did",
-        workload.copies
+        workload.replicas
     );
     // Also, no replica stops first if its replacement could start beside it.
     let uses_defaults = update.max_unavailable.is_none() && update.max_surge.is_none();
@@ -119,7 +119,7 @@ fn check_every_plan(world: &World) {
 /// Returns an upper bound for an unhindered deployment: one deadline for each wait for a replica, plus the timeouts of
 /// the other waits.
 fn max_duration(state: &State, deployment: &Deployment) -> Span {
-    let replicas = state.workload(&deployment.key).map_or(0, |w| w.copies).max(deployment.from_copies.unwrap_or(0));
+    let replicas = state.workload(&deployment.key).map_or(0, |w| w.replicas).max(deployment.from_replicas.unwrap_or(0));
     let update = update_of(state, &deployment.key, deployment.release);
     // One wait for the first replica, and one after each ready replica until the last old one has stopped.
     let rollout = 1 + replicas;
@@ -142,9 +142,9 @@ fn unblock_deployments(world: &mut World) {
     let waits = |d: &&std::sync::Arc<Deployment>| d.paused.is_some() || d.phase == DeploymentPhase::Promoting && d.keeps_old();
     let waiting: Vec<_> = active_deployments(&world.state).filter(waits).map(|d| (d.key.clone(), d.paused.is_some())).collect();
     for (key, paused) in waiting {
-        let act = if paused { DeploymentAction::Resume } else { DeploymentAction::Promote };
+        let action = if paused { DeploymentAction::Resume } else { DeploymentAction::Promote };
         let deployment = DeploymentId(world.next_id());
-        world.apply(Command::Steer { key, act, why: None, deployment });
+        world.apply(Command::ControlDeployment { key, action, reason: None, deployment });
     }
 }
 
@@ -268,7 +268,7 @@ proptest! {
         let canary = CountOrPercent::Percent(30);
         let spec = |version| {
             let mut spec = spec_version(version);
-            spec.copies = Some(copies);
+            spec.replicas = Some(copies);
             spec.resources.cpu = Millicores(100);
             spec.update = UpdatePolicy {
                 strategy: [Way::Rolling, Way::Canary, Way::BlueGreen][usize::from(way)],

@@ -292,7 +292,7 @@ fn canary_analysis_uses_only_current_step_counts() {
     world.run(65);
     let deployment = world.deployment("web");
     assert_eq!((deployment.step, deployment.traffic.new.requests), (1, 0), "each step must be counted separately");
-    let counted: Vec<_> = deployment.way.iter().filter_map(|entry| Some((entry.weight?, entry.counted?))).collect();
+    let counted: Vec<_> = deployment.phase_history.iter().filter_map(|entry| Some((entry.weight?, entry.observed_permille?))).collect();
     assert_eq!(counted, [(10, 250)], "the history must keep the previous step's counts");
     count(&mut world, 200);
     world.run(3);

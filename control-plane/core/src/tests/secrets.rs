@@ -7,8 +7,8 @@ use optimus_common::secret::SecretValue;
 use super::*;
 
 fn set(world: &mut World, name: &str) {
-    let vault = WrappedDataKey { id: vec![1; 16], key_sealed: vec![1; 80], root_key: vec![] };
-    let done = world.apply(Command::SetSecret { key: SecretKey::for_workload(&key("any"), name), sealed: vec![2; 100], vault });
+    let data_key = WrappedDataKey { id: vec![1; 16], key_sealed: vec![1; 80], root_key: vec![] };
+    let done = world.apply(Command::SetSecret { key: SecretKey::for_workload(&key("any"), name), sealed: vec![2; 100], data_key });
     assert!(matches!(done, ApplyResult::Done { .. }), "{done:?}");
 }
 
@@ -17,7 +17,7 @@ fn node_receives_only_its_own_secrets() {
     let mut world = World::new(2);
     ["OF_WEB", "OF_API", "OF_NOBODY"].iter().for_each(|name| set(&mut world, name));
     for (n, name, secret) in [(0, "web", "OF_WEB"), (1, "api", "OF_API")] {
-        let mut spec = WorkloadSpec { copies: Some(1), secrets: vec![secret.into()], ..spec() };
+        let mut spec = WorkloadSpec { replicas: Some(1), secrets: vec![secret.into()], ..spec() };
         spec.placement.constraints = vec![format!("node.name = host-{n}").parse().unwrap()];
         world.deploy(name, spec);
     }

@@ -6,9 +6,16 @@ use optimus_common::environment::EnvironmentRules;
 
 fn apply_as(world: &mut World, who: &str, command: Command) -> ApplyResult {
     let text = |text: &str| text.to_owned();
-    let by =
-        Actor { who: text(who), by: None, address: text("::1"), verb: text("test"), object: text("x"), request: text("r"), trace: None };
-    world.apply(Command::Acted { by: Box::new(by), command: Box::new(command) })
+    let by = Actor {
+        principal: text(who),
+        by: None,
+        address: text("::1"),
+        operation: text("test"),
+        object: text("x"),
+        request: text("r"),
+        trace: None,
+    };
+    world.apply(Command::Audited { actor: Box::new(by), command: Box::new(command) })
 }
 
 fn deploy(world: &mut World, who: &str, spec: WorkloadSpec) -> ApplyResult {
@@ -17,9 +24,9 @@ fn deploy(world: &mut World, who: &str, spec: WorkloadSpec) -> ApplyResult {
     apply_as(world, who, Command::Deploy { items: vec![item] })
 }
 
-fn deployment_action(world: &mut World, who: &str, act: DeploymentAction) -> ApplyResult {
+fn deployment_action(world: &mut World, who: &str, action: DeploymentAction) -> ApplyResult {
     let deployment = DeploymentId(world.next_id());
-    apply_as(world, who, Command::Steer { key: key("web"), act, why: None, deployment })
+    apply_as(world, who, Command::ControlDeployment { key: key("web"), action, reason: None, deployment })
 }
 
 #[test]
@@ -33,7 +40,7 @@ fn users_cannot_approve_own_deployment() {
     assert_eq!(world.replicas("web").len(), 0);
     let approve = |by: &str| DeploymentAction::Approve { by: by.into() };
     let refused = deployment_action(&mut world, "user ana", approve("user:ana"));
-    assert!(matches!(refused, ApplyResult::Refused(CommandError::CannotSteer { .. })), "{refused:?}");
+    assert!(matches!(refused, ApplyResult::Refused(CommandError::InvalidDeploymentAction { .. })), "{refused:?}");
     assert!(matches!(deployment_action(&mut world, "user ben", approve("user:ben")), ApplyResult::Done { .. }));
     world.run(10);
     assert_eq!((world.ready("web"), world.deployment("web").phase), (3, DeploymentPhase::Succeeded));
@@ -56,7 +63,7 @@ fn change_and_audit_entry_are_atomic() {
     let rows: Vec<_> = world.state.audit.rows.values().cloned().collect();
     assert_eq!(rows.len(), 2);
     assert!(matches!(rows[0].entry.change, Some((AuditSnapshot::Workloads(_), AuditSnapshot::Workloads(_)))));
-    assert_eq!(rows[0].entry.named, Some(audit_snapshot::AuditSubject::Workloads(vec![key("web")])));
+    assert_eq!(rows[0].entry.subject, Some(audit_snapshot::AuditSubject::Workloads(vec![key("web")])));
     assert!(matches!(rows[1].entry.result, AuditResult::Refused(CommandError::NoSuchWorkload(_))));
     assert_eq!(world.state.audit.broken_at(), None);
     // The digest is the same on every server, and after a snapshot.
@@ -82,7 +89,7 @@ fn structured_events_render_like_legacy_messages() {
     let mut world = World::new(1);
     world.deploy("web", spec());
     world.run(10);
-    world.apply(Command::Scale { key: key("web"), copies: 1, deployment: DeploymentId(id(7)) });
+    world.apply(Command::Scale { key: key("web"), replicas: 1, deployment: DeploymentId(id(7)) });
     world.run(10);
     // Replay at a cluster version without structured events.
     let mut older = State::default();
@@ -93,9 +100,9 @@ fn structured_events_render_like_legacy_messages() {
         };
         older.apply(index, Proposal { command, ..proposal });
     }
-    assert!(older.events.values().all(|event| event.what.is_none() && !event.message.is_empty()));
+    assert!(older.events.values().all(|event| event.detail.is_none() && !event.message.is_empty()));
     let newest = &world.state.events.get_max().unwrap().1;
-    assert!(newest.what.is_some() && newest.message.is_empty());
+    assert!(newest.detail.is_some() && newest.message.is_empty());
     let messages = |state: &State| -> Vec<(u64, String)> {
         let others = state.events.values().filter(|event| event.kind != EventKind::ClusterUpgraded);
         others.map(|event| (event.index, event.render_message())).collect()
@@ -122,12 +129,12 @@ fn audit_log_records_before_and_after() {
     let hook = Webhook {
         sealed: sealed.clone(),
         host: text("chat.example"),
-        form: Default::default(),
+        format: Default::default(),
         filter: text("kind = node_down"),
         revision: 0,
         changed_at: Timestamp(0),
-        told: (0, 0),
-        last_told_at: None,
+        cursor: (0, 0),
+        last_delivered_at: None,
         failing: None,
         dropped: None,
     };
@@ -149,7 +156,7 @@ fn audit_log_records_before_and_after() {
         label: text("ci"),
         secret_hash: vec![7],
         permissions: Some([text("deploy")].into()),
-        places: vec![Scope::Project(name("shop"))],
+        scopes: vec![Scope::Project(name("shop"))],
         networks: vec![],
         created_at: Timestamp(0),
         expires_at: None,
@@ -165,12 +172,12 @@ fn audit_log_records_before_and_after() {
             "protected, approved within",
         ),
         (
-            Command::Webhook(WebhookChange::Set { name: name("chat"), hook, vault: None }),
+            Command::Webhook(WebhookChange::Set { name: name("chat"), hook, data_key: None }),
             Command::Webhook(WebhookChange::Remove { name: name("chat") }),
             "JSON to chat.example, address of",
         ),
         (
-            Command::Access(AccessChange::SetProvider { name: name("staff"), provider, vault: None }),
+            Command::Access(AccessChange::SetProvider { name: name("staff"), provider, data_key: None }),
             Command::Access(AccessChange::RemoveProvider { name: name("staff") }),
             "Staff at https://id.example, as client optimus, with the secret of",
         ),
@@ -181,7 +188,7 @@ fn audit_log_records_before_and_after() {
         ),
         (Command::Access(AccessChange::Bind(binding.clone())), Command::Access(AccessChange::Unbind(binding)), "has viewer in everything"),
         (
-            Command::SetPool { pool: Pool { name: name("gpu"), layout: PlacementStrategy::BinPack } },
+            Command::SetPool { pool: Pool { name: name("gpu"), strategy: PlacementStrategy::BinPack } },
             Command::RemovePool { name: name("gpu") },
             "one node filled after the other",
         ),
@@ -209,11 +216,11 @@ fn removing_user_removes_bindings_and_sessions() {
         browser: true,
         family_hash: vec![],
         secret_hash: vec![1],
-        before: None,
+        previous_secret: None,
         created_at: world.now,
         used_at: world.now,
         expires_at: world.now + Span::secs(60),
-        ends: None,
+        max_expires_at: None,
         address: "::1".into(),
         client: "é".repeat(1000),
     };
@@ -234,34 +241,35 @@ fn federated_sessions_expire_weekly_and_logins_are_single_use() {
     let olga = optimus_common::UserName::new("olga").unwrap();
     let change = |world: &mut World, change| world.apply(Command::Access(change));
     let text = |text: &str| text.to_owned();
-    let vouched = |subject: &str| AccessChange::Vouched {
+    let vouched = |subject: &str| AccessChange::SetFederatedUser {
         name: olga.clone(),
         issuer: text("https://id.example"),
         subject: text(subject),
         groups: [text("ops")].into(),
     };
     assert!(matches!(change(&mut world, vouched("7")), ApplyResult::Done { .. }));
-    assert!(matches!(change(&mut world, vouched("8")), ApplyResult::Refused(CommandError::Access(AccessChangeError::Another(_)))));
+    assert!(matches!(change(&mut world, vouched("8")), ApplyResult::Refused(CommandError::Access(AccessChangeError::IdentityMismatch(_)))));
     let long = Span::secs(30 * 24 * 3600);
     let session = |now: Timestamp| access::Session {
         user: olga.clone(),
         browser: false,
         family_hash: vec![1],
         secret_hash: vec![2],
-        before: None,
+        previous_secret: None,
         created_at: now,
         used_at: now,
         expires_at: now + long,
-        ends: None,
+        max_expires_at: None,
         address: text("::1"),
         client: text("x"),
     };
     let hash = vec![3; 16];
     let id = optimus_common::SessionId(id(1));
-    let open = |now| AccessChange::OpenAdmitted { hash: hash.clone(), id, session: session(now) };
-    let not_admitted = |applied: ApplyResult| matches!(applied, ApplyResult::Refused(CommandError::Access(AccessChangeError::NotAdmitted)));
+    let open = |now| AccessChange::OpenApprovedSession { hash: hash.clone(), id, session: session(now) };
+    let not_admitted =
+        |applied: ApplyResult| matches!(applied, ApplyResult::Refused(CommandError::Access(AccessChangeError::LoginNotApproved)));
     let now = world.now;
-    let admit = AccessChange::Admit { hash: hash.clone(), user: olga.clone() };
+    let admit = AccessChange::ApproveLogin { hash: hash.clone(), user: olga.clone() };
     assert!(not_admitted(change(&mut world, open(now))), "a login that was not approved must be rejected");
     change(&mut world, admit.clone());
     world.now = world.now + access::PENDING_LOGIN_TTL;
@@ -288,7 +296,7 @@ fn etag_changes_only_with_user_settings() {
     let vouched = |group: &str| {
         let issuer = "https://id.example".into();
         let subject = "7".into();
-        Command::Access(AccessChange::Vouched { name: ana.clone(), issuer, subject, groups: [group.to_owned()].into() })
+        Command::Access(AccessChange::SetFederatedUser { name: ana.clone(), issuer, subject, groups: [group.to_owned()].into() })
     };
     let role =
         |permission: &str| Command::Access(AccessChange::SetRole { name: clerk.clone(), permissions: [permission.to_owned()].into() });
@@ -296,16 +304,16 @@ fn etag_changes_only_with_user_settings() {
     let hook = Webhook {
         sealed,
         host: "chat.example".into(),
-        form: Default::default(),
+        format: Default::default(),
         filter: "kind = node_down".into(),
         revision: 0,
         changed_at: world.now,
-        told: (0, 0),
-        last_told_at: None,
+        cursor: (0, 0),
+        last_delivered_at: None,
         failing: None,
         dropped: None,
     };
-    let set = || Command::Webhook(WebhookChange::Set { name: chat.clone(), hook: hook.clone(), vault: None });
+    let set = || Command::Webhook(WebhookChange::Set { name: chat.clone(), hook: hook.clone(), data_key: None });
     for command in [vouched("ops"), role("view"), set()] {
         assert!(matches!(world.apply(command), ApplyResult::Done { .. }));
     }
@@ -315,7 +323,13 @@ fn etag_changes_only_with_user_settings() {
 
     let revision = world.state.webhooks[&chat].revision;
     world.apply(vouched("dev"));
-    world.apply(Command::Webhook(WebhookChange::Told { name: chat.clone(), revision, told: (900, 0), failed: None, tried: true }));
+    world.apply(Command::Webhook(WebhookChange::Progress {
+        name: chat.clone(),
+        revision,
+        cursor: (900, 0),
+        failed: None,
+        attempted: true,
+    }));
     assert_eq!(etags(&world), before, "provider groups and webhook deliveries must not change the ETags");
 
     let disabled = AccessChange::SetUser { name: ana.clone(), password: None, disabled: Some(true), keep: None };
@@ -326,7 +340,7 @@ fn etag_changes_only_with_user_settings() {
         assert_ne!(now, before);
     }
     let then = Box::new(Command::Access(AccessChange::RemoveUser { name: ana }));
-    let late = Command::If { row: rows[0].clone(), stamp: Some(before[0]), then };
-    assert!(matches!(world.apply(late), ApplyResult::Refused(CommandError::NotAsSeen(ObjectRef::User(_)))));
+    let late = Command::If { object: rows[0].clone(), etag: Some(before[0]), then };
+    assert!(matches!(world.apply(late), ApplyResult::Refused(CommandError::PreconditionFailed(ObjectRef::User(_)))));
     assert!(world.state.etag(&ObjectRef::Role(Name::new("viewer").unwrap())).is_some(), "a built-in role must have an ETag");
 }

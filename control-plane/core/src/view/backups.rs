@@ -20,7 +20,7 @@ pub fn recovery_point(state: &State, row: &RecoveryPoint) -> api::RecoveryPoint 
     let RecoveryPoint {
         snapshot,
         at,
-        known_at: _,
+        reported_at: _,
         node,
         to,
         volumes,
@@ -29,7 +29,7 @@ pub fn recovery_point(state: &State, row: &RecoveryPoint) -> api::RecoveryPoint 
         bytes,
         stored_bytes,
         frozen,
-        missed,
+        skipped_files,
         continuous,
         copy_of,
     } = row;
@@ -44,7 +44,7 @@ pub fn recovery_point(state: &State, row: &RecoveryPoint) -> api::RecoveryPoint 
         bytes: *bytes,
         stored_bytes: *stored_bytes,
         frozen: *frozen,
-        missed: *missed,
+        missed: *skipped_files,
         continuous: *continuous,
         to: to.clone(),
         copy_of: copy_of.clone(),
@@ -53,7 +53,7 @@ pub fn recovery_point(state: &State, row: &RecoveryPoint) -> api::RecoveryPoint 
 
 /// Returns the replication status of each secondary destination in the policy.
 fn replication_statuses(row: &BackupRow, policy: Option<&BackupPolicy>) -> Vec<api::BackupCopies> {
-    let destinations = policy.map(|policy| policy.copies_to.as_slice()).unwrap_or_default();
+    let destinations = policy.map(|policy| policy.secondary_destinations.as_slice()).unwrap_or_default();
     let to_api = |to: &String| {
         let ReplicationStatus { newest, missing, failed } = backups::replication_status(row, to);
         api::BackupCopies { to: to.clone(), newest, missing: missing as u32, failed } // Bounded by `POINTS_MAX`.
@@ -124,11 +124,11 @@ pub fn backup_run(state: &State, key: &WorkloadKey, row: &BackupRun) -> api::Bac
         stopped: _,
         trial: _,
         undo: _,
-        called_off: _,
+        cancelled: _,
         created_at,
         since: _,
         ended_at,
-        said,
+        message,
     } = row;
     api::BackupRun {
         key: key.clone(),
@@ -150,7 +150,7 @@ pub fn backup_run(state: &State, key: &WorkloadKey, row: &BackupRun) -> api::Bac
         node_name: node.map(|node| node_name(state, node)),
         created_at: *created_at,
         ended_at: *ended_at,
-        message: said.clone(),
+        message: message.clone(),
     }
 }
 
@@ -158,9 +158,9 @@ pub fn backup_run(state: &State, key: &WorkloadKey, row: &BackupRun) -> api::Bac
 pub(super) fn describe_backups(state: &State, key: &WorkloadKey, now: Timestamp) -> Option<String> {
     let row = state.backups.get(key)?;
     let newest = row.originals().next_back()?.at;
-    let drill_summary = row.proof.as_ref().map_or_else(
+    let drill_summary = row.last_successful_drill.as_ref().map_or_else(
         || "no restore test has passed yet".to_owned(),
-        |DrillRecord { of, at, took, .. }| {
+        |DrillRecord { backup_at: of, at, took, .. }| {
             format!("the backup from {of} passed a restore test {} ago, in {took}", whole_seconds(now.since(*at)))
         },
     );
@@ -182,8 +182,8 @@ pub fn backups(state: &State, key: &WorkloadKey, row: &BackupRow) -> api::Worklo
         count: row.originals().count() as u32, // Bounded by `POINTS_MAX`.
         newest: row.points.last().map(|point| recovery_point(state, point)),
         last_run: row.runs.last().map(|run| backup_run(state, key, run)),
-        proved: row.proof.as_ref().map(|proof| {
-            let DrillRecord { snapshot, of, at, took, checked } = proof;
+        proved: row.last_successful_drill.as_ref().map(|proof| {
+            let DrillRecord { snapshot, backup_at: of, at, took, checked } = proof;
             api::VerifiedBackup { id: snapshot.clone(), of: *of, at: *at, took: *took, checked: *checked }
         }),
         concern: problem.or_else(|| describe_wal_lag(&wal_destinations).filter(|_| !row.points.is_empty())),

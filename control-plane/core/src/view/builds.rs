@@ -21,9 +21,9 @@ pub fn build(state: &State, row: &Build) -> api::Build {
         node,
         started_at,
         step,
-        lost: _,
+        lost_on: _,
         reason: _,
-        made,
+        output,
         wanted_by: _,
     } = row;
     api::Build {
@@ -40,6 +40,6 @@ pub fn build(state: &State, row: &Build) -> api::Build {
         ended_at: phase.is_final().then_some(*since),
         reason: state.build_reason(row).as_ref().map(ReasonView::from),
         source: *source,
-        artifact: made.as_ref().map(|made| made.artifact),
+        artifact: output.as_ref().map(|output| output.artifact),
     }
 }

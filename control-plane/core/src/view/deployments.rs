@@ -29,17 +29,17 @@ pub fn deployment(state: &State, row: &Deployment) -> api::Deployment {
         weight,
         paused,
         promoted,
-        called_off: _,
-        from_copies: _,
+        aborted: _,
+        from_replicas: _,
         relapses: _,
         prepared: _,
-        lacks: _,
+        prefetch_reason: _,
         release_step,
         approval,
-        asked_by,
+        triggered_by,
         build,
         traffic,
-        way,
+        phase_history,
         crashes: _,
     } = row;
     let workload = state.workload(key);
@@ -54,7 +54,7 @@ pub fn deployment(state: &State, row: &Deployment) -> api::Deployment {
         Some(release) if release.spec.kind == Kind::Job => 0,
         Some(release) if release.spec.kind == Kind::Daemon => scheduler::daemon_nodes(state, w, release).count() as u32,
         _ if phase.is_forward() => reconciler::replicas_for_step(state, w, row),
-        _ => w.copies,
+        _ => w.replicas,
     });
     api::Deployment {
         id: *id,
@@ -76,9 +76,9 @@ pub fn deployment(state: &State, row: &Deployment) -> api::Deployment {
         paused: paused.is_some(),
         promoted: *promoted || !row.keeps_old(),
         release_step: *release_step,
-        way: way.iter().map(history_entry).collect(),
+        way: phase_history.iter().map(history_entry).collect(),
         build: *build,
-        asked_by: asked_by.clone(),
+        asked_by: triggered_by.clone(),
         approved_by: approval.as_ref().map(|approval| approval.by.clone()),
         commit: deployed_release.and_then(|r| r.commit.as_deref()).cloned(),
         promoted_from: deployed_release.and_then(|r| r.origin.as_ref()).map(super::origin),
@@ -91,8 +91,8 @@ pub fn deployment(state: &State, row: &Deployment) -> api::Deployment {
 }
 
 fn history_entry(row: &PhaseHistoryEntry) -> api::DeploymentTransition {
-    let PhaseHistoryEntry { at, phase, weight, counted } = *row;
-    api::DeploymentTransition { at, phase, weight, counted_permille: counted }
+    let PhaseHistoryEntry { at, phase, weight, observed_permille } = *row;
+    api::DeploymentTransition { at, phase, weight, counted_permille: observed_permille }
 }
 
 fn traffic_side(sample: &Sample) -> api::TrafficSide {
@@ -178,7 +178,7 @@ fn waiting_for(state: &State, row: &Deployment) -> Option<Reason> {
         },
         DeploymentPhase::Preparing => {
             let unmet = preflight(state, workload, &**state.release(&row.key, row.release)?, row.progress_at);
-            unmet.or_else(|| row.lacks.clone())
+            unmet.or_else(|| row.prefetch_reason.clone())
         }
         DeploymentPhase::Baking => bake_ends_at(state, row).map(|until| Reason::Baking { until }),
         DeploymentPhase::Promoting if row.keeps_old() => Some(Reason::AwaitingPromotion),

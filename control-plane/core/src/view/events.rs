@@ -5,7 +5,7 @@ use optimus_api_types::v1::{self as api, ReasonView};
 use crate::state::Event;
 
 pub fn event(row: &Event) -> api::Event {
-    let Event { index, n, at, kind, subject, message: _, reason, what: _ } = row;
+    let Event { index, n, at, kind, subject, message: _, reason, detail: _ } = row;
     // The stored name of an event kind is also its public name.
     let kind = serde_name(kind);
     api::Event {
@@ -40,25 +40,25 @@ fn serde_name(kind: &crate::state::EventKind) -> String {
         AutoscaleLimited => "autoscale_limited",
         WorkloadStopped => "workload_stopped",
         WorkloadRemoved => "workload_removed",
-        CopyPlaced => "copy_placed",
-        CopyStarted => "copy_started",
-        CopyReady => "copy_ready",
-        CopyNotReady => "copy_not_ready",
-        CopyExited => "copy_exited",
-        CopyStopped => "copy_stopped",
+        ReplicaPlaced => "copy_placed",
+        ReplicaStarted => "copy_started",
+        ReplicaReady => "copy_ready",
+        ReplicaNotReady => "copy_not_ready",
+        ReplicaExited => "copy_exited",
+        ReplicaStopped => "copy_stopped",
         CaRotation => "ca_rotation",
         ClockSkew => "clock_skew",
-        CopyFailed => "copy_failed",
+        ReplicaFailed => "copy_failed",
         DeploymentShifted => "deployment_shifted",
         DeploymentPromoted => "deployment_promoted",
         DeploymentPaused => "deployment_paused",
-        CopyUpdated => "copy_updated",
-        CopyOomKill => "copy_oom_kill",
+        ReplicaUpdated => "copy_updated",
+        ReplicaOomKill => "copy_oom_kill",
         Council => "council",
         AlertFiring => "alert_firing",
         AlertResolved => "alert_resolved",
         SecretSet => "secret_set",
-        CopyEntered => "copy_entered",
+        ReplicaAttached => "copy_entered",
         Backup => "backup",
         EnvironmentChanged => "environment_changed",
         Build => "build",

@@ -32,7 +32,7 @@ pub fn job_run(state: &State, row: &JobRun, now: Timestamp) -> api::JobRun {
         release,
         phase,
         first_index: _,
-        copies,
+        replicas,
         done,
         failures,
         attempts,
@@ -63,7 +63,7 @@ pub fn job_run(state: &State, row: &JobRun, now: Timestamp) -> api::JobRun {
         scheduled_for: *scheduled_for,
         scheduled_local: local.clone(),
         copies: names,
-        copies_wanted: *copies,
+        copies_wanted: *replicas,
         copies_done: done.len() as u32,
         attempts: *attempts,
         failures: *failures,
@@ -86,7 +86,7 @@ pub fn job(state: &State, row: &Workload, now: Timestamp) -> Option<api::Job> {
     let skip = |why: &SkipReason| match why {
         SkipReason::Overlap { run } => format!("run {run} was still active"),
         SkipReason::Missed => "it was missed".to_owned(),
-        SkipReason::MadeUp => "it was missed; a later run replaced it".to_owned(),
+        SkipReason::CaughtUp => "it was missed; a later run replaced it".to_owned(),
         SkipReason::Full => "the run queue was full".to_owned(),
     };
     Some(api::Job {

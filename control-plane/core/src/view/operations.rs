@@ -147,7 +147,7 @@ pub fn operation(state: &State, work: OperationRow<'_>) -> Operation {
                 kind: OperationKind::Run,
                 state: operation_state,
                 stage: stage.into(),
-                percent: percent(row.done.len() as u32, row.copies),
+                percent: percent(row.done.len() as u32, row.replicas),
                 created_at,
                 ended_at: row.ended_at,
                 message: row.reason.as_ref().map(ToString::to_string),
@@ -177,7 +177,7 @@ pub fn operation(state: &State, work: OperationRow<'_>) -> Operation {
                 },
                 stage: match run.phase {
                     BackupPhase::Waiting => "waiting",
-                    BackupPhase::Stopping | BackupPhase::Working if run.called_off => "cancelling",
+                    BackupPhase::Stopping | BackupPhase::Working if run.cancelled => "cancelling",
                     BackupPhase::Stopping => "stopping the workload",
                     BackupPhase::Working => "working",
                     BackupPhase::Starting => "starting the workload",

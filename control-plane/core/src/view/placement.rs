@@ -55,10 +55,10 @@ fn failure(node: Option<String>, FailedCheck { reason, permanent }: FailedCheck)
         Cordoned => text("status", "schedulable", "cordoned"),
         DiskFull => text("disk", "free space", "full"),
         EngineDown => text("container engine", "responding", "down"),
-        Cpu { asked, free } => amount("cpu", asked.0.into(), free.0.into(), cores),
-        Memory { asked, free } => amount("memory", asked.0, free.0, size),
-        Disk { asked, free } => amount("disk", asked.0, free.0, size),
-        Devices { kind, asked, free } => amount(&format!("device {kind}"), (*asked).into(), (*free).into(), count),
+        Cpu { requested, free } => amount("cpu", requested.0.into(), free.0.into(), cores),
+        Memory { requested, free } => amount("memory", requested.0, free.0, size),
+        Disk { requested, free } => amount("disk", requested.0, free.0, size),
+        Devices { kind, requested, free } => amount(&format!("device {kind}"), (*requested).into(), (*free).into(), count),
         PortReserved { port } => text("port", &port.to_string(), "reserved"),
         NoFreePort => text("port", "dynamic", "too few"),
         DriverMissing { driver } => text("driver", driver, "missing"),
@@ -69,14 +69,14 @@ fn failure(node: Option<String>, FailedCheck { reason, permanent }: FailedCheck)
         VolumeElsewhere { volume, node } => text("volume", volume, &format!("on {node}")),
         VolumeInUse { volume, by } => text("volume", volume, &format!("in use by {by}")),
         DistinctHosts => text("distinct_hosts", "no replica", "has a replica"),
-        Quota { scope, what, asked, left } => {
+        Quota { scope, resource: what, requested, remaining } => {
             let (what, unit): (&str, fn(u64) -> String) = match what.as_str() {
                 "cpu" => (what, cores),
                 "memory" | "disk" => (what, size),
                 "copies" => ("replicas", count),
                 _ => (what, count),
             };
-            amount(&format!("{what} quota of {scope}"), *asked, *left, unit)
+            amount(&format!("{what} quota of {scope}"), *requested, *remaining, unit)
         }
     };
     PlacementFailure { node, check, needed, free, shortfall, permanent, detail: reason }

@@ -20,7 +20,7 @@ pub fn pool(state: &State, name: &str) -> Option<api::Pool> {
     let row = state.pools.iter().find(|(pool_name, _)| pool_name.as_str() == name).map(|(_, row)| row);
     let mut view = api::Pool {
         name: name.to_owned(),
-        layout: match row.map(|row| row.layout).unwrap_or_default() {
+        layout: match row.map(|row| row.strategy).unwrap_or_default() {
             PlacementStrategy::Spread => api::PoolLayout::Spread,
             PlacementStrategy::BinPack => api::PoolLayout::BinPack,
         },
@@ -57,9 +57,9 @@ pub fn pool(state: &State, name: &str) -> Option<api::Pool> {
 
 /// Builds the stored row for a request's pool settings.
 pub fn pool_row(name: optimus_common::Name, settings: api::PoolSettings) -> Pool {
-    let layout = match settings.layout {
+    let strategy = match settings.layout {
         api::PoolLayout::Spread => PlacementStrategy::Spread,
         api::PoolLayout::BinPack => PlacementStrategy::BinPack,
     };
-    Pool { name, layout }
+    Pool { name, strategy }
 }

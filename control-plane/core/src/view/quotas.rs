@@ -8,7 +8,7 @@ use crate::scheduler;
 use crate::state::{Quota, QuotaKey, ReservedResources, State};
 
 pub fn quota(state: &State, key: &QuotaKey, row: &Quota) -> api::Quota {
-    let Quota { cpu, memory, disk, copies, devices } = *row;
+    let Quota { cpu, memory, disk, replicas: copies, devices } = *row;
     let ReservedResources { cpu: used_cpu, memory: used_memory, disk: used_disk, replicas: used_replicas, devices: used_devices } =
         scheduler::usage(state, key);
     api::Quota {

@@ -5,7 +5,7 @@ use optimus_api_types::releases as api;
 use crate::state::{Release, State};
 
 pub fn release(state: &State, row: &Release, with_source: bool) -> api::Release {
-    let Release { key, number, spec, source, created_at, fresh: _, secrets, held: _, origin, commit } = row;
+    let Release { key, number, spec, source, created_at, force_restart: _, secrets, held: _, origin, commit } = row;
     api::Release {
         key: key.clone(),
         number: *number,

@@ -14,8 +14,8 @@ pub fn secret(state: &State, key: &SecretKey, row: &Secret) -> api::Secret {
         version: state.release(&w.key, w.release).and_then(|r| r.secrets.get(&key.name).copied()),
     };
     api::Secret {
-        project: key.vault.project.clone(),
-        environment: key.vault.environment.clone(),
+        project: key.scope.project.clone(),
+        environment: key.scope.environment.clone(),
         name: key.name.clone(),
         version: row.newest,
         created_at: row.versions.last().map_or(optimus_common::Timestamp(0), |v| v.created_at),

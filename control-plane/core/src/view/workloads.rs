@@ -26,7 +26,7 @@ pub fn workload(state: &State, row: &Workload, now: Timestamp) -> api::Workload 
         release,
         newest: _,
         stable: _,
-        copies: _,
+        replicas: _,
         stopped: _,
         removing: _,
         created_at,
@@ -92,7 +92,7 @@ pub(super) fn missing_spec() -> optimus_common::spec::WorkloadSpec {
         dir: None,
         env: BTreeMap::new(),
         user: None,
-        copies: None,
+        replicas: None,
         ports: vec![],
         resources: Resources { cpu: Millicores(0), memory_request: Bytes(0), memory_limit: Bytes(0), pids: 0, io: Default::default() },
         health: Health { readiness: None, liveness: None },
@@ -102,7 +102,7 @@ pub(super) fn missing_spec() -> optimus_common::spec::WorkloadSpec {
         logs: Logs { size: Bytes(0), age: None },
         secrets: vec![],
         secret_values: BTreeMap::new(),
-        inside: RuntimeSpec::default(),
+        runtime: RuntimeSpec::default(),
         labels: BTreeMap::new(),
         placement: Default::default(),
         schedule: None,
@@ -128,7 +128,7 @@ pub(super) fn wanted_and_ready(state: &State, row: &Workload, release: Option<&A
     let ready = |a: &&&Arc<Alloc>| a.run && a.is_ready() && is_on_live_node(state, a);
     // During a replacement, two allocations in one slot count once.
     let slots_ready = || {
-        let mut slots: Vec<u32> = live.iter().filter(|a| a.index < row.copies).filter(ready).map(|a| a.index).collect();
+        let mut slots: Vec<u32> = live.iter().filter(|a| a.index < row.replicas).filter(ready).map(|a| a.index).collect();
         slots.dedup();
         slots.len() as u32
     };
@@ -139,7 +139,7 @@ pub(super) fn wanted_and_ready(state: &State, row: &Workload, release: Option<&A
             (nodes as u32, live.iter().filter(ready).map(|a| a.node).collect::<BTreeSet<_>>().len() as u32)
         }
         Some(Kind::Job) => job_replica_counts(state, row),
-        _ => (row.copies, slots_ready()),
+        _ => (row.replicas, slots_ready()),
     }
 }
 

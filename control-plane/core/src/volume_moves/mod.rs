@@ -125,7 +125,7 @@ impl MoveContext<'_> {
                 BackupPhase::Succeeded => self.next_restore(),
                 BackupPhase::Failed | BackupPhase::Cancelled => {
                     let what = if row.phase == VolumeMovePhase::Copying { "copying" } else { "restoring" };
-                    return Err(format!("{what} the data failed: {}", run.said));
+                    return Err(format!("{what} the data failed: {}", run.message));
                 }
                 _ => {
                     decision.commands.extend(self.end_stuck_runs(&run, new_id));
@@ -203,8 +203,8 @@ impl MoveContext<'_> {
     fn restore_transfer(self) -> Result<BackupTask, String> {
         let backups = self.state.backups.get(&self.row.transfer_key(self.key));
         let point = backups.and_then(|row| row.points.last()).ok_or("its temporary backup was deleted")?;
-        if point.missed > 0 {
-            return Err(format!("{} of the files could not be read", point.missed));
+        if point.skipped_files > 0 {
+            return Err(format!("{} of the files could not be read", point.skipped_files));
         }
         let snapshot = point.snapshot.clone();
         Ok(BackupTask::Restore { snapshot, paths: vec![], in_place: true, until: None, into: None, on: Some(self.row.to) })
@@ -233,7 +233,7 @@ impl MoveContext<'_> {
     fn services(self) -> Vec<Arc<Workload>> {
         let is_service = |row: &Workload| self.state.release(&row.key, row.release).is_some_and(|r| r.spec.kind == Kind::Service);
         let mut all = users(self.state, self.row.keys(self.key));
-        all.retain(|row| !row.stopped && row.copies > 0 && is_service(row));
+        all.retain(|row| !row.stopped && row.replicas > 0 && is_service(row));
         all
     }
 
@@ -245,7 +245,7 @@ impl MoveContext<'_> {
         let mut resume = vec![];
         let services = if state.nodes.get(&node).is_some_and(|node| node.cordoned) { self.services() } else { vec![] };
         for service in services {
-            for index in 0..service.copies {
+            for index in 0..service.replicas {
                 let newest = state.allocs_in_slot(&service.key, index).max_by_key(|alloc| (alloc.created_at, alloc.id));
                 if let Some(old) = newest.filter(|alloc| alloc.node == node && alloc.has_ended()) {
                     let alloc = AllocId(new_id());
@@ -283,6 +283,6 @@ impl MoveContext<'_> {
     /// Returns whether the temporary backup, or its empty record, is left and not yet being deleted.
     fn needs_cleanup(self) -> bool {
         let backups = self.state.backups.get(&self.row.transfer_key(self.key));
-        backups.is_some_and(|row| row.live().next().is_none() && row.let_go.is_empty())
+        backups.is_some_and(|row| row.live().next().is_none() && row.deleted.is_empty())
     }
 }

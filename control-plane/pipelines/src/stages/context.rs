@@ -108,7 +108,7 @@ impl Stage {
     /// Returns the result of `action` if it was committed, possibly by a previous leader that could not record it.
     pub(super) fn result_of<'s>(&self, state: &'s State, action: &str) -> StageResult<Option<&'s ApplyResult>> {
         let id = idempotent_request_id(&self.repository.identity(), &self.idempotency_key(action));
-        match state.requests.get(&id).map(|stored| &stored.answer) {
+        match state.requests.get(&id).map(|stored| &stored.result) {
             Some(ApplyResult::Refused(refusal)) => Err(StageError::Failed(refusal.to_string())),
             result => Ok(result),
         }

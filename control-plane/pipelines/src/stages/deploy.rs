@@ -90,7 +90,7 @@ fn started_releases(stage: &Stage, state: &State) -> StageResult<Vec<StageReleas
         let number = state.held_deployment(workload).map_or(workload.release, |held| held.release);
         // A retry finds the deployment of its earlier attempt in place. A failed check must still roll that one back.
         let own = state.deployments_of(&workload.key).rev().find(|row| row.release == number).filter(|row| {
-            let is_from_this_run = row.created_at >= stage.run.created_at && row.asked_by == Some(stage.repository.identity());
+            let is_from_this_run = row.created_at >= stage.run.created_at && row.triggered_by == Some(stage.repository.identity());
             stage.run.attempt > 1 && row.trigger == "deploy" && is_from_this_run
         });
         releases.push(stage_release(state, &workload.key, number, own.map(|row| &**row)));
@@ -115,7 +115,7 @@ pub(super) fn build_of(state: &State, workload: &Name, release: &Release, deploy
     let cached = || {
         let artifact = artifact?;
         let mut builds = state.builds.values().rev().filter(|build| build.key.project == release.key.project);
-        builds.find(|build| build.made.as_ref().is_some_and(|made| made.artifact == artifact)).map(|build| build.id)
+        builds.find(|build| build.output.as_ref().is_some_and(|made| made.artifact == artifact)).map(|build| build.id)
     };
     Some(StageBuild { workload: workload.clone(), id: deployment.and_then(|row| row.build).or_else(cached)?, artifact })
 }

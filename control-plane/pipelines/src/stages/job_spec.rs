@@ -22,18 +22,18 @@ fn job(workload: &WorkloadSpec, run: CommandLine) -> WorkloadSpec {
         container.ports.clear();
         container.protocols.clear();
     }
-    let RuntimeSpec { sandbox, files, env_references, .. } = workload.inside.clone();
+    let RuntimeSpec { sandbox, files, env_references, .. } = workload.runtime.clone();
     let Placement { constraints, pool, priority, disk, arch, .. } = workload.placement.clone();
     WorkloadSpec {
         kind: Kind::Job,
         driver,
         run,
-        copies: None,
+        replicas: None,
         ports: vec![],
         network: Default::default(),
         health: Health { readiness: None, liveness: None },
         update: UpdatePolicy::default(),
-        inside: RuntimeSpec { sandbox, files, env_references, ..RuntimeSpec::default() },
+        runtime: RuntimeSpec { sandbox, files, env_references, ..RuntimeSpec::default() },
         labels: workload.labels.clone().into_iter().filter(|(name, _)| name == PREVIEW_LABEL).collect(),
         placement: Placement { constraints, pool, priority, disk, arch, ..Placement::default() },
         schedule: None,
@@ -53,7 +53,7 @@ pub(super) fn build_job(workload: &WorkloadSpec) -> WorkloadSpec {
     if let Driver::Container(container) = &mut job.driver {
         container.auth_secret = None;
     }
-    WorkloadSpec { env: BTreeMap::new(), secrets: vec![], inside: RuntimeSpec::default(), ..job }
+    WorkloadSpec { env: BTreeMap::new(), secrets: vec![], runtime: RuntimeSpec::default(), ..job }
 }
 
 /// Returns a job that runs a shell command with additional variables. The workload's own variables take precedence.
@@ -82,9 +82,9 @@ pub(super) fn remove_unavailable(
         is_available
     };
     job.secrets.retain(|name| keep(name, has_secret(name)));
-    job.inside.files.retain(|name, file| keep(name, has_secrets(&file.secrets) && file.services.iter().all(has_service)));
+    job.runtime.files.retain(|name, file| keep(name, has_secrets(&file.secrets) && file.services.iter().all(has_service)));
     let env = &mut job.env;
-    job.inside.env_references.retain(|name, secrets| {
+    job.runtime.env_references.retain(|name, secrets| {
         let needs_missing_service = lacks_service && env.get(name).is_some_and(|value| value.contains("services."));
         let is_kept = keep(name, has_secrets(secrets) && !needs_missing_service);
         if !is_kept {

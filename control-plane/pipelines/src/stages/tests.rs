@@ -166,7 +166,13 @@ fn setup_commands(id: ClusterId, stage: &str) -> Vec<Command> {
         Command::CreateCluster { id, ca_certificate: vec![], ca_key_sealed: vec![] },
         Command::AdmitServer { token: None, server, key_fingerprint: vec![9] },
         Command::RaiseVersion { to: LEVEL },
-        pipeline(PipelineChange::Connect { settings, credentials: Default::default(), vault: None, hook_id: None, by: "user:ana".into() }),
+        pipeline(PipelineChange::Connect {
+            settings,
+            credentials: Default::default(),
+            data_key: None,
+            hook_id: None,
+            by: "user:ana".into(),
+        }),
         pipeline(PipelineChange::Start(run)),
         step(0, StageStep::Begin),
         step(0, StageStep::Fetched { commit, source: SOURCE, stages }),
@@ -198,7 +204,8 @@ impl Fixture {
     async fn step(&self) -> Result<(), String> {
         let mut stage = Stage::current(&self.deps, &name("shop"), 1).unwrap();
         let now = stage.now();
-        let source = state::Artifact { size: optimus_common::Bytes(1), holders: [1].into(), created_at: now, used_at: now, made_of: None };
+        let source =
+            state::Artifact { size: optimus_common::Bytes(1), holders: [1].into(), created_at: now, used_at: now, provenance: None };
         Arc::make_mut(&mut stage.state).artifacts.insert(SOURCE, Arc::new(source));
         Box::pin(super::step(&stage, &Git::new(false), 0)).await
     }

@@ -211,7 +211,7 @@ impl Elector {
         if current.is_quorum(&agreed) {
             return true;
         }
-        let request = ElectionMessage::WouldVote { last: current.last.map(Into::into) };
+        let request = ElectionMessage::PreVote { last: current.last.map(Into::into) };
         let ttl = self.clock.call_ttl();
         let others = current.voters().into_values().filter(|p| p.id != self.id);
         let mut responses: FuturesUnordered<_> = others.map(|peer| self.request_consent(peer, &request, ttl)).collect();

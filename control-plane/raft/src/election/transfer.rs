@@ -52,12 +52,14 @@ const PERMISSION_TTL: Duration = Duration::from_secs(2);
 #[serde(rename_all = "snake_case")]
 pub(crate) enum ElectionMessage {
     /// Pre-vote from a server that has lost its leader. It changes no state.
-    WouldVote {
+    #[serde(rename = "would_vote")]
+    PreVote {
         /// The sender's last entry.
         last: Option<LogIdV1>,
     },
     /// From the leader: permit one vote for `target` despite the leader's lease.
-    Allow {
+    #[serde(rename = "allow")]
+    AllowVote {
         /// The leader's vote.
         leader: VoteV1,
         /// The intended new leader.
@@ -66,7 +68,8 @@ pub(crate) enum ElectionMessage {
         ttl_ms: u64,
     },
     /// From the leader to the target: start an election now.
-    Lead {
+    #[serde(rename = "lead")]
+    StartElection {
         /// The leader's vote.
         leader: VoteV1,
         /// The leader's last entry. No more follow in its term.
@@ -93,7 +96,7 @@ impl ElectionMessage {
             return Err(PeerError::Refused(format!("Transfer request for server {to} reached server {me}")));
         }
         match &message {
-            Self::Allow { leader, .. } | Self::Lead { leader, .. } if leader.node != from || !leader.committed => {
+            Self::AllowVote { leader, .. } | Self::StartElection { leader, .. } if leader.node != from || !leader.committed => {
                 Err(PeerError::Refused(format!("server {from} sent a Transfer request that claims to be from server {}", leader.node)))
             }
             _ => Ok(message),
@@ -131,8 +134,8 @@ impl Elector {
         let stopped = |e: openraft::error::Fatal<u64>| PeerError::Stopped(e.to_string());
         let current = self.core_state().await.map_err(stopped)?;
         let objection = match message {
-            ElectionMessage::WouldVote { last } => self.objection(&current, last.map(Into::into)),
-            ElectionMessage::Allow { leader, target, ttl_ms } => {
+            ElectionMessage::PreVote { last } => self.objection(&current, last.map(Into::into)),
+            ElectionMessage::AllowVote { leader, target, ttl_ms } => {
                 let objection = leader_objection(&current, leader);
                 if objection.is_none() {
                     self.allow(leader.into(), target, Duration::from_millis(ttl_ms).min(PERMISSION_TTL));
@@ -142,7 +145,7 @@ impl Elector {
                 }
                 objection
             }
-            ElectionMessage::Lead { leader, last } => {
+            ElectionMessage::StartElection { leader, last } => {
                 let objection = leader_objection(&current, leader).or_else(|| candidacy_objection(&current, me, last.map(Into::into)));
                 if objection.is_none() {
                     self.elect_now().await.map_err(stopped)?;
@@ -156,7 +159,7 @@ impl Elector {
     /// Sends a harmless pre-vote to all other voters, to open connections before the election. A follower has only
     /// talked to its leader, and handshakes with the others would add milliseconds without a leader.
     async fn warm_connections(&self, current: &CoreState, me: u64) {
-        let request = ElectionMessage::WouldVote { last: current.last.map(Into::into) };
+        let request = ElectionMessage::PreVote { last: current.last.map(Into::into) };
         // Keep this short: the leader waits for it even if one of the voters is dead.
         let ttl = (self.clock.call_ttl() / 2).min(STRAGGLER_WAIT);
         let others = current.voters().into_values().filter(|p| p.id != me);
@@ -207,7 +210,7 @@ impl LeadershipTransfer<'_> {
             let current = self.core_state().await?;
             self.check_leading(&current)?;
             self.wait_caught_up(target.id, 0, MAX_PAUSE).await?;
-            let lead = ElectionMessage::Lead { leader: current.vote.into(), last: current.last.map(Into::into) };
+            let lead = ElectionMessage::StartElection { leader: current.vote.into(), last: current.last.map(Into::into) };
             self.require_consent(&target, &lead).await?;
             self.wait_deposed().await?;
             // Nothing more is appended here. Release the proposers, which find the next leader faster on their own.
@@ -288,7 +291,7 @@ impl LeadershipTransfer<'_> {
         let leader = current.vote;
         self.elector.allow(leader, target.id, PERMISSION_TTL);
         let ttl_ms = u64::try_from(PERMISSION_TTL.as_millis()).unwrap_or(u64::MAX);
-        let allow = ElectionMessage::Allow { leader: leader.into(), target: target.id, ttl_ms };
+        let allow = ElectionMessage::AllowVote { leader: leader.into(), target: target.id, ttl_ms };
         // The target contacts the other voters before it responds, and may wait for one of them.
         let ttl = self.elector.clock.call_ttl() + STRAGGLER_WAIT;
         let others = current.voters().into_values().filter(|p| p.id != self.id);

@@ -172,7 +172,8 @@ struct VoteReplyV1 {
 struct SnapshotReplyV1 {
     vote: VoteV1,
     /// The offset that the receiver needs next.
-    wants: u64,
+    #[serde(rename = "wants")]
+    next_offset: u64,
     done: bool,
 }
 
@@ -210,13 +211,13 @@ impl Reply {
     }
 
     pub(crate) fn encode_snapshot(p: &SnapshotProgress) -> Bytes {
-        let reply = SnapshotReplyV1 { vote: p.vote.into(), wants: p.next_offset, done: p.done };
+        let reply = SnapshotReplyV1 { vote: p.vote.into(), next_offset: p.next_offset, done: p.done };
         encode(Kind::Reply, PeerRpc::Snapshot as u64, &reply).into()
     }
 
     pub(crate) fn decode_snapshot(body: &[u8]) -> Result<SnapshotProgress, PeerError> {
         let r: SnapshotReplyV1 = decode(Kind::Reply, PeerRpc::Snapshot as u64, body).map_err(bad_reply)?;
-        Ok(SnapshotProgress { vote: r.vote.into(), next_offset: r.wants, done: r.done })
+        Ok(SnapshotProgress { vote: r.vote.into(), next_offset: r.next_offset, done: r.done })
     }
 }
 

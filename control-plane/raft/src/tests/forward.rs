@@ -53,9 +53,9 @@ async fn every_server_accepts_writes_and_reads_them_back() {
     }
     for id in others {
         let traffic = cluster.node(id).traffic();
-        assert_eq!((traffic.forwarded, traffic.forwards, traffic.taken, traffic.retries), (20, 20, 0, 0));
+        assert_eq!((traffic.forwarded, traffic.forwards, traffic.received, traffic.retries), (20, 20, 0, 0));
     }
-    assert_eq!(cluster.node(leader).traffic().taken, 40);
+    assert_eq!(cluster.node(leader).traffic().received, 40);
     cluster.stop().await;
 }
 

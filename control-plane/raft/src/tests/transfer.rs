@@ -335,7 +335,7 @@ async fn target_contacts_all_voters_before_its_election() {
     let target = leader % 5 + 1;
     let vote = Vote::new_committed(cluster.term(), leader);
     on.store(true, Ordering::Relaxed);
-    let allow = ElectionMessage::Allow { leader: vote.into(), target, ttl_ms: 1000 }.encode(target);
+    let allow = ElectionMessage::AllowVote { leader: vote.into(), target, ttl_ms: 1000 }.encode(target);
     let response = cluster.node(target).handle_peer_rpc(leader, PeerRpc::Transfer, allow).await.unwrap();
     assert!(crate::election::transfer::Consent::decode(&response).unwrap().agreed);
     assert_eq!(pre_vote_count.load(Ordering::Relaxed), 4);
@@ -413,7 +413,7 @@ async fn only_the_leader_can_waive_its_lease() {
     let voter = others[0];
     let forger = others[1];
     let term = cluster.term();
-    let allow = |vote: Vote| ElectionMessage::Allow { leader: vote.into(), target: forger, ttl_ms: 1000 }.encode(voter);
+    let allow = |vote: Vote| ElectionMessage::AllowVote { leader: vote.into(), target: forger, ttl_ms: 1000 }.encode(voter);
     // Another server sends it in the leader's name.
     let forged = cluster.node(voter).handle_peer_rpc(forger, PeerRpc::Transfer, allow(Vote::new_committed(term, leader))).await;
     assert!(matches!(forged, Err(PeerError::Refused(_))), "{forged:?}");

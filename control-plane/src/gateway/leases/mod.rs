@@ -306,7 +306,7 @@ pub async fn report_loop<L: AgentConnection>(leases: Arc<Leases<L>>) {
                 if !matches!(response, LeaseResponse::NotLeading) {
                     leases.record_contact(now);
                 }
-                if let LeaseResponse::Taken { replaced, .. } = &response {
+                if let LeaseResponse::Accepted { replaced, .. } = &response {
                     let now = clock.monotonic();
                     for &(node, age) in replaced {
                         leases.sessions.close_if_older(node, now.saturating_sub(Duration::from_millis(age.into())));
@@ -374,7 +374,7 @@ fn handle_report<L: AgentConnection>(leases: &Leases<L>, from: u64, kind: PeerRp
     let mut table_guard = leases.table.lock();
     let table = table_guard.get_or_insert_with(|| LeaseTable::new(now, serving_since));
     let response = table.apply_report(now, report);
-    if matches!(response, LeaseResponse::Taken { .. }) {
+    if matches!(response, LeaseResponse::Accepted { .. }) {
         for node in joined {
             let Some(local_start) = leases.sessions.started_at(node) else { continue };
             // Close the local session if it is the older one. Otherwise the next response tells the other server to

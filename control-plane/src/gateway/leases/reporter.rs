@@ -116,7 +116,7 @@ impl Reporter {
     pub fn on_response(&mut self, response: &LeaseResponse) -> bool {
         let sent = self.in_flight.take();
         match response {
-            LeaseResponse::Taken { version, .. } => {
+            LeaseResponse::Accepted { version, .. } => {
                 self.acked = sent.filter(|sent| sent.version == *version);
                 self.acked.is_none()
             }

@@ -150,7 +150,7 @@ impl LeaseTable {
             self.session_began(Some(server), node, began);
         }
         let age = |began: Duration| u32::try_from(now.saturating_sub(began).as_millis()).unwrap_or(u32::MAX);
-        LeaseResponse::Taken { version, replaced: replaced.into_iter().map(|(node, began)| (node, age(began))).collect() }
+        LeaseResponse::Accepted { version, replaced: replaced.into_iter().map(|(node, began)| (node, age(began))).collect() }
     }
 
     /// Records that a session began on server `at` (`None` for this server). If a node has two sessions, the older one

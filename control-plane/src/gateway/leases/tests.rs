@@ -220,7 +220,7 @@ fn reports_are_small_and_lost_messages_are_detected() {
     let unchanged_report = b.report(LONG + ms(500));
     assert!(unchanged_report.encode().len() < 64, "{}", unchanged_report.encode().len());
     let response = table.apply_report(LONG + ms(500), unchanged_report);
-    assert!(matches!(response, LeaseResponse::Taken { .. }) && !b.reporter.on_response(&response));
+    assert!(matches!(response, LeaseResponse::Accepted { .. }) && !b.reporter.on_response(&response));
 
     // The report is lost, so the next one carries its change.
     b.hear(node(5000), LONG + ms(600));
@@ -231,7 +231,7 @@ fn reports_are_small_and_lost_messages_are_detected() {
     // The response is lost. The leader has a newer version and asks for a full report.
     b.close(node(7));
     let lost = b.report(LONG + ms(800));
-    assert!(matches!(table.apply_report(LONG + ms(800), lost.clone()), LeaseResponse::Taken { .. }));
+    assert!(matches!(table.apply_report(LONG + ms(800), lost.clone()), LeaseResponse::Accepted { .. }));
     b.reporter.on_failure();
     assert_eq!(table.apply_report(LONG + ms(900), b.report(LONG + ms(900))), LeaseResponse::SendFull);
     assert!(b.reporter.on_response(&LeaseResponse::SendFull));
@@ -276,13 +276,13 @@ fn server_with_the_older_session_is_told_to_close_it() {
     c.sync_to(&mut table, LONG + ms(3100));
     b.hear(node(1), LONG + ms(3200));
     let answer = table.apply_report(LONG + ms(3500), b.report(LONG + ms(3500)));
-    assert!(matches!(&answer, LeaseResponse::Taken { replaced, .. } if *replaced == [(node(1), 500)]), "{answer:?}");
+    assert!(matches!(&answer, LeaseResponse::Accepted { replaced, .. } if *replaced == [(node(1), 500)]), "{answer:?}");
     assert_eq!(table.holder(node(1)), Some(3));
     // On the leader itself: first a newer session starts, then an older one.
     assert_eq!(table.session_began(None, node(1), LONG + ms(4000)), None);
     assert_eq!(table.session_began(None, node(1), LONG + ms(2000)), Some(LONG + ms(3000)));
     let answer = table.apply_report(LONG + ms(4100), c.report(LONG + ms(4100)));
-    assert!(matches!(&answer, LeaseResponse::Taken { replaced, .. } if *replaced == [(node(1), 100)]), "{answer:?}");
+    assert!(matches!(&answer, LeaseResponse::Accepted { replaced, .. } if *replaced == [(node(1), 100)]), "{answer:?}");
 }
 
 /// One step of the simulation. Each takes some time.
@@ -359,7 +359,7 @@ fn heard_nodes_stay_up_and_silent_nodes_go_down() {
                             continue;
                         }
                         if lost & (16 << i) != 0 {
-                            if matches!(table.apply_report(now, server.report(now)), LeaseResponse::Taken { .. }) {
+                            if matches!(table.apply_report(now, server.report(now)), LeaseResponse::Accepted { .. }) {
                                 reported[i] = Some(now);
                             }
                             server.reporter.on_failure();

@@ -52,7 +52,8 @@ pub enum ReportContent {
 pub enum LeaseResponse {
     /// The report was accepted. `replaced` lists nodes with the age in milliseconds of their session on another server;
     /// older local sessions must end.
-    Taken { version: u64, replaced: Vec<(NodeId, u32)> },
+    #[serde(rename = "Taken")]
+    Accepted { version: u64, replaced: Vec<(NodeId, u32)> },
     /// The leader does not have the delta's base version and needs the whole set.
     SendFull,
     /// The receiver is not the leader, or has lost its quorum.
@@ -151,7 +152,7 @@ mod tests {
             assert!(LeaseReport::decode(&bytes[..cut]).is_err(), "cut at {cut}");
         }
         assert!(LeaseResponse::decode(&bytes).is_err(), "a report must not decode as a response");
-        for response in [LeaseResponse::SendFull, LeaseResponse::NotLeading, LeaseResponse::Taken { version: 7, replaced: vec![] }] {
+        for response in [LeaseResponse::SendFull, LeaseResponse::NotLeading, LeaseResponse::Accepted { version: 7, replaced: vec![] }] {
             assert_eq!(LeaseResponse::decode(&response.encode()).unwrap(), response);
         }
     }

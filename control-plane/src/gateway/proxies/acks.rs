@@ -165,7 +165,7 @@ impl Router {
         let clock = &shared.store.env.clock;
         let state = shared.store.state();
         let served = acks.generations.lock().values().min().copied();
-        let row = state.routers.get(&self.name).map(|row| (row.generation, clock.now().since(row.heard_at)));
+        let row = state.routers.get(&self.name).map(|row| (row.generation, clock.now().since(row.acked_at)));
         let row = row.filter(|(_, age)| *age < ROUTER_TIMEOUT);
         if !state.supports(Feature::ProxyRouters) || state.is_in_recovery_hold() || (served.is_none() && row.is_none()) {
             acks.samples.lock().clear();

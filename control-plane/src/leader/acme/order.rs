@@ -88,9 +88,9 @@ impl OrderJob {
             }
         };
         let sealed = self.identity.seal_ingress_key(&self.store.state(), ACME_ACCOUNT_LABEL, &key);
-        let (key_sealed, vault) = sealed.map_err(|error| format!("failed to encrypt the ACME account's key: {error}"))?;
+        let (key_sealed, data_key) = sealed.map_err(|error| format!("failed to encrypt the ACME account's key: {error}"))?;
         let stored = AcmeAccount { directory: directory.clone(), url: account.id().to_owned(), email: email.clone(), key_sealed };
-        commit(&self.store, IngressChange::SetAccount { account: stored, vault }).await?;
+        commit(&self.store, IngressChange::SetAccount { account: stored, data_key }).await?;
         Ok(account)
     }
 
@@ -119,10 +119,10 @@ impl OrderJob {
             return Err(format!("the new certificate expires at {not_after} and is already due for renewal; check the servers' clocks"));
         }
         let sealed = self.identity.seal_ingress_key(&self.store.state(), &acme_certificate_name(&self.host), &key);
-        let (key_sealed, vault) = sealed.map_err(|error| format!("failed to encrypt the certificate's key: {error}"))?;
+        let (key_sealed, data_key) = sealed.map_err(|error| format!("failed to encrypt the certificate's key: {error}"))?;
         let directory = Some(self.settings.directory.clone());
         let certificate = StoredCertificate { chain, key_sealed, hosts, issuer, not_before, not_after, directory };
-        commit(&self.store, IngressChange::Issued { host: self.host.clone(), certificate, vault }).await
+        commit(&self.store, IngressChange::Issued { host: self.host.clone(), certificate, data_key }).await
     }
 
     async fn record_failure(&self, Failure { kind, mut message }: Failure, mut retry_after: Option<Span>) {

@@ -31,14 +31,14 @@ pub struct RepositoryLocation<'a> {
 impl BackupKeys {
     fn open(&self, state: &State, scope: SecretScope, name: &str, sealed: &[u8]) -> Result<SecretValue, String> {
         let version = SecretVersion { number: 1, sealed: sealed.to_vec(), created_at: Timestamp(0) };
-        self.0.open(state, &SecretKey { vault: scope, name: name.to_owned() }, &version).map_err(|error| error.to_string())
+        self.0.open(state, &SecretKey { scope, name: name.to_owned() }, &version).map_err(|error| error.to_string())
     }
 
     /// Returns the current and previous passwords of an environment's repositories.
     fn passwords(&self, state: &State, scope: &SecretScope) -> Result<(SecretValue, Vec<SecretValue>), String> {
         let key = state.backup_keys.get(scope).ok_or_else(|| format!("{scope} has no backup key yet"))?;
         let open = |sealed: &Vec<u8>| self.open(state, scope.clone(), REPOSITORY, sealed);
-        Ok((open(&key.sealed)?, key.former.iter().map(open).collect::<Result<_, _>>()?))
+        Ok((open(&key.sealed)?, key.previous_passwords.iter().map(open).collect::<Result<_, _>>()?))
     }
 
     /// Returns how `node` accesses a destination. Bucket credentials are secrets of the environment.
@@ -50,11 +50,11 @@ impl BackupKeys {
         to: Option<&str>,
     ) -> Result<Option<RepositoryAccess>, String> {
         if let Some(host) = backups::repository_host(state, to) {
-            return Ok(Some(if host? == node { RepositoryAccess::Here } else { RepositoryAccess::Servers }));
+            return Ok(Some(if host? == node { RepositoryAccess::Local } else { RepositoryAccess::Servers }));
         }
         let Some(Ok(destination::BackupDestination::S3(bucket))) = to.map(destination::BackupDestination::parse) else { return Ok(None) };
         let secret = |name: &str| {
-            let key = SecretKey { vault: environment.clone(), name: name.to_owned() };
+            let key = SecretKey { scope: environment.clone(), name: name.to_owned() };
             let version = state.secrets.get(&key).and_then(|secret| secret.versions.last());
             version.map(|version| self.0.open(state, &key, version).map_err(|error| error.to_string())).transpose()
         };
@@ -101,9 +101,9 @@ impl BackupKeys {
 
     fn seal_command(&self, state: &State, environment: Option<SecretScope>, name: &str, text: &str) -> Result<Command, String> {
         let value = SecretValue::new(text.to_owned()).map_err(|error| error.to_string())?;
-        let scope = SecretKey { vault: environment.clone().unwrap_or_else(SecretScope::cluster), name: name.to_owned() };
-        let (sealed, vault) = self.0.seal(state, &scope, &value).map_err(|error| error.to_string())?;
-        Ok(Command::SetBackupKey { environment, sealed, vault, replace: false })
+        let scope = SecretKey { scope: environment.clone().unwrap_or_else(SecretScope::cluster), name: name.to_owned() };
+        let (sealed, data_key) = self.0.seal(state, &scope, &value).map_err(|error| error.to_string())?;
+        Ok(Command::SetBackupKey { environment, sealed, data_key, replace: false })
     }
 
     /// Builds the request for the agent that works on the repository at `location`.
@@ -118,9 +118,9 @@ impl BackupKeys {
     ) -> Result<BackupRequest, String> {
         let RepositoryLocation { node, to } = location;
         let environment = SecretScope::for_workload(key);
-        let (password, former) = match task {
+        let (password, previous_passwords) = match task {
             // WAL segments are already encrypted, even before the first backup creates a password.
-            BackupOperation::Log { .. } => (SecretValue::new("none".to_owned()).map_err(|error| error.to_string())?, vec![]),
+            BackupOperation::ShipWal { .. } => (SecretValue::new("none".to_owned()).map_err(|error| error.to_string())?, vec![]),
             _ => self.passwords(state, &environment)?,
         };
         Ok(BackupRequest {
@@ -128,15 +128,15 @@ impl BackupKeys {
             number,
             workload: key.clone(),
             to: to.cloned(),
-            way: self.repository_access(state, &environment, node, to.map(String::as_str))?,
-            log_to: backups::policy(state, key).map_or_else(|| to.cloned(), |(_, policy)| policy.to.clone()),
+            access: self.repository_access(state, &environment, node, to.map(String::as_str))?,
+            wal_destination: backups::policy(state, key).map_or_else(|| to.cloned(), |(_, policy)| policy.to.clone()),
             first: matches!(task, BackupOperation::Backup { .. }) && is_empty_repository(state, &environment, location),
             password,
-            former,
+            previous_passwords,
             recovery: self.recovery_access(state)?,
-            share: backups::policy(state, key).map_or_else(BackupLimits::default, |(_, policy)| limits_of(policy)),
-            lost: state.backups.get(key).map(|row| row.lost()).unwrap_or_default(),
-            called_off: false,
+            limits: backups::policy(state, key).map_or_else(BackupLimits::default, |(_, policy)| limits_of(policy)),
+            abandoned_runs: state.backups.get(key).map(|row| row.lost()).unwrap_or_default(),
+            cancelled: false,
             task,
         })
     }

@@ -63,7 +63,7 @@ impl LeaderTask for BackupRunTask {
             tracing::warn!(error, "failed to commit a backup step");
         }
         for (key, run) in decision.work {
-            if self.requested.insert((run.id, run.called_off)) {
+            if self.requested.insert((run.id, run.cancelled)) {
                 self.jobs.spawn(drive_run(store.clone(), self.agents.clone(), self.keys.clone(), key, run));
             }
         }
@@ -99,7 +99,7 @@ async fn commit_steps(store: &Store, keys: &BackupKeys, steps: Vec<(WorkloadKey,
     for (key, step) in steps {
         let state = store.state();
         let environment = SecretScope::for_workload(&key);
-        if matches!(step, BackupStep::Enter { .. }) && !state.backup_keys.contains_key(&environment) {
+        if matches!(step, BackupStep::EnterPhase { .. }) && !state.backup_keys.contains_key(&environment) {
             let command = keys.create_password(&state, environment, &*store.env.entropy)?;
             store.propose_as_leader(command).await.map_err(|error| error.to_string())?;
         }
@@ -131,7 +131,7 @@ async fn drive_run(store: Store, agents: Arc<dyn AgentCalls>, keys: BackupKeys, 
         }
     };
     if let Err(why) = &outcome
-        && !run.called_off
+        && !run.cancelled
     {
         tracing::warn!(workload = %key, run = run.number, why, "backup run failed");
     }
@@ -149,7 +149,7 @@ async fn drive_run(store: Store, agents: Arc<dyn AgentCalls>, keys: BackupKeys, 
             Err(_) => store.env.clock.sleep(RETRY_INTERVAL).await,
         }
     }
-    (run.id, run.called_off)
+    (run.id, run.cancelled)
 }
 
 type Outcome = Result<BackupOutcome, String>;
@@ -173,7 +173,7 @@ async fn request_run(
     // The workload did not start on the restored data, so this request put the previous data back. The run fails either way.
     if let Some(why) = &run.undo {
         let rollback_result = match last {
-            BackupEvent::Done(BackupTaskOutput::Restored(done)) => done.place,
+            BackupEvent::Done(BackupTaskOutput::Restored(done)) => done.location,
             BackupEvent::Failed(failure) => failure.message,
             _ => return Err(AgentCallError::TimedOut),
         };
@@ -185,7 +185,7 @@ async fn request_run(
         }
         BackupEvent::Done(output) => Ok(Ok(requests::outcome(&state, key, run, output, node, destination))),
         BackupEvent::Failed(failure) => Ok(Err(failure.message)),
-        BackupEvent::Progress(_) | BackupEvent::Piece(_) => Err(AgentCallError::TimedOut),
+        BackupEvent::Progress(_) | BackupEvent::Chunk(_) => Err(AgentCallError::TimedOut),
     }
 }
 
@@ -194,7 +194,7 @@ pub async fn wait_for_result(agents: &dyn AgentCalls, node: NodeId, request: Bac
     let mut events = agents.backup(node, request).await?;
     loop {
         match tokio::time::timeout(IDLE_TIMEOUT, events.recv()).await {
-            Ok(Some(BackupEvent::Progress(_) | BackupEvent::Piece(_))) => {}
+            Ok(Some(BackupEvent::Progress(_) | BackupEvent::Chunk(_))) => {}
             Ok(Some(last)) => return Ok(last),
             Ok(None) => return Err(AgentCallError::NotConnected),
             Err(_) => return Err(AgentCallError::TimedOut),

@@ -31,7 +31,7 @@ pub fn request_for_run(
     let point = row.and_then(|row| backups::point_of(row, &run.task).cloned());
     if run.undo.is_some() {
         // The undo needs its own id, because the agent already knows the restore by the run's id.
-        let born = row.map_or(0, |row| row.born);
+        let born = row.map_or(0, |row| row.created_index);
         let id = scheduled_run_id(key, Timestamp(u64::MAX / 2 - born - run.number)); // far from any scheduled time
         let directories = point.map(|point| point.directories.clone()).unwrap_or_default();
         return keys.build_request(
@@ -50,7 +50,7 @@ pub fn request_for_run(
     // Replay the WAL even if no point in time was requested, so that the restored database starts its own timeline.
     let until = |wanted: Option<Timestamp>| point.as_ref().filter(|point| point.continuous).map(|point| wanted.unwrap_or(point.at));
     let operation = match &run.task {
-        BackupTask::Backup | BackupTask::Save { .. } | BackupTask::Transfer { .. } => {
+        BackupTask::Backup | BackupTask::BackupDirectories { .. } | BackupTask::Transfer { .. } => {
             let frozen = dump.is_empty() && backup_policy.is_none_or(|policy| policy.consistency == Consistency::Frozen);
             let (volumes, directories) = backups::backup_sources(state, key, &run.task);
             BackupOperation::Backup {
@@ -100,7 +100,7 @@ pub fn request_for_run(
             let to = point.as_ref().and_then(|point| point.to.as_deref()).map(destination::BackupDestination::parse);
             // Buckets have their own checksums and charge for reads.
             let reads_data = run.trigger == Trigger::Request || !matches!(to, Some(Ok(destination::BackupDestination::S3(_))));
-            BackupOperation::Check { part: part.filter(|_| reads_data).map(|(number, of)| DataSubset { number, of }) }
+            BackupOperation::Check { subset: part.filter(|_| reads_data).map(|(number, of)| DataSubset { number, total: of }) }
         }
         BackupTask::Forget { snapshots, .. } => {
             let remaining: Vec<_> = row.iter().flat_map(|row| &row.points).filter(|other| !snapshots.contains(&other.snapshot)).collect();
@@ -116,7 +116,7 @@ pub fn request_for_run(
             };
             BackupOperation::Forget {
                 snapshots: snapshots.clone(),
-                hold: backups::PRUNE_GRACE_PERIOD,
+                retain_for: backups::PRUNE_GRACE_PERIOD,
                 oldest: point.as_ref().map(oldest),
                 last: point.as_ref().is_some_and(is_last),
             }
@@ -128,19 +128,19 @@ pub fn request_for_run(
             BackupOperation::Copy {
                 snapshots,
                 to: to.clone(),
-                way: access,
+                access,
                 first: is_empty_repository(state, &environment, RepositoryLocation { node, to: Some(to) }),
             }
         }
         BackupTask::Drill { snapshot } => {
-            let drill = backup_policy.and_then(|policy| policy.drill.clone()).unwrap_or_default();
+            let drill = backup_policy.and_then(|policy| policy.restore_test.clone()).unwrap_or_default();
             let check = argv(drill.check.as_ref());
             // Replay all available WAL, so that the drill verifies it too.
             BackupOperation::Drill(DrillParams {
                 snapshot: snapshot.clone(),
                 until: until(Some(run.created_at)),
                 check,
-                within: drill.within,
+                timeout: drill.within,
             })
         }
     };
@@ -149,7 +149,7 @@ pub fn request_for_run(
         _ => point.as_ref().map_or(backup_policy.and_then(|policy| policy.to.as_ref()), |point| point.to.as_ref()),
     };
     let request = keys.build_request(state, key, run.id, run.number, RepositoryLocation { node, to }, operation)?;
-    Ok(BackupRequest { called_off: run.called_off, ..request })
+    Ok(BackupRequest { cancelled: run.cancelled, ..request })
 }
 
 /// Formats a size for display, such as `12.3 MiB`.
@@ -175,13 +175,13 @@ pub(super) fn outcome(
     node: NodeId,
     to: Option<String>,
 ) -> BackupOutcome {
-    let with_message = |summary: String| BackupOutcome { said: summary, ..BackupOutcome::default() };
+    let with_message = |summary: String| BackupOutcome { message: summary, ..BackupOutcome::default() };
     let reached_note = |reached: &Option<WalReplayEnd>| reached.as_ref().map(|reached| format!("; {reached}")).unwrap_or_default();
     let repository = |to: Option<String>, usage| RepositoryUsageRecord { node, to, usage, at: Timestamp(0) }; // `at` is set on commit
     let row = state.backups.get(key);
     match output {
         BackupTaskOutput::Backup(created) => {
-            let CreatedSnapshot { snapshot, at, files, bytes, added_bytes: _, stored_bytes, took: _, frozen, missed, note, usage } =
+            let CreatedSnapshot { snapshot, at, files, bytes, added_bytes: _, stored_bytes, took: _, frozen, skipped_files, note, usage } =
                 created;
             let noun = if files == 1 { "file" } else { "files" };
             let summary = format!("{files} {noun}, {}, {} new{note}", format_size(bytes), format_size(stored_bytes));
@@ -189,7 +189,7 @@ pub(super) fn outcome(
             let point = RecoveryPoint {
                 snapshot,
                 at,
-                known_at: at, // set on commit
+                reported_at: at, // set on commit
                 node,
                 to: to.clone(),
                 volumes,
@@ -198,7 +198,7 @@ pub(super) fn outcome(
                 bytes,
                 stored_bytes,
                 frozen,
-                missed,
+                skipped_files,
                 continuous: backups::policy(state, key).is_some_and(|(_, policy)| policy.continuous.is_some()),
                 copy_of: None,
             };
@@ -206,7 +206,7 @@ pub(super) fn outcome(
         }
         BackupTaskOutput::Copied { snapshots, usage } => {
             let BackupTask::Copy { to } = &run.task else { return BackupOutcome::default() };
-            let copy = |CopiedSnapshot { of, snapshot }: CopiedSnapshot| {
+            let copy = |CopiedSnapshot { source_snapshot: of, snapshot }: CopiedSnapshot| {
                 let original = row?.points.iter().find(|point| point.snapshot == of)?; // if the original was removed meanwhile, the copy expires later
                 Some(RecoveryPoint { snapshot, node, to: Some(to.clone()), copy_of: Some(of), ..RecoveryPoint::clone(original) })
             };
@@ -216,7 +216,7 @@ pub(super) fn outcome(
             BackupOutcome { copies, repository: Some(repository(Some(to.clone()), usage)), ..with_message(summary) }
         }
         BackupTaskOutput::Restored(done) => {
-            with_message(format!("{} files, {}: {}{}", done.files, format_size(done.bytes), done.place, reached_note(&done.reached)))
+            with_message(format!("{} files, {}: {}{}", done.files, format_size(done.bytes), done.location, reached_note(&done.replay_end)))
         }
         BackupTaskOutput::Drilled(DrillSummary { restored, checked }) => {
             let point = row.and_then(|row| backups::point_of(row, &run.task));
@@ -224,7 +224,7 @@ pub(super) fn outcome(
                 let snapshot = point.snapshot.clone();
                 let of = point.at;
                 let at = point.at; // `at` is set on commit
-                DrillRecord { snapshot, of, at, took: restored.took, checked }
+                DrillRecord { snapshot, backup_at: of, at, took: restored.took, checked }
             });
             let check_note = if checked { ", check passed" } else { "" };
             let summary = format!(
@@ -232,20 +232,20 @@ pub(super) fn outcome(
                 restored.files,
                 format_size(restored.bytes),
                 restored.took,
-                reached_note(&restored.reached)
+                reached_note(&restored.replay_end)
             );
-            BackupOutcome { proof: drill_record, ..with_message(summary) }
+            BackupOutcome { drill: drill_record, ..with_message(summary) }
         }
         BackupTaskOutput::Checked { files, bytes } => with_message(format!("{files} repository files ({}) verified", format_size(bytes))),
-        BackupTaskOutput::Forgotten { snapshots, freed_bytes, held_bytes } => with_message(format!(
+        BackupTaskOutput::Forgotten { snapshots, freed_bytes, retained_bytes } => with_message(format!(
             "{snapshots} removed, {} freed, {} to be freed after a week",
             format_size(freed_bytes),
-            format_size(held_bytes)
+            format_size(retained_bytes)
         )),
         BackupTaskOutput::Snapshots(_)
         | BackupTaskOutput::Entries { .. }
         | BackupTaskOutput::Usage(_)
         | BackupTaskOutput::Shipped { .. }
-        | BackupTaskOutput::Logged { .. } => BackupOutcome::default(),
+        | BackupTaskOutput::WalStatus { .. } => BackupOutcome::default(),
     }
 }

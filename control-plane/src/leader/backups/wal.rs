@@ -94,7 +94,7 @@ impl LeaderTask for WalTask {
         for (key, row) in &state.backups {
             let targets = wal_targets(&state, key, row);
             let Some(log) = wal_archive_config(&state, key, row) else {
-                if row.unsaved.is_some() {
+                if row.unarchived.is_some() {
                     record_unsaved(store, key, None).await; // the workload has no WAL now
                 }
                 if !row.wal.is_empty() {
@@ -194,10 +194,10 @@ async fn request_shipping(
     let environment = SecretScope::for_workload(key);
     let to_destination = |(to, from): (String, Timestamp)| {
         let access = keys.repository_access(state, &environment, log.node, Some(&to))?;
-        Ok::<_, String>(WalDestination { to, way: access, from })
+        Ok::<_, String>(WalDestination { to, access, from })
     };
     let request = log.destinations.into_iter().map(to_destination).collect::<Result<_, _>>().and_then(|wal_destinations| {
-        let operation = BackupOperation::Log { volumes: volumes_of(state, key), places: wal_destinations };
+        let operation = BackupOperation::ShipWal { volumes: volumes_of(state, key), destinations: wal_destinations };
         keys.build_request(state, key, id, 0, RepositoryLocation { node: log.node, to: None }, operation)
     });
     let request = match request {
@@ -205,7 +205,7 @@ async fn request_shipping(
         Err(why) => return WalReport::Failed(why),
     };
     match wait_for_result(agents, log.node, request).await {
-        Ok(BackupEvent::Done(BackupTaskOutput::Logged { unsaved, begins: wal_start, backlog })) => {
+        Ok(BackupEvent::Done(BackupTaskOutput::WalStatus { unarchived: unsaved, continuous_since: wal_start, backlog })) => {
             // An older agent does not report which destination is behind, so all count as behind.
             let backlog = backlog.unwrap_or_else(|| WalBacklog { unarchived: unsaved.clone(), ..WalBacklog::default() });
             WalReport::Received { unsaved, wal_start, backlog }
@@ -235,16 +235,16 @@ async fn check_rpo(store: &Store, key: &WorkloadKey, unsaved: Option<UnarchivedC
     let Some(row) = state.backups.get(key) else { return };
     let max_loss = wal_archive_config(&state, key, row).map(|log| log.rpo).unwrap_or_default();
     let unsaved = unsaved.filter(|unsaved| now.since(unsaved.since) > max_loss && policy(&state, key).is_some());
-    if unsaved.is_some() != row.unsaved.is_some() {
+    if unsaved.is_some() != row.unarchived.is_some() {
         record_unsaved(store, key, unsaved).await;
     }
 }
 
-async fn record_unsaved(store: &Store, key: &WorkloadKey, unsaved: Option<UnarchivedChanges>) {
-    if let Some(UnarchivedChanges { since, why }) = &unsaved {
+async fn record_unsaved(store: &Store, key: &WorkloadKey, unarchived: Option<UnarchivedChanges>) {
+    if let Some(UnarchivedChanges { since, why }) = &unarchived {
         tracing::warn!(workload = %key, %since, why, "WAL archiving is behind; database changes may be lost");
     }
-    propose(store, key, BackupStep::Log { unsaved }).await;
+    propose(store, key, BackupStep::SetUnarchived { unarchived }).await;
 }
 
 async fn propose(store: &Store, key: &WorkloadKey, step: BackupStep) {

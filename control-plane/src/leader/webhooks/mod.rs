@@ -159,14 +159,14 @@ async fn start_deliveries(
             continue;
         }
         let (mut events, mut up_to) = next_batch(&state, delivery.filter.as_ref(), delivery.cursor, delivery.limit.get());
-        let fitting = if hook.form == WebhookFormat::Text { send::events_in_one_text(&events) } else { events.len() };
+        let fitting = if hook.format == WebhookFormat::Text { send::events_in_one_text(&events) } else { events.len() };
         if fitting < events.len() {
             (events, up_to) = next_batch(&state, delivery.filter.as_ref(), delivery.cursor, fitting);
         }
         if events.is_empty() {
             delivery.limit.reset();
             delivery.cursor = up_to;
-            if up_to.0.saturating_sub(hook.told.0) > CHECKPOINT_EVERY {
+            if up_to.0.saturating_sub(hook.cursor.0) > CHECKPOINT_EVERY {
                 commit_progress(store, name, hook.revision, up_to, None, false).await;
             }
             continue;
@@ -197,11 +197,11 @@ fn initial_state(hook: &Webhook) -> DeliveryState {
     DeliveryState {
         revision: hook.revision,
         filter,
-        cursor: hook.told,
+        cursor: hook.cursor,
         not_before: Duration::ZERO,
         is_busy: false,
         limit: BatchLimit::new(BATCH),
-        has_dropped: hook.dropped.as_ref().is_some_and(|dropped| Some(dropped.last_at) > hook.last_told_at),
+        has_dropped: hook.dropped.as_ref().is_some_and(|dropped| Some(dropped.last_at) > hook.last_delivered_at),
     }
 }
 
@@ -249,7 +249,7 @@ async fn commit_drop(store: &Store, name: &Name, revision: u64, cursor: EventCur
 }
 
 async fn commit_progress(store: &Store, name: &Name, revision: u64, cursor: EventCursor, failed: Option<String>, attempted: bool) {
-    let change = WebhookChange::Told { name: name.clone(), revision, told: cursor, failed, tried: attempted };
+    let change = WebhookChange::Progress { name: name.clone(), revision, cursor, failed, attempted };
     if let Err(error) = store.propose_as_leader(Command::Webhook(change)).await {
         // The webhook may receive some events twice.
         tracing::debug!(webhook = %name, %error, "failed to record webhook delivery progress");

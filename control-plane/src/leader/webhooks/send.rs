@@ -79,7 +79,7 @@ impl WebhookSender {
         let WebhookSecrets { url, secret } = self.unseal(state, &Webhook::secret_key(name), &hook.sealed)?;
         let text = |text: String| SecretValue::new(text).map_err(|error| error.to_string());
         let secret = secret.map(text).transpose()?;
-        Ok(WebhookRequest { url: text(url)?, form: hook.form, filter: Some(hook.filter.clone()), secret })
+        Ok(WebhookRequest { url: text(url)?, form: hook.format, filter: Some(hook.filter.clone()), secret })
     }
 
     fn client(&self) -> Result<&Client, String> {
@@ -110,7 +110,7 @@ impl WebhookSender {
     ) -> Result<(), DeliveryError> {
         let target = self.unseal(state, &Webhook::secret_key(name), &hook.sealed)?;
         let id = events.last().map(|last| format!("{name}-{}-{}", last.index, last.n)).unwrap_or_default();
-        let body = match hook.form {
+        let body = match hook.format {
             WebhookFormat::Json => {
                 let cluster = state.cluster.as_ref().map(|cluster| cluster.id).ok_or("the cluster has not been created yet".to_owned())?;
                 serde_json::to_vec(&WebhookBody { cluster, webhook: name.clone(), events, missed })

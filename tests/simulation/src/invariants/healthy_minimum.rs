@@ -23,7 +23,7 @@ pub struct HealthyMinimum {
 /// Returns the serving allocations of a workload, with their slot index.
 fn serving(state: &State, workload: &Workload) -> BTreeMap<AllocId, u32> {
     let is_reachable = |a: &Alloc| state.nodes.get(&a.node).is_some_and(|n| n.up);
-    let serves = |a: &&Alloc| a.run && a.index < workload.copies && a.is_ready() && a.draining_since.is_none() && is_reachable(a);
+    let serves = |a: &&Alloc| a.run && a.index < workload.replicas && a.is_ready() && a.draining_since.is_none() && is_reachable(a);
     state.allocs_of(&workload.key).map(|a| &**a).filter(serves).map(|a| (a.id, a.index)).collect()
 }
 
@@ -41,7 +41,7 @@ fn check_minimum(before: &State, after: &State, workload: &Workload, plan: &Plan
     let given_up = stopped.chain(plan.drain.iter().filter(is_past_deadline)).filter_map(|id| serving_before.get(id));
     let count_after = serving_after.values().chain(given_up).collect::<BTreeSet<_>>().len() as u32;
     let count_before = serving_before.values().collect::<BTreeSet<_>>().len() as u32;
-    let replicas = workload.copies;
+    let replicas = workload.replicas;
     let update = &release.spec.update;
     let minimum = match update.max_unavailable {
         Some(limit) => replicas.saturating_sub(limit.resolve_floor(replicas)),

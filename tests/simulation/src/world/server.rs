@@ -296,7 +296,7 @@ impl Observer for ApplyObserver {
         let mut previous = self.state.lock();
         let n = if previous.1 == index { previous.2 } else { 0 };
         let command = match &proposal.command {
-            Command::Acted { command, .. } => &**command,
+            Command::Audited { command, .. } => &**command,
             command => command,
         };
         world.log(format!("s{} applies {index}.{n} {}: {}", self.server, variant_name(command), variant_name(result)));

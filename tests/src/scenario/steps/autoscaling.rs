@@ -66,7 +66,7 @@ const SETTINGS: &[Setting<WorkloadSpec>] = &[
                 None if value == "none" => None,
                 None => bail!("a range is written 2..10"),
             };
-            spec.copies = None;
+            spec.replicas = None;
             Ok(())
         },
     },

@@ -19,7 +19,7 @@ const STEPS: &[StepDef] = &[
         help: "somebody wants a backup now",
         run: |world, args| {
             let id = RunId(world.next_id());
-            let step = BackupStep::Ask { id, task: BackupTask::Backup, trigger: Trigger::Request };
+            let step = BackupStep::Request { id, task: BackupTask::Backup, trigger: Trigger::Request };
             world.submit(Command::Backup { key: key(args.get("NAME")?)?, step });
             Ok(())
         },

@@ -18,7 +18,7 @@ pub const VOCABULARY: Vocabulary = Vocabulary::from_steps(&[
                 match name {
                     "protected" => rules.protected = value == "yes",
                     "approve-within" => rules.approve_within = value.parse()?,
-                    "max-copies" => rules.maximum.copies = Some(value.parse()?),
+                    "max-copies" => rules.maximum.replicas = Some(value.parse()?),
                     "frozen-for" => {
                         let frozen: Span = value.parse()?;
                         rules.frozen = Some(FrozenUntil { until: world.now + frozen, why: None });
@@ -45,7 +45,12 @@ pub const VOCABULARY: Vocabulary = Vocabulary::from_steps(&[
         run: |world, args| {
             let key = key(args.get("NAME")?)?;
             let deployment = DeploymentId(world.next_id());
-            world.submit(Command::Steer { key, act: DeploymentAction::Approve { by: "ana".into() }, why: None, deployment });
+            world.submit(Command::ControlDeployment {
+                key,
+                action: DeploymentAction::Approve { by: "ana".into() },
+                reason: None,
+                deployment,
+            });
             Ok(())
         },
     },

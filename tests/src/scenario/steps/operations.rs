@@ -26,7 +26,7 @@ const STEPS: &[StepDef] = &[
             set_spec(world, name, &args.settings()?)?;
             let spec = spec_of(world, name)?;
             spec.kind = WorkloadKind::Daemon;
-            spec.copies = None;
+            spec.replicas = None;
             submit_deploy(world, name)
         },
     },
@@ -110,7 +110,7 @@ const STEPS: &[StepDef] = &[
                 }
             }
             let deployment = DeploymentId(world.next_id());
-            world.submit(Command::Resize { key: key(args.get("NAME")?)?, limits, copies: None, deployment });
+            world.submit(Command::Resize { key: key(args.get("NAME")?)?, limits, replicas: None, deployment });
             Ok(())
         },
     },

@@ -47,7 +47,7 @@ const STEPS: &[StepDef] = &[
                 "spread" => PlacementStrategy::Spread,
                 other => bail!("no layout `{other}`"),
             };
-            world.submit(Command::SetPool { pool: Pool { name: Name::new(args.get("POOL")?)?, layout } });
+            world.submit(Command::SetPool { pool: Pool { name: Name::new(args.get("POOL")?)?, strategy: layout } });
             Ok(())
         },
     },
@@ -62,7 +62,7 @@ const STEPS: &[StepDef] = &[
                     "cpu" => quota.cpu = Some(value.parse()?),
                     "memory" => quota.memory = Some(value.parse()?),
                     "disk" => quota.disk = Some(value.parse()?),
-                    "copies" => quota.copies = Some(value.parse()?),
+                    "copies" => quota.replicas = Some(value.parse()?),
                     "devices" => quota.devices = Some(value.parse()?),
                     other => bail!("a quota has no `{other}`"),
                 }

@@ -56,7 +56,7 @@ pub const VOCABULARY: Vocabulary = Vocabulary::from_steps(&[
         help: "the very copies these slots (`all`, `3`, `0,2`, `2-9`) had before the last `when` still should run",
         run: |world, args| {
             let key = key(args.get("NAME")?)?;
-            let copies = world.marked.workload(&key).context("no such workload before the last `when`")?.copies;
+            let copies = world.marked.workload(&key).context("no such workload before the last `when`")?.replicas;
             for slot in slots(args.get("SLOTS")?, copies)? {
                 let before: BTreeSet<_> = world.marked.allocs_in_slot(&key, slot).filter(|a| a.run).map(|a| a.id).collect();
                 ensure!(!before.is_empty(), "slot {slot} had no copy before");

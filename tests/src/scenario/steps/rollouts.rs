@@ -169,9 +169,9 @@ const SETTINGS: &[Setting<WorkloadSpec>] = &[
     },
 ];
 
-fn submit_action(world: &mut World, args: &Args, act: DeploymentAction) -> anyhow::Result<()> {
+fn submit_action(world: &mut World, args: &Args, action: DeploymentAction) -> anyhow::Result<()> {
     let deployment = DeploymentId(world.next_id());
-    world.submit(Command::Steer { key: key(args.get("NAME")?)?, act, why: None, deployment });
+    world.submit(Command::ControlDeployment { key: key(args.get("NAME")?)?, action, reason: None, deployment });
     Ok(())
 }
 

@@ -22,7 +22,7 @@ const STEPS: &[StepDef] = &[
         help: "a new version of a secret of the environment",
         run: |world, args| {
             let vault = WrappedDataKey { id: vec![1; 16], key_sealed: vec![1; 80], root_key: vec![] };
-            world.submit(Command::SetSecret { key: secret(args.get("SECRET")?)?, sealed: vec![2; 100], vault });
+            world.submit(Command::SetSecret { key: secret(args.get("SECRET")?)?, sealed: vec![2; 100], data_key: vault });
             Ok(())
         },
     },
@@ -41,7 +41,7 @@ const STEPS: &[StepDef] = &[
         help: "it goes on with their newest versions",
         run: |world, args| {
             let deployment = DeploymentId(world.next_id());
-            world.submit(Command::TakeSecrets { key: key(args.get("NAME")?)?, deployment });
+            world.submit(Command::RefreshSecrets { key: key(args.get("NAME")?)?, deployment });
             Ok(())
         },
     },
@@ -78,7 +78,7 @@ const WORKLOAD: &[Setting<optimus_common::spec::WorkloadSpec>] = &[
         help: "a secret that its copies read from a file, and are signalled for",
         set: |spec, value| {
             let file = ConfigFile::from_template(format!("{{{{ secret.{value} }}}}")).map_err(anyhow::Error::msg)?;
-            spec.inside.files.insert("file".into(), ConfigFile { on_change: OnChange::Hup, ..file });
+            spec.runtime.files.insert("file".into(), ConfigFile { on_change: OnChange::Hup, ..file });
             Ok(())
         },
     },

@@ -73,7 +73,7 @@ const STEPS: &[StepDef] = &[
         help: "changes how many copies there should be",
         run: |world, args| {
             let deployment = DeploymentId(world.next_id());
-            world.submit(Command::Scale { key: key(args.get("NAME")?)?, copies: args.parse("COPIES")?, deployment });
+            world.submit(Command::Scale { key: key(args.get("NAME")?)?, replicas: args.parse("COPIES")?, deployment });
             Ok(())
         },
     },
@@ -194,7 +194,7 @@ const SETTINGS: &[Setting<WorkloadSpec>] = &[
         key: "copies",
         help: "1 unless said; `unset` leaves the number to `scale`",
         set: |spec, value| {
-            spec.copies = if value == "unset" { None } else { Some(value.parse()?) };
+            spec.replicas = if value == "unset" { None } else { Some(value.parse()?) };
             Ok(())
         },
     },
@@ -293,7 +293,7 @@ fn default_spec() -> WorkloadSpec {
         dir: None,
         env: BTreeMap::new(),
         user: None,
-        copies: Some(1),
+        replicas: Some(1),
         ports: vec![],
         resources: Resources {
             cpu: Millicores(500),
@@ -309,7 +309,7 @@ fn default_spec() -> WorkloadSpec {
         logs: Logs { size: Bytes(1 << 20), age: None },
         secrets: vec![],
         secret_values: BTreeMap::new(),
-        inside: Default::default(),
+        runtime: Default::default(),
         labels: BTreeMap::new(),
         placement: Default::default(),
         schedule: None,

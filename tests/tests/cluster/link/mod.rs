@@ -22,7 +22,7 @@ pub fn spec() -> WorkloadSpec {
         dir: None,
         env: Default::default(),
         user: None,
-        copies: None,
+        replicas: None,
         ports: vec![],
         resources: Resources {
             cpu: Millicores(100),
@@ -45,7 +45,7 @@ pub fn spec() -> WorkloadSpec {
         disconnect: None,
         runs: None,
         build: None,
-        inside: Default::default(),
+        runtime: Default::default(),
         backup: None,
         monitoring: Default::default(),
         autoscale: None,

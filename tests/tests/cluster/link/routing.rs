@@ -55,7 +55,7 @@ fn route(state: &mut State, host: &str) {
         spec: Arc::new(spec),
         source: None,
         created_at: Timestamp(1),
-        fresh: false,
+        force_restart: false,
         secrets: Default::default(),
         held: false,
         origin: None,
@@ -66,7 +66,7 @@ fn route(state: &mut State, host: &str) {
         release: number,
         newest: number,
         stable: None,
-        copies: 1,
+        replicas: 1,
         stopped: false,
         removing: false,
         created_at: Timestamp(1),
@@ -147,12 +147,12 @@ async fn table_changes_wait_for_the_end_of_a_recovery_hold() {
     let dir = tempfile::tempdir().unwrap();
     let (server, mut fleet) = start(&test, dir.path(), LEVEL, 1).await;
     server.store.edit(|state| {
-        state.cluster.as_mut().unwrap().rest = Some(RecoveryHold::default());
+        state.cluster.as_mut().unwrap().recovery_hold = Some(RecoveryHold::default());
         route(state, "a.localhost");
     });
     fleet.restart(0);
     fleet.wait_connected(1, WAIT_TIMEOUT).await.unwrap();
-    server.store.edit(|state| state.cluster.as_mut().unwrap().rest = None);
+    server.store.edit(|state| state.cluster.as_mut().unwrap().recovery_hold = None);
     routed(&fleet, "a.localhost").await;
     assert!(all_tables(&fleet, |table| table.updates == 1), "the restarted agent's first table must follow the hold");
     fleet.stop().await;

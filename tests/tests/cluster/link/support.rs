@@ -157,7 +157,7 @@ impl TestStore {
                 spec,
                 source: None,
                 created_at: Timestamp(1),
-                fresh: false,
+                force_restart: false,
                 secrets: Default::default(),
                 held: false,
                 origin: None,

@@ -41,19 +41,19 @@ pub fn run(args: &Args, terminal: Terminal) -> Result<(), Failure> {
         export::read_file(&args.from, &key).map_err(|error| failure_from_error(&format!("cannot read {}", args.from.display()), &error))?;
     let archive = Archive::open(&args.dirs, export.head.cluster).map_err(|error| failure_from_error(HEADLINE, &error))?;
     let mut entries = 0;
-    let walk = archive.walk(export.head.covers, u64::MAX, &key, |_| -> Result<bool, ArchiveError> {
+    let walk = archive.walk(export.head.covered_index, u64::MAX, &key, |_| -> Result<bool, ArchiveError> {
         entries += 1;
         Ok(true)
     });
     let walk = walk.map_err(|error| failure_from_error(HEADLINE, &error))?;
-    let verified = ArchiveSummary { from: export.head.covers + 1, to: walk.reached, segments: archive.len(), entries };
+    let verified = ArchiveSummary { from: export.head.covered_index + 1, to: walk.reached, segments: archive.len(), entries };
     let segments = pluralize(verified.segments as u64, "segment", "segments");
     if terminal.json {
         terminal.json_document(&verified)?;
     } else if entries == 0 {
         terminal.line(&format!(
             "no entries after the snapshot (index {}); the archive has {segments} and ends at index {}",
-            export.head.covers,
+            export.head.covered_index,
             archive.end()
         ))?;
     } else {

@@ -168,7 +168,7 @@ impl Connector<'_> {
         Ok(PipelineChange::Connect {
             settings,
             credentials,
-            vault: sealer.vault,
+            data_key: sealer.vault,
             hook_id: None,
             by: self.ctx.principal().name().to_string(),
         })
@@ -269,7 +269,7 @@ impl Sealer<'_> {
         let key = Repository::secret_key(self.project, kind);
         let (sealed, vault) = self.ctx.shared.deps.secrets.seal(&self.state, &key, &value).map_err(ApiError::internal)?;
         // If the state has no data key yet, each call would generate a different one.
-        self.state.vaults.insert(key.vault, Arc::new(vault.clone()));
+        self.state.data_keys.insert(key.scope, Arc::new(vault.clone()));
         self.vault = Some(vault);
         Ok(Some(Arc::new(SecretVersion { number: 1, sealed, created_at: self.ctx.received_at })))
     }

@@ -18,9 +18,9 @@ impl Applier<'_> {
             return Err(too_many("API keys of one user", KEYS_PER_USER_MAX as u64));
         }
         truncate_utf8(&mut key.label, TEXT_MAX);
-        key.places.truncate(KEY_SCOPES_MAX);
+        key.scopes.truncate(KEY_SCOPES_MAX);
         key.networks.truncate(KEY_NETWORKS_MAX);
-        let detail = EventDetail::KeyMade { id, label: key.label.clone() };
+        let detail = EventDetail::KeyCreated { id, label: key.label.clone() };
         let user = key.user.clone();
         access.keys.insert(id, Arc::new(ApiKey { created_at: at, ..key }));
         self.event(EventKind::AccessChanged, &format!("user/{user}"), detail, None);
@@ -35,7 +35,7 @@ impl Applier<'_> {
     pub(super) fn add_signing_key(&mut self, key: SigningKey, after: Option<String>, for_workload_identity: bool) -> ChangeResult {
         let at = self.at;
         let access = self.access();
-        let signing = if for_workload_identity { &mut access.vouching } else { &mut access.signing };
+        let signing = if for_workload_identity { &mut access.identity_keys } else { &mut access.signing_keys };
         if signing.last().map(|newest| &newest.id) != after.as_ref() {
             return Ok(self.unchanged());
         }
@@ -48,8 +48,8 @@ impl Applier<'_> {
     pub(super) fn replace_signing_keys(&mut self, key: SigningKey, vouching: SigningKey) -> ChangeResult {
         let at = self.at;
         let access = self.access();
-        access.signing = vec![Arc::new(SigningKey { created_at: at, ..key })];
-        access.vouching = vec![Arc::new(SigningKey { created_at: at, ..vouching })];
+        access.signing_keys = vec![Arc::new(SigningKey { created_at: at, ..key })];
+        access.identity_keys = vec![Arc::new(SigningKey { created_at: at, ..vouching })];
         self.event(EventKind::AccessChanged, "signing-keys", EventDetail::SigningKeysReplaced, None);
         Ok(self.done())
     }

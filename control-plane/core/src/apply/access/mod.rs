@@ -57,14 +57,14 @@ impl Applier<'_> {
             }
             AccessChange::EndSession { id } => self.end_session(id),
             AccessChange::Used { keys, sessions } => self.record_use(keys, sessions),
-            AccessChange::AddSigningKey { key, after, vouches } => self.add_signing_key(key, after, vouches),
-            AccessChange::Vouched { name, issuer, subject, groups } => self.store_federated_user(name, issuer, subject, groups),
+            AccessChange::AddSigningKey { key, after, for_workload_identity } => self.add_signing_key(key, after, for_workload_identity),
+            AccessChange::SetFederatedUser { name, issuer, subject, groups } => self.store_federated_user(name, issuer, subject, groups),
             AccessChange::SetIssuer { url } => self.set_issuer(url),
-            AccessChange::SetProvider { name, provider, vault } => self.set_provider(name, provider, vault),
+            AccessChange::SetProvider { name, provider, data_key } => self.set_provider(name, provider, data_key),
             AccessChange::RemoveProvider { name } => self.remove_provider(name),
-            AccessChange::Admit { hash, user } => self.approve_login(hash, user),
-            AccessChange::OpenAdmitted { hash, id, session } => self.claim_approved_login(hash, id, session),
-            AccessChange::ReplaceSigningKeys { key, vouching } => self.replace_signing_keys(key, vouching),
+            AccessChange::ApproveLogin { hash, user } => self.approve_login(hash, user),
+            AccessChange::OpenApprovedSession { hash, id, session } => self.claim_approved_login(hash, id, session),
+            AccessChange::ReplaceSigningKeys { key, identity_key } => self.replace_signing_keys(key, identity_key),
         }
     }
 }

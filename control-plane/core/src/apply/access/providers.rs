@@ -5,13 +5,13 @@ use optimus_common::Name;
 use super::*;
 
 impl Applier<'_> {
-    pub(super) fn set_provider(&mut self, name: Name, mut row: IdentityProviderRow, vault: Option<WrappedDataKey>) -> ChangeResult {
+    pub(super) fn set_provider(&mut self, name: Name, mut row: IdentityProviderRow, data_key: Option<WrappedDataKey>) -> ChangeResult {
         let existing = self.state.access.providers.get(&name).cloned();
         if existing.is_none() && self.state.access.providers.len() >= PROVIDERS_MAX {
             return Err(too_many("identity providers", PROVIDERS_MAX as u64));
         }
-        if let Some(vault) = vault {
-            self.ensure_data_key(&SecretScope::cluster(), vault)?;
+        if let Some(data_key) = data_key {
+            self.ensure_data_key(&SecretScope::cluster(), data_key)?;
         }
         if row.secret.is_none() {
             row.secret = existing.filter(|existing| existing.issuer == row.issuer).and_then(|existing| existing.secret.clone());

@@ -24,10 +24,10 @@ impl Applier<'_> {
         }
         if row.identity.is_some() {
             let ends = at + FEDERATED_SESSION_TTL;
-            session.ends = Some(session.ends.map_or(ends, |sooner| sooner.min(ends)));
+            session.max_expires_at = Some(session.max_expires_at.map_or(ends, |sooner| sooner.min(ends)));
         }
-        session.expires_at = session.ends.map_or(session.expires_at, |ends| ends.min(session.expires_at));
-        access.sessions.insert(id, Arc::new(Session { created_at: at, used_at: at, before: None, ..session }));
+        session.expires_at = session.max_expires_at.map_or(session.expires_at, |ends| ends.min(session.expires_at));
+        access.sessions.insert(id, Arc::new(Session { created_at: at, used_at: at, previous_secret: None, ..session }));
         Ok(self.done())
     }
 
@@ -39,21 +39,21 @@ impl Applier<'_> {
         let Some(session) = self.access().sessions.get_mut(&id).filter(is_refreshable) else { return self.done() };
         if session.secret_hash == presented {
             let session = Arc::make_mut(session);
-            session.before = Some((std::mem::replace(&mut session.secret_hash, next), at));
+            session.previous_secret = Some((std::mem::replace(&mut session.secret_hash, next), at));
             session.used_at = at;
-            session.expires_at = session.ends.map_or(expires_at, |ends| ends.min(expires_at));
+            session.expires_at = session.max_expires_at.map_or(expires_at, |ends| ends.min(expires_at));
             return self.done();
         }
         // The previous response was lost if the token it contained has not been used.
         let is_retry =
             |(before, replaced_at): &(Vec<u8>, Timestamp)| *before == presented && at.since(*replaced_at) <= REFRESH_REUSE_WINDOW;
-        if session.secret_hash == next && session.before.as_ref().is_some_and(is_retry) {
+        if session.secret_hash == next && session.previous_secret.as_ref().is_some_and(is_retry) {
             return self.done();
         }
         let user = session.user.clone();
         let address = session.address.clone();
         self.access().sessions.remove(&id);
-        self.event(EventKind::AccessChanged, &format!("user/{user}"), EventDetail::TokenCopied { address }, None);
+        self.event(EventKind::AccessChanged, &format!("user/{user}"), EventDetail::RefreshTokenReused { address }, None);
         self.done()
     }
 
@@ -76,7 +76,7 @@ impl Applier<'_> {
     pub(super) fn approve_login(&mut self, hash: Vec<u8>, user: UserName) -> ChangeResult {
         let at = self.at;
         self.user(&user)?;
-        let admissions = &mut self.access().admissions;
+        let admissions = &mut self.access().approved_logins;
         retain(admissions, |_, admission| at.since(zero_if_future(admission.at, at)) < PENDING_LOGIN_TTL);
         let user_logins = admissions.iter().filter(|(_, admission)| admission.user == user);
         let mut user_logins: Vec<_> = user_logins.map(|(hash, admission)| (admission.at, hash.clone())).collect();
@@ -93,11 +93,11 @@ impl Applier<'_> {
 
     pub(super) fn claim_approved_login(&mut self, hash: Vec<u8>, id: SessionId, session: Session) -> ChangeResult {
         let at = self.at;
-        let admission = self.access().admissions.remove(&hash);
+        let admission = self.access().approved_logins.remove(&hash);
         let is_valid =
             |admission: &ApprovedLogin| at.since(zero_if_future(admission.at, at)) < PENDING_LOGIN_TTL && admission.user == session.user;
         if !admission.as_ref().is_some_and(is_valid) {
-            return Err(refused(AccessChangeError::NotAdmitted));
+            return Err(refused(AccessChangeError::LoginNotApproved));
         }
         self.open_session(id, session)
     }

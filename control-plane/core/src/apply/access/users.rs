@@ -22,7 +22,7 @@ impl Applier<'_> {
         retain(&mut access.bindings, |binding, _| binding.subject != Subject::User(name.clone()));
         retain(&mut access.keys, |_, key| key.user != name);
         retain(&mut access.sessions, |_, session| session.user != name);
-        retain(&mut access.admissions, |_, admission| admission.user != name);
+        retain(&mut access.approved_logins, |_, admission| admission.user != name);
         Ok(self.permissions_changed(&format!("user/{name}"), EventDetail::UserRemoved))
     }
 
@@ -45,7 +45,7 @@ impl Applier<'_> {
         let access = self.access();
         access.users.insert(name.clone(), Arc::new(row));
         retain(&mut access.sessions, |id, session| session.user != name || keep == Some(*id));
-        retain(&mut access.admissions, |_, admission| admission.user != name);
+        retain(&mut access.approved_logins, |_, admission| admission.user != name);
         Ok(self.permissions_changed(&format!("user/{name}"), detail))
     }
 
@@ -59,7 +59,7 @@ impl Applier<'_> {
         let at = self.at;
         let identity = Some((issuer, subject));
         let mut row = match self.state.access.users.get(&name) {
-            Some(row) if row.identity != identity => return Err(refused(AccessChangeError::Another(name))),
+            Some(row) if row.identity != identity => return Err(refused(AccessChangeError::IdentityMismatch(name))),
             Some(row) if row.groups == groups => return Ok(self.unchanged()),
             Some(row) => User::clone(row),
             None => User { password: None, disabled: false, groups: Default::default(), identity, created_at: at },
@@ -74,6 +74,6 @@ impl Applier<'_> {
             return Err(too_many("users", USERS_MAX as u64));
         }
         self.access().users.insert(name.clone(), Arc::new(row));
-        Ok(self.permissions_changed(&format!("user/{name}"), if exists { EventDetail::UserRegrouped } else { EventDetail::UserAdded }))
+        Ok(self.permissions_changed(&format!("user/{name}"), if exists { EventDetail::UserGroupsChanged } else { EventDetail::UserAdded }))
     }
 }

@@ -22,8 +22,8 @@ impl Applier<'_> {
     fn dispatch_pipeline(&mut self, project: &Name, change: PipelineChange) -> ChangeResult {
         let at = self.at;
         match change {
-            PipelineChange::Connect { settings, credentials, vault, hook_id, by } => {
-                Ok(self.connect_repository(project, settings, credentials, vault, hook_id, by))
+            PipelineChange::Connect { settings, credentials, data_key, hook_id, by } => {
+                Ok(self.connect_repository(project, settings, credentials, data_key, hook_id, by))
             }
             PipelineChange::Disconnect => self.disconnect_repository(project),
             PipelineChange::HookRegistered { hook_id } => Ok(self.update_repository(project, None, |row| row.hook_id = Some(hook_id))),
@@ -70,7 +70,7 @@ impl Applier<'_> {
         project: &Name,
         settings: RepositorySettings,
         credentials: RepositoryCredentials,
-        vault: Option<WrappedDataKey>,
+        data_key: Option<WrappedDataKey>,
         hook_id: Option<u64>,
         by: String,
     ) -> ApplyResult {
@@ -81,8 +81,8 @@ impl Applier<'_> {
         if settings.previews.max > PREVIEWS_MAX {
             return too_many("previews", u64::from(PREVIEWS_MAX));
         }
-        if let Some(vault) = vault
-            && let Err(refused) = self.ensure_data_key(&SecretScope::cluster(), vault)
+        if let Some(data_key) = data_key
+            && let Err(refused) = self.ensure_data_key(&SecretScope::cluster(), data_key)
         {
             return refused;
         }
@@ -159,7 +159,7 @@ impl Applier<'_> {
     }
 
     fn pipeline_event(&mut self, project: &Name, message: &str) {
-        self.event(EventKind::Pipeline, project.as_str(), EventDetail::Words(one_line(message)), None);
+        self.event(EventKind::Pipeline, project.as_str(), EventDetail::Text(one_line(message)), None);
     }
 }
 

@@ -30,7 +30,7 @@ impl Applier<'_> {
             None => {}
         }
         let QuotaLimits { cpu, memory, disk, copies, devices } = settings.quota;
-        if let refused @ ApplyResult::Refused(_) = self.set_quota(quota_key(&key), Quota { cpu, memory, disk, copies, devices }) {
+        if let refused @ ApplyResult::Refused(_) = self.set_quota(quota_key(&key), Quota { cpu, memory, disk, replicas: copies, devices }) {
             return Ok(refused);
         }
         if existing.is_none() {
@@ -91,9 +91,9 @@ impl Applier<'_> {
         if is_aborting || self.state.workloads_in(project, &key.environment).next().is_some() {
             return self.unchanged();
         }
-        retain(&mut self.state.secrets, |secret, _| secret.vault != key);
+        retain(&mut self.state.secrets, |secret, _| secret.scope != key);
         if !self.state.backup_keys.contains_key(&key) {
-            self.state.vaults.remove(&key);
+            self.state.data_keys.remove(&key);
         }
         self.state.quotas.remove(&quota_key(&key));
         self.state.pipelines.previews.remove(&(project.clone(), number));

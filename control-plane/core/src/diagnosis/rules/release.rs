@@ -83,7 +83,7 @@ fn changed_names<V: PartialEq>(kind: &str, old: &BTreeMap<String, V>, new: &BTre
 /// Names the variables, secrets and config files that differ, without their values.
 fn configuration_changes(old: &Release, new: &Release) -> Vec<String> {
     let variables = changed_names("variable", &old.spec.env, &new.spec.env);
-    let files = changed_names("config file", &old.spec.inside.files, &new.spec.inside.files);
+    let files = changed_names("config file", &old.spec.runtime.files, &new.spec.runtime.files);
     [variables, changed_names("secret", &old.secrets, &new.secrets), files].concat()
 }
 
@@ -93,8 +93,8 @@ fn program_change(old: &Release, new: &Release) -> Option<&'static str> {
     let mut new = (*new.spec).clone();
     new.env = old.env.clone();
     new.secrets = old.secrets.clone();
-    new.inside.files = old.inside.files.clone();
-    new.inside.env_references = old.inside.env_references.clone();
+    new.runtime.files = old.runtime.files.clone();
+    new.runtime.env_references = old.runtime.env_references.clone();
     let changes = [
         (old.driver != new.driver, "the image or container settings"),
         (old.artifact != new.artifact || old.build != new.build, "the code"),

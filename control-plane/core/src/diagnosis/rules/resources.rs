@@ -106,7 +106,7 @@ pub(super) fn disk_full(case: &Case<'_>, replica: &Replica<'_>) -> Option<Proof>
             let fix = "delete data from the volume, or raise its size in `volumes`";
             return Some(Proof::new(Cause::DiskFull, High, format!("volume {volume} is full or nearly full"), fix).logged(logged));
         }
-        Some(Reason::OverDisk { .. }) => {
+        Some(Reason::DiskNearlyFull { .. }) => {
             let fix = "delete temporary files sooner, or raise `disk`";
             return Some(Proof::new(Cause::DiskFull, High, "the replica's temporary files fill its disk limit", fix).logged(logged));
         }

@@ -24,7 +24,7 @@ pub(super) fn blocked(case: &Case<'_>) -> Option<Proof> {
     let proof = match reason {
         Reason::NoNodeFits { nodes, counts } => {
             // Nodes that the workload may never use say nothing about the others.
-            let refusals = nodes.iter().chain(counts.iter().map(|count| &count.nearest)).map(|node| &node.refusal);
+            let refusals = nodes.iter().chain(counts.iter().map(|count| &count.nearest)).map(|node| &node.reason);
             let is_excluded = |refusal: &&InfeasibleReason| {
                 matches!(
                     refusal,

@@ -93,7 +93,7 @@ impl Cluster {
             spec: Arc::new(spec.clone()),
             source: None,
             created_at: NOW,
-            fresh: false,
+            force_restart: false,
             secrets: Default::default(),
             held: false,
             origin: None,
@@ -235,7 +235,10 @@ fn quotas_apply_to_environment_and_project() {
     cluster.put("web", &web, node_id(0));
     cluster.put("web", &web, node_id(1));
     assert_eq!(cluster.place("web", &web, 8).len(), 1);
-    cluster.state.quotas.insert(scope(Some("dev")), Arc::new(Quota { copies: Some(2), memory: Some(Bytes(5 << 30)), ..Quota::default() }));
+    cluster
+        .state
+        .quotas
+        .insert(scope(Some("dev")), Arc::new(Quota { replicas: Some(2), memory: Some(Bytes(5 << 30)), ..Quota::default() }));
     assert_eq!(cluster.infeasible_reason(&web, 0), "replica quota of shop/dev exceeded: requested 1, 0 left");
     let why = unschedulable_reason(&cluster.state, &key("web"), &web, NOW).unwrap();
     assert_eq!(why.to_string(), "replica quota of shop/dev exceeded: requested 1, 0 left");
@@ -294,7 +297,7 @@ fn a_pool_is_packed_or_spread() {
     let small = spec("cpu = 1");
     cluster.put("other", &small, node_id(1));
     assert_eq!(cluster.place("web", &small, 1), [0]);
-    cluster.state.pools.insert(name("default"), Arc::new(Pool { name: name("default"), layout: PlacementStrategy::BinPack }));
+    cluster.state.pools.insert(name("default"), Arc::new(Pool { name: name("default"), strategy: PlacementStrategy::BinPack }));
     assert_eq!(cluster.place("web", &small, 1), [1]);
 }
 
@@ -425,7 +428,7 @@ fn no_preemption_beyond_quota() {
     let vip = spec("cpu = 4\npriority = 90");
     let vip_key = WorkloadKey { environment: name("prod"), ..key("vip") };
     let scope = QuotaKey { project: name("shop"), environment: Some(name("prod")) };
-    cluster.state.quotas.insert(scope, Arc::new(Quota { copies: Some(1), ..Quota::default() }));
+    cluster.state.quotas.insert(scope, Arc::new(Quota { replicas: Some(1), ..Quota::default() }));
     let first = cluster.request(&vip_key, &vip);
     let second = cluster.request(&vip_key, &vip);
     let mut view = SchedulerView::new(&cluster.state, NOW);

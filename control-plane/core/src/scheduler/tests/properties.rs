@@ -84,10 +84,10 @@ fn cluster(generated: &GeneratedCluster, spec: &WorkloadSpec) -> Cluster {
         }
     }
     if generated.pack {
-        cluster.state.pools.insert(name("default"), Arc::new(Pool { name: name("default"), layout: PlacementStrategy::BinPack }));
+        cluster.state.pools.insert(name("default"), Arc::new(Pool { name: name("default"), strategy: PlacementStrategy::BinPack }));
     }
     if let Some(copies) = generated.quota {
-        let quota = Quota { copies: Some(u32::from(copies)), ..Quota::default() };
+        let quota = Quota { replicas: Some(u32::from(copies)), ..Quota::default() };
         cluster.state.quotas.insert(QuotaKey { project: name("shop"), environment: None }, Arc::new(quota));
     }
     cluster

@@ -31,7 +31,8 @@ pub enum CommandError {
     #[error("the request ID was already used with a different body")]
     RequestReused,
     #[error("{0} has changed since it was read")]
-    NotAsSeen(ObjectRef),
+    #[serde(rename = "NotAsSeen")]
+    PreconditionFailed(ObjectRef),
     #[error("the cluster already exists")]
     ClusterExists,
     #[error("there is no server {0}")]
@@ -39,11 +40,13 @@ pub enum CommandError {
     #[error("the join token is for {is}s, not for {wanted}s")]
     TokenRole { is: Role, wanted: Role },
     #[error("the cluster is at version {cluster}, but this server supports only up to version {server}; upgrade it first")]
-    TooOld { cluster: u32, server: u32 },
+    #[serde(rename = "TooOld")]
+    ServerTooOld { cluster: u32, server: u32 },
     #[error("cannot remove server {0}: it is the last server")]
     LastServer(u64),
     #[error("cannot perform this action on workload {key}: {why}")]
-    CannotSteer { key: WorkloadKey, why: DeploymentActionError },
+    #[serde(rename = "CannotSteer")]
+    InvalidDeploymentAction { key: WorkloadKey, why: DeploymentActionError },
     #[error("workload {key} changed at revision {now}, after revision {expected}; plan again")]
     ChangedSince { key: WorkloadKey, expected: u64, now: u64 },
     #[error("workload {key} has no release {release}; old releases are deleted automatically")]
@@ -53,7 +56,8 @@ pub enum CommandError {
     #[error("secret {key} is used by {by}")]
     SecretInUse { key: SecretKey, by: WorkloadKey },
     #[error("the encryption key for the secrets of {0} has changed; try again")]
-    OtherVault(SecretScope),
+    #[serde(rename = "OtherVault")]
+    DataKeyChanged(SecretScope),
     #[error("there is no environment {0}")]
     NoSuchEnvironment(EnvironmentKey),
     #[error("environment {key} is in use: {by}")]
@@ -69,11 +73,13 @@ pub enum CommandError {
     #[error("there is no volume {0}")]
     NoSuchVolume(VolumeKey),
     #[error("the cluster is at version {cluster}, but this requires version {needed}; upgrade the remaining servers first")]
-    NotYet { cluster: u32, needed: u32 },
+    #[serde(rename = "NotYet")]
+    ClusterVersionTooLow { cluster: u32, needed: u32 },
     #[error("the cluster has not been created yet")]
     NoCluster,
     #[error("a CA rotation is already in progress, or the CA or root key was just rotated; check `optimus cluster status` and try again")]
-    RotationUnderWay,
+    #[serde(rename = "RotationUnderWay")]
+    RotationInProgress,
     #[error("server {0} joined during the rotation and does not have the new root key; try again")]
     RootKeyNotHeld(u64),
     #[error("no CA rotation is in progress")]
@@ -87,17 +93,21 @@ pub enum CommandError {
     #[error("there is no run {1} of {0}")]
     NoSuchRun(WorkloadKey, u64),
     #[error("run {1} of {0} has already finished")]
-    RunOver(WorkloadKey, u64),
+    #[serde(rename = "RunOver")]
+    RunFinished(WorkloadKey, u64),
     #[error("the run queue of {key} is full ({waiting} waiting); try again after a run has started")]
-    RunsFull { key: WorkloadKey, waiting: u32 },
+    #[serde(rename = "RunsFull")]
+    RunQueueFull { key: WorkloadKey, waiting: u32 },
     #[error("{0}")]
     RunInput(RunInputError),
     #[error("{key} is a {}; remove it before reusing its name for another kind of workload", .is.as_str())]
     KindChanged { key: WorkloadKey, is: Kind },
     #[error("{0} runs on every matching node, so its replica count cannot be set")]
-    NoCopies(WorkloadKey),
+    #[serde(rename = "NoCopies")]
+    NotScalable(WorkloadKey),
     #[error("`after` forms a dependency cycle with already deployed workloads: {}", .path.join(" after "))]
-    AfterCircle { path: Vec<String> },
+    #[serde(rename = "AfterCircle")]
+    DependencyCycle { path: Vec<String> },
     #[error("artifact {0} is not stored on a majority of servers; upload it first")]
     ArtifactNotStored(optimus_common::artifact::Digest),
     #[error("volume {volume} is in use by {by}; {}", if *.moving { "it cannot be moved" } else { "it cannot be removed" })]
@@ -105,14 +115,16 @@ pub enum CommandError {
     #[error("there are no backups of {0}")]
     NoBackups(WorkloadKey),
     #[error("backup run {run} of {key} is in progress")]
-    BackupUnderWay { key: WorkloadKey, run: u64 },
+    #[serde(rename = "BackupUnderWay")]
+    BackupInProgress { key: WorkloadKey, run: u64 },
     #[error("{0}")]
     Access(AccessChangeError),
     #[error("there is no webhook {0}")]
     NoSuchWebhook(Name),
     /// Results of requests with an idempotency key are kept for a day, and the limit has been reached.
     #[error("too many Idempotency-Keys were used in the last 24 hours")]
-    KeysUsedUp,
+    #[serde(rename = "KeysUsedUp")]
+    TooManyIdempotencyKeys,
     #[error("{0}")]
     Ingress(Box<IngressError>),
     #[error("volume {0} is being moved; wait for the move to end, or cancel it")]
@@ -135,29 +147,37 @@ pub enum DeploymentActionError {
     #[error("it was never deployed")]
     NeverDeployed,
     #[error("no deployment is awaiting approval")]
-    NoneHeld,
+    #[serde(rename = "NoneHeld")]
+    NotAwaitingApproval,
     #[error("no deployment is rolling out")]
-    NotForward,
+    #[serde(rename = "NotForward")]
+    NotRollingOut,
     #[error("no deployment is in progress")]
-    NoneUnderWay,
+    #[serde(rename = "NoneUnderWay")]
+    NotInProgress,
     #[error("the latest deployment did not fail")]
     NotFailed,
     #[error("no other release was deployed successfully, or it is no longer retained")]
     NoOtherRelease,
     #[error("release {0} is already the current release")]
-    RunsAlready(u64),
+    #[serde(rename = "RunsAlready")]
+    AlreadyCurrent(u64),
     #[error("there is nothing to promote")]
     NothingToPromote,
     #[error("the deployment is already promoted")]
-    PromotedAlready,
+    #[serde(rename = "PromotedAlready")]
+    AlreadyPromoted,
     #[error("the deployment is in phase `{}`; its replicas have not passed their checks yet", .0.as_str())]
-    Unproved(DeploymentPhase),
+    #[serde(rename = "Unproved")]
+    ChecksPending(DeploymentPhase),
     #[error("only {ready} of {wanted} replicas are ready")]
     NotReady { ready: u32, wanted: u32 },
     #[error("a job run keeps the limits it started with; redeploy the job with new limits")]
-    LimitsOfRuns,
+    #[serde(rename = "LimitsOfRuns")]
+    JobNotResizable,
     #[error("a deployment is in progress; resize the replicas after it finishes or is aborted")]
-    UnderWay,
+    #[serde(rename = "UnderWay")]
+    InProgress,
 }
 
 /// An error in the parameters or payload of a job run.
@@ -168,13 +188,17 @@ pub enum RunInputError {
     #[error("the job has no parameter {0:?}")]
     Unknown(String),
     #[error("parameter {name} is longer than {} bytes or contains a NUL byte", PARAM_MAX)]
-    Unfit { name: String },
+    #[serde(rename = "Unfit")]
+    InvalidValue { name: String },
     #[error("the job requires a payload")]
-    NoPayload,
+    #[serde(rename = "NoPayload")]
+    PayloadRequired,
     #[error("the job does not accept a payload")]
-    Payload,
+    #[serde(rename = "Payload")]
+    PayloadForbidden,
     #[error("the payload is {bytes} bytes; the limit is {}", PAYLOAD_MAX)]
-    LongPayload { bytes: u64 },
+    #[serde(rename = "LongPayload")]
+    PayloadTooLarge { bytes: u64 },
 }
 
 /// Returns the display name for the stored text of [`CommandError::TooMany`].

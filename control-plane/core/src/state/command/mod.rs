@@ -94,7 +94,8 @@ pub enum Command {
     },
     Scale {
         key: WorkloadKey,
-        copies: u32,
+        #[serde(rename = "copies")]
+        replicas: u32,
         deployment: DeploymentId,
     },
     /// Stops all replicas. A later deploy or restart starts them again.
@@ -181,11 +182,13 @@ pub enum Command {
         skew_ms: Option<i64>,
     },
     /// A user's action on a workload's newest deployment.
-    Steer {
+    #[serde(rename = "Steer")]
+    ControlDeployment {
         key: WorkloadKey,
-        act: DeploymentAction,
-        #[serde(default)]
-        why: Option<String>,
+        #[serde(rename = "act")]
+        action: DeploymentAction,
+        #[serde(rename = "why", default)]
+        reason: Option<String>,
         /// ID for the new deployment, if the action starts one.
         deployment: DeploymentId,
     },
@@ -258,8 +261,8 @@ pub enum Command {
         key: WorkloadKey,
         limits: NewLimits,
         /// The new replica count, if it changes too.
-        #[serde(default)]
-        copies: Option<u32>,
+        #[serde(rename = "copies", default)]
+        replicas: Option<u32>,
         deployment: DeploymentId,
     },
     /// Replaces the root key.
@@ -269,7 +272,8 @@ pub enum Command {
         key: SecretKey,
         sealed: Vec<u8>,
         /// The data key that encrypts the value: the environment's key, or a new one if it has none yet.
-        vault: WrappedDataKey,
+        #[serde(rename = "vault")]
+        data_key: WrappedDataKey,
     },
     RemoveSecret {
         key: SecretKey,
@@ -280,18 +284,22 @@ pub enum Command {
         seq: u64,
     },
     /// Records an event that says who attached to a replica and what they did.
-    EnterCopy {
+    #[serde(rename = "EnterCopy")]
+    RecordAttach {
         alloc: AllocId,
         by: String,
-        what: String,
+        #[serde(rename = "what")]
+        action: String,
     },
     /// Changes which servers hold which artifacts.
     Artifact(ArtifactChange),
-    /// Applies `then` only if the object's ETag still equals `stamp`.
+    /// Applies `then` only if the object's ETag still equals `etag`.
     If {
-        row: ObjectRef,
+        #[serde(rename = "row")]
+        object: ObjectRef,
         /// `None` requires that the object does not exist.
-        stamp: Option<u64>,
+        #[serde(rename = "stamp")]
+        etag: Option<u64>,
         then: Box<Command>,
     },
     /// Changes a workload's backup state.
@@ -305,7 +313,8 @@ pub enum Command {
         environment: Option<SecretScope>,
         sealed: Vec<u8>,
         /// The data key that encrypts `sealed`.
-        vault: WrappedDataKey,
+        #[serde(rename = "vault")]
+        data_key: WrappedDataKey,
         /// Replace an existing key.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         replace: bool,
@@ -330,14 +339,17 @@ pub enum Command {
     /// Changes users, roles or credentials.
     Access(AccessChange),
     /// Wraps a command with its actor, so that the change and its audit entry are committed atomically.
-    Acted {
-        by: Box<Actor>,
+    #[serde(rename = "Acted")]
+    Audited {
+        #[serde(rename = "by")]
+        actor: Box<Actor>,
         command: Box<Command>,
     },
     /// Appends audit entries for requests that were denied or changed no state.
     Audit(Vec<AuditEntry>),
     /// Updates a workload to the newest versions of its secrets. Replicas restart only if necessary.
-    TakeSecrets {
+    #[serde(rename = "TakeSecrets")]
+    RefreshSecrets {
         key: WorkloadKey,
         deployment: DeploymentId,
     },
@@ -349,7 +361,8 @@ pub enum Command {
     /// Changes a webhook.
     Webhook(WebhookChange),
     /// Records that a second host with this node's identity was rejected.
-    NodeTwice {
+    #[serde(rename = "NodeTwice")]
+    RecordDuplicateNode {
         node: NodeId,
         name: String,
         address: String,
@@ -410,8 +423,8 @@ impl Command {
                 | Command::Autoscale(_)
                 | Command::Audit(_)
                 | Command::Council(super::CouncilChange::Record { .. })
-                | Command::Acted { .. }
-                | Command::Webhook(WebhookChange::Told { .. } | WebhookChange::Dropped { .. })
+                | Command::Audited { .. }
+                | Command::Webhook(WebhookChange::Progress { .. } | WebhookChange::Dropped { .. })
                 | Command::Receiver(super::ReceiverChange::Progress { .. })
         )
     }
@@ -446,9 +459,9 @@ impl Command {
                 5
             }
             Command::AckEvents { .. } | Command::ResumeCluster => 4,
-            Command::EnterCopy { .. } | Command::NodeTwice { .. } => 4,
+            Command::RecordAttach { .. } | Command::RecordDuplicateNode { .. } => 4,
             // An older server would drop the fields that it does not know.
-            Command::Deploy { items } | Command::DeployIf { items, .. } if items.iter().any(|item| !item.spec.inside.is_default()) => 4,
+            Command::Deploy { items } | Command::DeployIf { items, .. } if items.iter().any(|item| !item.spec.runtime.is_default()) => 4,
             // An older server would start a replacement while the replica is still running.
             Command::Deploy { items } | Command::DeployIf { items, .. } if items.iter().any(|item| item.spec.placement.exclusive) => 4,
             Command::Artifact(_) | Command::ChangeNode { change: NodeChange::Set { .. }, .. } => 4,
@@ -459,11 +472,11 @@ impl Command {
             // An older server would drop the backup policy.
             Command::Deploy { items } | Command::DeployIf { items, .. } if items.iter().any(|item| item.spec.backup.is_some()) => 4,
             Command::SetEnvironment { .. } | Command::RemoveEnvironment { .. } | Command::Promote { .. } => 4,
-            Command::Steer { act: DeploymentAction::Approve { .. }, .. } => 4,
-            Command::Access(_) | Command::Audit(_) | Command::TakeSecrets { .. } | Command::Build { .. } | Command::Webhook(_) => 4,
-            Command::Acted { command, .. } => command.level().max(Feature::Audit.level()),
+            Command::ControlDeployment { action: DeploymentAction::Approve { .. }, .. } => 4,
+            Command::Access(_) | Command::Audit(_) | Command::RefreshSecrets { .. } | Command::Build { .. } | Command::Webhook(_) => 4,
+            Command::Audited { command, .. } => command.level().max(Feature::Audit.level()),
             Command::Resize { .. } | Command::CountTraffic { .. } => 3,
-            Command::Steer { .. } | Command::AckEndpoints { .. } | Command::DeployIf { .. } => 3,
+            Command::ControlDeployment { .. } | Command::AckEndpoints { .. } | Command::DeployIf { .. } => 3,
             Command::Plan(plan) => plan.level(),
             Command::StartRun(_)
             | Command::CancelRun { .. }

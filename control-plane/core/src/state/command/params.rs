@@ -81,7 +81,8 @@ pub enum RunStep {
     /// One of the run's allocations has succeeded.
     Done { key: WorkloadKey, number: u64, alloc: AllocId },
     /// An attempt has failed. The next one may be placed at `retry_at`; without that, the run has failed.
-    Tried { key: WorkloadKey, number: u64, alloc: AllocId, retry_at: Option<Timestamp> },
+    #[serde(rename = "Tried")]
+    AttemptFailed { key: WorkloadKey, number: u64, alloc: AllocId, retry_at: Option<Timestamp> },
     /// Ends a run for a reason other than its allocations' results.
     End { key: WorkloadKey, number: u64, phase: RunPhase, reason: Option<Reason> },
 }

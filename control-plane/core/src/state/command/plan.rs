@@ -31,11 +31,11 @@ impl DeploymentStep {
         match self {
             DeploymentStep::Hold { .. }
             | DeploymentStep::Admit { .. }
-            | DeploymentStep::Lapse { .. }
-            | DeploymentStep::Lack { .. }
+            | DeploymentStep::Expire { .. }
+            | DeploymentStep::AwaitPrefetch { .. }
             | DeploymentStep::Build { .. }
-            | DeploymentStep::Enter { excused: true, .. } => 4,
-            DeploymentStep::Enter { .. } | DeploymentStep::Promote { .. } => 3,
+            | DeploymentStep::EnterPhase { excused: true, .. } => 4,
+            DeploymentStep::EnterPhase { .. } | DeploymentStep::Promote { .. } => 3,
             _ => 1,
         }
     }
@@ -58,7 +58,7 @@ impl Plan {
         if version < 4 {
             // The step itself is still needed, but older servers count it as a relapse.
             for step in &mut self.deployments {
-                if let DeploymentStep::Enter { excused, .. } = step {
+                if let DeploymentStep::EnterPhase { excused, .. } = step {
                     *excused = false;
                 }
             }
@@ -103,7 +103,8 @@ pub enum DeploymentStep {
         id: DeploymentId,
     },
     /// Moves the deployment to another phase.
-    Enter {
+    #[serde(rename = "Enter")]
+    EnterPhase {
         id: DeploymentId,
         from: DeploymentPhase,
         to: DeploymentPhase,
@@ -128,12 +129,14 @@ pub enum DeploymentStep {
         id: DeploymentId,
     },
     /// Ends a held deployment that timed out or whose build failed.
-    Lapse {
+    #[serde(rename = "Lapse")]
+    Expire {
         id: DeploymentId,
         reason: Reason,
     },
     /// Records that nodes do not have the image or artifact yet.
-    Lack {
+    #[serde(rename = "Lack")]
+    AwaitPrefetch {
         id: DeploymentId,
         reason: Reason,
     },

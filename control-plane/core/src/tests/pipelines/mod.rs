@@ -66,7 +66,7 @@ impl World {
     fn with_repository() -> World {
         let mut world = World::new(1);
         let credentials = RepositoryCredentials::default();
-        world.pipeline(PipelineChange::Connect { settings: settings(), credentials, vault: None, hook_id: None, by: "user ana".into() });
+        world.pipeline(PipelineChange::Connect { settings: settings(), credentials, data_key: None, hook_id: None, by: "user ana".into() });
         world
     }
 

@@ -13,9 +13,9 @@ fn deploy_preview(world: &mut World, request: NewPipelineRun) {
 }
 
 fn set_preview_secret(world: &mut World, number: u64) {
-    let key = SecretKey { vault: SecretScope { project: shop(), environment: preview_environment(number) }, name: "TOKEN".into() };
-    let vault = WrappedDataKey { id: vec![1; 16], key_sealed: vec![1; 80], root_key: vec![] };
-    assert!(matches!(world.apply(Command::SetSecret { key, sealed: vec![2; 100], vault }), ApplyResult::Done { .. }));
+    let key = SecretKey { scope: SecretScope { project: shop(), environment: preview_environment(number) }, name: "TOKEN".into() };
+    let data_key = WrappedDataKey { id: vec![1; 16], key_sealed: vec![1; 80], root_key: vec![] };
+    assert!(matches!(world.apply(Command::SetSecret { key, sealed: vec![2; 100], data_key }), ApplyResult::Done { .. }));
 }
 
 #[test]
