@@ -104,7 +104,8 @@ pub async fn forward(shared: &Shared, mut attempts: Attempts, mut request: Reque
             }
             AttemptError::Broken | AttemptError::NodeLost => {
                 endpoint.report(if matches!(error, AttemptError::NodeLost) { Outcome::Unreachable } else { Outcome::Failure });
-                let Some(copy) = copy.filter(|_| backend.activity.records.lock().retries.try_retry()) else {
+                let may_retry = copy.is_some() && backend.activity.records.lock().retries.try_retry();
+                let Some(copy) = copy.filter(|_| may_retry) else {
                     return fail(StatusCode::BAD_GATEWAY, "the connection to the service failed");
                 };
                 repeats += 1;
