@@ -1,7 +1,7 @@
 //! The fuzz target for webhook deliveries from git hosts.
 
 use http::{HeaderMap, HeaderValue};
-use optimus_api_types::pipelines::GitHostKind;
+use optimus_common::model::pipelines::GitHostKind;
 use optimus_common::secret::SecretValue;
 use optimus_control_plane::git::hosts::{DeliveryError, HostEvent, read_delivery};
 use optimus_control_plane::git::{is_commit_id, is_ref_name};
